@@ -57,7 +57,7 @@ def _record_seeds() -> list[bytes]:
 def _tokens(data: bytes) -> None:
     """Ask for the owner of a token that is made up."""
     token = data.decode("latin-1")
-    may_come(token, 5, 10)
+    may_come(token, 5)
     for tokens in (SimpleTokens(), JwtTokens(_METHOD, private=_SECRET, public=b"")):
         with suppress(EtcdError):
             tokens.identify(token, 1, 0.0)

@@ -4,9 +4,8 @@ A token is 16 random letters, a dot and the index of the log entry that granted 
 keeps all tokens in its own memory and counts their time itself, so a restart or a snapshot from the
 leader ends them. Clients then log in again.
 
-The trade-off: a token that a member does not know is refused at once. etcd waits until the entry
-with the token's index is applied, without a limit, so a made-up index hangs the call. `may_come`
-says whether waiting is worthwhile.
+An unknown token is worth one read index at most (`may_come`). etcd waits without a limit until the
+entry with the token's index is applied, so a made-up index hangs the call.
 """
 
 from __future__ import annotations
@@ -19,6 +18,8 @@ from kvstore.errors import INVALID_AUTH_TOKEN, EtcdError
 
 TTL_S: Final = 300
 """Default of --auth-token-ttl: seconds after which an unused token ends."""
+MAX_INDEX_DIGITS: Final = 19
+
 LETTERS: Final = 16
 MAX_TOKENS: Final = 100_000
 """Maximum number of tokens; then the one unused for longest ends. About 30 MB. bcrypt allows a
@@ -80,13 +81,14 @@ def pick_letters(random: RandomChoices) -> str:
     return "".join(random.choices(ascii_letters, k=LETTERS))
 
 
-def may_come(token: str, applied: int, committed: int) -> bool:
-    """Return whether an unknown token is granted by an entry that is not applied here yet.
+def may_come(token: str, applied: int) -> bool:
+    """Return whether an unknown token names an entry that is not applied here yet.
 
-    A member that lags behind may wait until it has applied what is committed, then look again.
+    A member that lags behind may catch up with the leader, then look again.
     """
     index = token.rpartition(".")[2]
-    return index.isascii() and index.isdecimal() and applied < int(index[:20]) <= committed
+    is_number = index.isascii() and index.isdecimal() and len(index) <= MAX_INDEX_DIGITS
+    return is_number and int(index) > applied
 
 
 class SimpleTokens:

@@ -97,9 +97,6 @@ class Gatekeeper(Protocol):
     def check(self, call: Call, request: Any) -> None:
         """Return if the caller may send the request. Raises EtcdError."""
 
-    def news(self, call: Call) -> asyncio.Future[None] | None:
-        """Return what to await first, if this server may not know the caller yet."""
-
     def catch_up(self) -> asyncio.Future[None]:
         """Return what to await before a refusal is final: it may come from old rules."""
 
@@ -112,6 +109,8 @@ class GrpcRouter:
         on_failure: gets every exception of a handler other than `EtcdError`.
         received_bytes, sent_bytes: bytes of messages since start, framing included.
         gatekeeper: checks all requests; None if everybody may do everything.
+        news: gets calls that show a token. Returns what to await first if this member may have
+            missed the login, and perhaps that authentication is on at all.
         learner: whether this member has no vote; if so, it serves only what ``Method.on_learner``
             allows.
         unary_clients, stream_clients: number of calls by the client's API version, for at most
@@ -136,6 +135,7 @@ class GrpcRouter:
         self.sent_bytes = 0
         self.learner = False
         self.gatekeeper: Gatekeeper | None = None
+        self.news: Callable[[Call], asyncio.Future[None] | None] = lambda call: None
         self._unary_clients: Clients = {}
         self._stream_clients: Clients = {}
         self.has_leader: Callable[[], bool] = lambda: True
@@ -250,11 +250,13 @@ class GrpcRouter:
             if len(body) > self.max_recv_bytes:
                 check_size(len(body), self.max_recv_bytes)
             self.received_bytes += len(body) + PREFIX_BYTES
-            quick, gatekeeper = method.quick, self.gatekeeper
+            quick, token = method.quick, plan.credentials
+            if token is not None and self.gatekeeper is None:
+                quick = None  # it would ignore the token
             if quick is not None and not self.learner and quick(call, body):
                 method.received += 1
                 result = None
-            elif gatekeeper is not None and (news := gatekeeper.news(call)) is not None:
+            elif token is not None and (news := self.news(call)) is not None:
                 serve = partial(self._serve, method, call, body, final=True)
                 self._serve_after(news, method, call, serve)
                 result = None
@@ -403,7 +405,7 @@ class GrpcRouter:
                 deadline = call.deadline = self._deadline(plan, timeout)
                 loop = asyncio.get_running_loop()
                 timer = loop.call_at(deadline, call.end, CONTEXT_DEADLINE_EXCEEDED)
-            if self.gatekeeper is not None and (news := self.gatekeeper.news(call)) is not None:
+            if plan.credentials is not None and (news := self.news(call)) is not None:
                 await asyncio.wait((news,))
                 news.exception()
             requests = Requests(self, method, pipe, call)

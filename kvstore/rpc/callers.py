@@ -18,12 +18,11 @@ from typing import Any, Final
 
 from kvstore.apply.users import Users
 from kvstore.auth.checks import RULES, Access
-from kvstore.auth.tokens import Identity
-from kvstore.errors import INVALID_AUTH_TOKEN, PERMISSION_DENIED, Code, EtcdError, Status
+from kvstore.auth.tokens import Identity, may_come
+from kvstore.errors import PERMISSION_DENIED, Code, EtcdError, Status
 from kvstore.front.calls import Call
 from kvstore.pb import rpc_pb2
 
-MAX_INDEX_DIGITS: Final = 20
 WATCH_PATH: Final = "/etcdserverpb.Watch/Watch"
 
 _THROUGH_A_CLIENT: Final = ("/v3lockpb.", "/v3electionpb.")
@@ -147,21 +146,15 @@ class Callers:
 
     def news(self, call: Call) -> asyncio.Future[None] | None:
         """Return what to await if the call's token may be of a login that is not applied here."""
-        token = call.credentials
-        if not self.on or token is None:
-            return None
+        assert call.credentials is not None
         try:
             identity = self.identify(call)
-            if identity is not None and identity.revision > self.revision:
-                return self._read_index()  # a signed token of a login that is not applied here
-        except EtcdError as error:
-            index = token.rpartition(".")[2]
-            if (
-                error.status is INVALID_AUTH_TOKEN
-                and index.isascii()
-                and index.isdecimal()
-                and len(index) < MAX_INDEX_DIGITS
-                and int(index) > self.applied_index()
-            ):
-                return self._read_index()
-        return None
+        except EtcdError:
+            behind = may_come(call.credentials, self.applied_index())
+        else:
+            assert identity is not None
+            # A signed token. AuthEnable keeps the auth revision, and AuthDisable raises it.
+            behind = identity.revision > self.revision or (
+                identity.revision == self.revision and not self.on
+            )
+        return self._read_index() if behind else None

@@ -88,9 +88,9 @@ def test_only_the_tokens_of_one_user_are_forgotten() -> None:
 
 @pytest.mark.parametrize(
     ("token", "coming"),
-    [("x.11", True), ("x.20", True), ("x.10", False), ("x.21", False), ("x.99999999", False),
+    [("x.11", True), ("x.10", False), ("x." + "9" * 19, True), ("x." + "9" * 20, False),
      ("x", False), ("x.", False), ("x.-1", False), ("x.²", False), ("x." + "9" * 9999, False)],
 )  # fmt: skip
-def test_waiting_is_worthwhile_for_committed_entries_only(token: str, coming: bool) -> None:
+def test_waiting_is_worthwhile_for_later_entries_only(token: str, coming: bool) -> None:
     """AUT-13."""
-    assert may_come(token, applied=10, committed=20) is coming
+    assert may_come(token, applied=10) is coming

@@ -12,10 +12,10 @@ from contextlib import asynccontextmanager, contextmanager
 import grpc
 import pytest
 
-from kvstore.errors import Code, EtcdError, Status
+from kvstore.errors import PERMISSION_DENIED, Code, EtcdError, Status
 from kvstore.front.calls import Call
 from kvstore.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
-from kvstore.rpc.snapshot import BLOB_BYTES, MAX_SNAPSHOTS, Image, SnapshotService
+from kvstore.rpc.snapshot import BLOB_BYTES, MAX_SNAPSHOTS, Admit, Image, SnapshotService
 from kvstore.server.backups import FileImage
 from tests.rpc.harness import WAIT_S, RawClient, Running, frame, put
 
@@ -64,12 +64,10 @@ async def allow_all(call: Call, request: SnapshotRequest) -> None:
 
 @contextmanager
 def serving(
-    images: Images, stall_s: float = 60.0, urgent_stall_s: float = 60.0
+    images: Images, stall_s: float = 60.0, urgent_stall_s: float = 60.0, admit: Admit = allow_all
 ) -> Iterator[Running]:
     running = Running()
-    service = SnapshotService(
-        images.open, allow_all, stall_s=stall_s, urgent_stall_s=urgent_stall_s
-    )
+    service = SnapshotService(images.open, admit, stall_s=stall_s, urgent_stall_s=urgent_stall_s)
     parse = SnapshotRequest.FromString
     running.router.stream(METHOD, parse, service.snapshot, kind="server_stream")
     with running:
@@ -101,6 +99,19 @@ def test_the_image_comes_in_blobs_and_then_its_digest(size: int) -> None:
     assert (last.blob, last.remaining_bytes) == (hashlib.sha256(images.content).digest(), 0)
     assert {message.version for message in (*messages, last)} == {"3.6.0"}
     assert not any(message.HasField("header") for message in (*messages, last))
+
+
+def test_a_caller_that_loses_its_rights_while_the_image_is_taken_gets_nothing() -> None:
+    """A call may wait for minutes, and the image has all that was written meanwhile."""
+    images = Images(4096)
+
+    async def until_taken(call: Call, request: SnapshotRequest) -> None:
+        if not images.seen.empty():
+            raise EtcdError(PERMISSION_DENIED)
+
+    with serving(images, admit=until_taken) as server, RawClient(server.port) as client:
+        answer = client.answer(ask(client))
+    assert (answer.code, answer.body) == (Code.PERMISSION_DENIED, b"")
 
 
 def test_a_client_that_leaves_gives_its_image_up() -> None:

@@ -1,0 +1,156 @@
+"""Every RPC at a member that has missed a change of the rules (AUT-19).
+
+The call arrives while the member is cut off, and the links heal while it waits.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from jepsen.sim.calls import unary
+from jepsen.sim.node import Node
+from jepsen.sim.rpc import OK
+from kvstore.auth.checks import RULES, Access
+from kvstore.auth.jwt_tokens import JwtTokens
+from kvstore.errors import (
+    AUTH_FAILED,
+    AUTH_OLD_REVISION,
+    MEMBER_NOT_LEARNER,
+    PERMISSION_DENIED,
+    UNHEALTHY,
+    USER_EMPTY,
+    Status,
+)
+from kvstore.pb import rpc_pb2
+from kvstore.rpcs import find_rpc
+from tests.sim.test_requests import Story
+from tests.sim.test_users import KEY, change, log_in
+
+LEASE = 7
+SEAT = {"leader": {"name": b"name", "key": KEY, "rev": 1, "lease": LEASE}}
+FIELDS: dict[str, dict[str, Any]] = {
+    **{name: {"key": KEY} for name in ("Range", "RangeStream", "DeleteRange", "Unlock")},
+    **{name: {"ID": LEASE} for name in ("LeaseRevoke", "LeaseKeepAlive")},
+    **{name: {"name": b"name", "lease": LEASE} for name in ("Lock", "Campaign")},
+    **{name: {"name": b"name"} for name in ("Leader", "Observe")},
+    "Put": {"key": KEY, "value": b"value"},
+    "Txn": {"success": [{"request_put": {"key": KEY}}]},
+    "LeaseTimeToLive": {"ID": LEASE, "keys": True},
+    "MemberAdd": {"peerURLs": ["http://other:2380"], "isLearner": True},
+    "MemberUpdate": {"peerURLs": ["http://other:2380"]},
+    "MemberList": {"linearizable": True},
+    "Alarm": {"action": rpc_pb2.AlarmRequest.ACTIVATE, "alarm": rpc_pb2.NOSPACE, "memberID": 1},
+    "Downgrade": {"version": "3.5"},
+    "Proclaim": SEAT,
+    "Resign": SEAT,
+}
+PATHS = {path.rpartition("/")[2]: path for path in RULES}
+
+LOCAL = {"Watch", "Status", "LeaseKeepAlive", "MoveLeader"}
+"""Decided by the rules that the asked member knows, as in etcd. SECURITY.md names them."""
+LOCAL_WITHOUT_LEADER = {"Snapshot", "Defragment", "Hash", "HashKV", "LeaseLeases"}
+"""Needed to rescue a cluster. They touch only what this member had before the rules changed."""
+CHECKED = sorted(PATHS.keys() - LOCAL - {"Authenticate"})
+REFUSALS = {status.message for status in (USER_EMPTY, PERMISSION_DENIED, AUTH_OLD_REVISION)}
+
+
+class Guarded(Story):
+    """A cluster with a leased key and two users of role root. Authentication is still off."""
+
+    def __init__(self) -> None:
+        super().__init__(0)
+        self.behind = self.followers[0]
+        for user in ("root", "admin"):
+            change(self, "UserAdd", name=user, hashedPassword="unused")
+            change(self, "UserGrantRole", user=user, role="root")
+        assert self.answer(self.leader, "LeaseGrant", ID=LEASE, TTL=600) == OK
+        assert self.answer(self.leader, "Put", value=b"leased", lease=LEASE) == OK
+        self.run(6.0)  # members may be changed once all have been connected for five seconds
+
+    def answer(self, node: Node, name: str, token: str = "", **fields: Any) -> Status:
+        """Make a call, and heal all links while it is under way."""
+        fields = {**FIELDS.get(name, {}), **fields}
+        if name in ("MemberRemove", "MemberUpdate", "MemberPromote"):
+            fields["ID"] = self.followers[1].id
+        ends: list[Status] = []
+        unary(
+            self.simulation.loop,
+            node,
+            PATHS[name],
+            "client",
+            find_rpc(PATHS[name][1:]).request(**fields).SerializeToString(),
+            lambda status, _: ends.append(status),
+            metadata={"token": token} if token else {},
+            timeout_s=20.0,
+        )
+        self.run(0.1)
+        self.simulation.network.heal()
+        self.until(lambda: bool(ends))
+        return ends[0]
+
+    def lock_out(self, who: str) -> str:
+        """Take a caller's rights away while a member is cut off. Return the caller's token."""
+        if who == "stranger":
+            self.isolate(self.behind)
+            change(self, "AuthEnable")
+            return ""
+        change(self, "AuthEnable")
+        token = log_in(self, "admin")
+        self.run(1.0)
+        self.isolate(self.behind)
+        change(self, "UserRevokeRole", name="admin", role="root")
+        return token
+
+
+def cases(without: set[str]) -> list[tuple[str, str]]:
+    """Return (RPC, caller) for calls that the newest rules refuse."""
+    names = [name for name in CHECKED if name not in without]
+    for_all_users = {name for name in names if RULES[PATHS[name]].access is Access.IDENTITY}
+    return [(name, "stranger") for name in names] + [
+        (name, "former admin") for name in names if name not in for_all_users
+    ]
+
+
+# LeaseTimeToLive times out: its question to the leader is lost on the cut link.
+@pytest.mark.parametrize(("name", "who"), cases(without={"LeaseTimeToLive"}))
+def test_a_member_that_lags_refuses_by_the_newest_rules(name: str, who: str) -> None:
+    story = Guarded()
+    token = story.lock_out(who)
+    assert story.answer(story.behind, name, token).message in REFUSALS
+
+
+@pytest.mark.parametrize(("name", "who"), cases(without=LOCAL_WITHOUT_LEADER))
+def test_a_call_that_waits_for_a_leader_is_refused_by_the_newest_rules(name: str, who: str) -> None:
+    story = Guarded()
+    token = story.lock_out(who)
+    story.until(lambda: not story.behind.member.raft.leader)
+    earlier = {"MemberAdd": UNHEALTHY, "MemberPromote": MEMBER_NOT_LEARNER}
+    answer = story.answer(story.behind, name, token)
+    assert answer.message in REFUSALS or answer == earlier.get(name)
+
+
+def test_a_login_sees_that_authentication_was_enabled_elsewhere() -> None:
+    """AUT-03: after "not enabled", the client would go on without a token."""
+    story = Guarded()
+    story.lock_out("stranger")
+    assert story.answer(story.behind, "Authenticate") == AUTH_FAILED
+
+
+@pytest.mark.parametrize("signed", [False, True])
+@pytest.mark.parametrize("name", ["Put", "Txn", "LeaseGrant", "Lock", "AuthDisable"])
+def test_a_token_is_good_at_a_member_that_has_missed_auth_enable(name: str, signed: bool) -> None:
+    story = Guarded()
+    for node in story.nodes if signed else ():
+        tokens = JwtTokens("HS256", private=b"s" * 64, public=b"", ttl_s=300)
+        node.member.applier.users.store.tokens = tokens
+    story.lock_out("stranger")
+    assert story.answer(story.behind, name, log_in(story, "admin")) == OK
+
+
+@pytest.mark.parametrize("token", ["nonsense", "made-up.1", "made-up.999999"])
+def test_any_token_is_ignored_while_authentication_is_off(token: str) -> None:
+    """AUT-03."""
+    story = Guarded()
+    assert story.answer(story.behind, "Put", token) == OK
