@@ -47,11 +47,11 @@ def test_scenario_14254_full_cluster_says_so_and_finds_the_way_out(small: Cluste
     """MNT-02, MNT-08, MNT-10, MNT-13, MNT-14, MNT-15, CMP-10, GEN-23: filled through a follower,
     it is refused everywhere, over a kill of all; it deletes, compacts, defragments, disarms, and
     writes again."""
-    follower, leader = small.followers()[0], small.leader()
+    follower = small.followers()[0]
     accepted = fill(small, follower)
     assert QUOTA // 4 < accepted * VALUE <= QUOTA
-    assert alarmed(small, leader)
     for i in range(3):
+        assert alarmed(small, i)  # through the log: the status shows what this member has applied
         status = small.client(i).status()
         assert status.dbSizeQuota == QUOTA
         assert status.dbSize < 2 * QUOTA
@@ -89,6 +89,7 @@ def test_scenario_14254_full_cluster_says_so_and_finds_the_way_out(small: Cluste
     assert "NOSPACE" in ok(small.etcdctl("alarm", "disarm"))
     assert ok(small.etcdctl("alarm", "list")) == ""
     for i in range(3):
+        assert not alarmed(small, i)
         assert small.client(i).status().dbSize < QUOTA / 4
         assert list(small.client(i).status().errors) == []
         small.client(i).put(b"room again", bytes(VALUE))
