@@ -26,7 +26,7 @@ from pathlib import Path
 
 from kvstore.pb.rpc_pb2 import LeaseGrantRequest
 from kvstore.testing.processes import PROGRAM
-from tests.bench import workloads
+from tests.bench import tls, workloads
 from tests.bench.page import page
 from tests.bench.workloads import COST, P99, BenchFailed, Figure
 from tests.e2e.cluster import Cluster
@@ -71,21 +71,22 @@ def measure(cluster: Cluster, seconds: float, *, quick: bool) -> Iterator[Figure
     yield from workloads.watch_fan_out(cluster)
 
 
-def run_one(
-    name: str, program: Sequence[str], seconds: float, keys: int, *, quick: bool
-) -> list[Figure]:
+def run_one(name: str, program: Sequence[str], options: argparse.Namespace) -> list[Figure]:
     """One round of one server. What depends on the number of keys is measured on members that have
     no others: a faster server would have written more by then."""
     folder = BUILD / "bench" / name
     parts: list[Callable[[Cluster], Iterator[Figure]]]
-    parts = [partial(measure, seconds=seconds, quick=quick)]
-    if keys and not quick:
-        parts.append(partial(workloads.restart, keys=keys))
+    parts = [partial(measure, seconds=SECONDS, quick=options.quick)]
+    if options.tls:
+        parts = [partial(tls.measure, seconds=SECONDS)]
+    elif options.keys and not options.quick:
+        parts.append(partial(workloads.restart, keys=options.keys))
+    kind = tls.TlsCluster if options.tls else Cluster
     figures = []
     for part in parts:
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True)
-        with Cluster(3, folder, program=program, token="bench") as cluster:
+        with kind(3, folder, program) as cluster:
             cluster.start()
             for figure in part(cluster):
                 figures.append(figure)
@@ -183,6 +184,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     """The command line."""
     parser = argparse.ArgumentParser(prog="bench", description=__doc__.splitlines()[0])
     parser.add_argument("--quick", action="store_true", help="one short round, fewer loads")
+    parser.add_argument("--tls", action="store_true", help="measure the main loads over TLS")
     rounds = int(os.environ.get("ROUNDS", ROUNDS))
     parser.add_argument("--rounds", type=int, default=rounds, help="default %(default)s")
     parser.add_argument("--only", choices=["kvstore", "etcd"], help="measure one server alone")
@@ -207,7 +209,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             order = list(servers) if turn % 2 == 0 else list(reversed(servers))
             for name in order:
                 print(f"round {turn + 1} of {count}: {name}", file=sys.stderr, flush=True)
-                figures = run_one(name, servers[name], SECONDS, options.keys, quick=options.quick)
+                figures = run_one(name, servers[name], options)
                 rounds[name].append(figures)
     except (BenchFailed, AssertionError) as error:
         print(f"bench: {error}", file=sys.stderr)

@@ -12,6 +12,7 @@ body must fit one DATA frame (16,384 bytes). That is enough for unary calls and 
 from __future__ import annotations
 
 import asyncio
+import ssl
 import struct
 import time
 from collections import deque
@@ -281,6 +282,14 @@ class Load:
         return ordered[min(len(ordered) - 1, int(share * len(ordered)))]
 
 
+def _trusting_context() -> ssl.SSLContext:
+    """Accepts any certificate, as h2load does: the servers are the bench's own."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.set_alpn_protocols(["h2"])
+    return context
+
+
 async def open_connections(
     endpoints: Sequence[str],
     path: str,
@@ -289,18 +298,20 @@ async def open_connections(
     *,
     new_headers: bool = False,
 ) -> list[Connection]:
-    """Connections in round-robin order of `endpoints` (``host:port``)."""
+    """Connections in round-robin order of `endpoints` (``host:port``, or ``https://host:port``)."""
     loop = asyncio.get_running_loop()
     connections = []
     for _ in range(per_endpoint):
         for endpoint in endpoints:
-            host, port = endpoint.rsplit(":", 1)
+            scheme, _, address = endpoint.rpartition("://")
+            host, port = address.rsplit(":", 1)
             _, connection = await loop.create_connection(
-                lambda e=endpoint: Connection(  # type: ignore[misc]
+                lambda e=address: Connection(  # type: ignore[misc]
                     e, path, on_end, new_headers=new_headers
                 ),
                 host,
                 int(port),
+                ssl=_trusting_context() if scheme == "https" else None,
             )
             connections.append(connection)
     return connections

@@ -259,6 +259,7 @@ def _h2load(
     endpoint: str, method: str, body: str, outstanding: int, seconds: float
 ) -> subprocess.Popen[str]:
     connections = _H2LOAD_CONNECTIONS if outstanding >= 16 * _H2LOAD_CONNECTIONS else 1
+    url = endpoint if "://" in endpoint else f"http://{endpoint}"
     line = [
         "h2load",
         f"--clients={connections}",
@@ -270,7 +271,7 @@ def _h2load(
         f"--data={body}",
         "--header=content-type: application/grpc",
         "--header=te: trailers",
-        f"http://{endpoint}/etcdserverpb.KV/{method}",
+        f"{url}/etcdserverpb.KV/{method}",
     ]
     return subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
