@@ -218,6 +218,16 @@ class Call:
         return peer
 
     @property
+    def client(self) -> str:
+        """A name that the calls of one connection share, even if it has no address."""
+        return self._caller.peer or str(id(self._caller))
+
+    @property
+    def backed_up(self) -> bool:
+        """Whether the answer would only add to many that the client has not read."""
+        return getattr(self._caller, "backed_up", False) and not self.over
+
+    @property
     def stopped(self) -> bool:
         """Whether this member has ended the call because it stops."""
         return getattr(self, "_end", None) is STOPPED

@@ -41,6 +41,11 @@ _before = Struct(">IBI2sIBIBI").pack
 _behind = Struct(">IBI1s").pack
 """HEADERS with `_KNOWN_OK`."""
 
+WAITING_BYTES: Final = 64 << 20
+FEW_ANSWERS: Final = 2
+"""Unread answers of one connection after which further requests wait, if there are more than a few.
+So small calls need not wait for a single long answer."""
+
 SMALL_TABLE: Final = 4096
 """A client whose table is smaller gets literals."""
 
@@ -77,6 +82,11 @@ class GrpcConnection(Connection):
         """Whether the usual fields are in the client's table."""
         self._literal = False
         """Whether they may not be put there."""
+
+    @property
+    def backed_up(self) -> bool:
+        """Whether the client has to read answers before it gets more."""
+        return self.waiting_bytes >= WAITING_BYTES and self.waiting_answers > FEW_ANSWERS
 
     def answer(self, number: int, message: bytes) -> None:
         """Answer a unary call."""

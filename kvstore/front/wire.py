@@ -21,12 +21,8 @@ if TYPE_CHECKING:
 GREETING_S: Final = 10.0
 """Time for a client to say which protocol it speaks, seconds."""
 
-WAITING_BYTES: Final = 64 << 20
-FEW_ANSWERS: Final = 2
-"""Unread answers of one connection after which further requests wait, if there are more than a few.
-So small calls need not wait for a single long answer."""
 WAITING_REQUESTS: Final = 100_000
-"""Requests that may wait so. The client's window bounds their bytes."""
+"""Requests that may wait while a connection is backed up. Its window bounds their bytes."""
 
 BUFFER_BYTES: Final = 1 << 20
 """Bytes that may wait in the socket's buffer in this process."""
@@ -183,7 +179,7 @@ class Http2Wire(asyncio.Protocol):
         if not self._asked:
             self._asked = True
             self._port.asked(self)
-        if connection.waiting_bytes < WAITING_BYTES or connection.waiting_answers <= FEW_ANSWERS:
+        if not connection.backed_up:
             connection.hold_credit(False)
             self._site.serve(connection, secure=self._secure)
         elif len(connection.requests) <= WAITING_REQUESTS:

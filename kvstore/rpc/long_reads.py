@@ -8,7 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Final
+
+from kvstore.rpc.lanes import Lanes
 
 SLICES_A_TURN: Final = 4
 """Slices of long reads in one turn of the event loop: 2 ms each."""
@@ -20,25 +24,55 @@ of a long answer, take much longer than usual."""
 READS_UNDER_WAY: Final = 8
 """Long reads that are continued at the same time."""
 
+WAITING_CLIENTS: Final = 64
+"""Clients that may wait for a place with a first slice in their hands."""
+
 
 class LongReads:
     """The reads that have more slices to come, in the order of their turns.
 
     Attributes:
-        places: hold one of these from the second slice of a read to its end.
+        unplaced: the reads that wait for a `place`.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.places = asyncio.Semaphore(READS_UNDER_WAY)
+        self.unplaced: Lanes[asyncio.Future[None]] = Lanes()
+        self._places = READS_UNDER_WAY
         self._loop = loop
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._began = 0.0
         """When the last turn began."""
 
-    @property
-    def crowded(self) -> bool:
-        """Whether a new read should wait with its first slice, too."""
-        return len(self._waiting) >= SLICES_A_TURN or self.places.locked()
+    def crowded(self, client: str) -> bool:
+        """Return whether a client's new read should wait for a place before its first slice."""
+        clients = self.unplaced.clients
+        return client in clients or len(clients) >= WAITING_CLIENTS
+
+    @asynccontextmanager
+    async def place(self, client: str, request_bytes: int) -> AsyncIterator[None]:
+        """Hold a place from the second slice of a read to its end. Clients get them in turn.
+
+        Raises:
+            EtcdError: REQUEST_TOO_MANY_REQUESTS.
+        """
+        given: asyncio.Future[None] = self._loop.create_future()
+        self.unplaced.add(client, given, request_bytes)
+        self._give_places()
+        try:
+            await given
+            yield
+        finally:
+            given.cancel()
+            if not given.cancelled():
+                self._places += 1
+                self._give_places()
+
+    def _give_places(self) -> None:
+        while self._places and self.unplaced.clients:
+            given = self.unplaced.pop()
+            if not given.done():  # else its client has left
+                given.set_result(None)
+                self._places -= 1
 
     async def turn(self) -> None:
         """Wait until the next slice may be read."""

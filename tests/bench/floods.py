@@ -37,12 +37,23 @@ from tests.bench.frames import (
     message,
     run_load,
 )
-from tests.e2e.client import Client
+from tests.bench.workloads import fill
 from tests.e2e.cluster import Cluster
 
 PATH = "/etcdserverpb.KV/Range"
 GREETING = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + struct.pack(">IBI", SETTINGS, 0, 0)
 GET = message(RangeRequest(key=b"flood").SerializeToString())
+SORTED_KEYS = 900
+SORTED_RANGE = message(
+    RangeRequest(
+        key=b"flood/",
+        range_end=b"flood0",
+        limit=1,
+        sort_target="VALUE",
+        sort_order="DESCEND",
+        serializable=True,
+    ).SerializeToString()
+)
 PIECE_BYTES = 65_536
 """Bytes that a connection sends at a time; the next piece follows once the server has read them."""
 SETTLED_S = 1.0
@@ -60,6 +71,12 @@ def requests(authority: str, stream: int) -> bytes:
     """Gets, as many as the connection takes."""
     head = frame(HEADERS, END_HEADERS, stream, header_block(authority, PATH))
     return head + frame(DATA, END_STREAM, stream, GET)
+
+
+def ranges(authority: str, stream: int) -> bytes:
+    """Short requests with short answers, each of which takes milliseconds."""
+    head = frame(HEADERS, END_HEADERS, stream, header_block(authority, PATH))
+    return head + frame(DATA, END_STREAM, stream, SORTED_RANGE)
 
 
 def resets(authority: str, stream: int) -> bytes:
@@ -87,12 +104,19 @@ def nothing(authority: str, stream: int) -> bytes:
 
 FLOODS: dict[str, tuple[int, Callable[[str, int], bytes]]] = {
     "requests on 100 connections": (100, requests),
+    "ranges that sort 900 keys": (1, ranges),
     "requests taken back at once": (10, resets),
     "pings": (10, pings),
     "settings": (10, settings),
     "bodies that never end": (10, bodies),
     "2,000 idle connections": (2000, nothing),
 }
+
+
+def write_keys(cluster: Cluster) -> None:
+    """Write the keys that floods ask for."""
+    cluster.client(0).put(b"flood", b"value")
+    fill(cluster, b"flood/", SORTED_KEYS)
 
 
 async def flood(endpoint: str, name: str) -> None:
@@ -171,8 +195,7 @@ def measure(program: Sequence[str], folder: Path, seconds: float) -> dict[str, t
         folder.mkdir(parents=True)
         with Cluster(3, folder, program=program, token="floods") as cluster:
             cluster.start()
-            client: Client = cluster.client(0)
-            client.put(b"flood", b"value")
+            write_keys(cluster)
             endpoint = cluster.endpoints[cluster.followers()[0]]
             with flooded(endpoint, name):
                 quiet_client(endpoint, SETTLED_S)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import multiprocessing
+import re
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
-from kvstore.testing.processes import PROGRAM
-from tests.bench.floods import run_flood
+from kvstore.testing.processes import PROGRAM, wait_until
+from tests.bench.floods import run_flood, write_keys
 from tests.e2e.cluster import Cluster, reference_under_test
 from tests.e2e.etcdctl import distro_binary
 from tests.http2.rules import RANGE_PATH, broken
@@ -23,20 +25,28 @@ WRITES = 30
 PATIENCE_S = 30.0
 
 
-def test_a_flooded_leader_stays_in_office_and_writes_go_on(tmp_path: Path) -> None:
+def ranges_begun(cluster: Cluster, member: int) -> float:
+    with urlopen(f"http://{cluster.endpoints[member]}/metrics", timeout=PATIENCE_S) as page:
+        return float(re.findall(rb'grpc_server_started_total.*"Range".* (\S+)', page.read())[0])
+
+
+@pytest.mark.parametrize("name", ["requests on 100 connections", "ranges that sort 900 keys"])
+def test_a_flooded_leader_stays_in_office_and_writes_go_on(tmp_path: Path, name: str) -> None:
     """Its heartbeats leave in time, whatever clients send."""
     with Cluster(3, tmp_path) as cluster:
         cluster.start()
+        write_keys(cluster)
         leader = cluster.leader()
         before = cluster.client(leader).status().raftTerm
         flood = multiprocessing.get_context("spawn").Process(
             target=run_flood,
-            args=(cluster.endpoints[leader], "requests on 100 connections"),
+            args=(cluster.endpoints[leader], name),
             daemon=True,
         )
         flood.start()
         try:
             client = cluster.client(leader)
+            wait_until(lambda: ranges_begun(cluster, leader) > 1000, PATIENCE_S, "the flood")
             for number in range(WRITES):
                 client.put(b"beside", b"%d" % number, timeout=PATIENCE_S)
         finally:

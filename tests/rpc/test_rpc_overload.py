@@ -14,6 +14,8 @@ import pytest
 from h2.errors import ErrorCodes
 from h2.events import ConnectionTerminated, PingAckReceived
 from h2.settings import SettingCodes
+from hypothesis import given
+from hypothesis import strategies as st
 
 from kvstore.front.calls import Call, Deadlines
 from kvstore.front.http1 import IGNORED_BYTES, UNREAD_BYTES
@@ -22,7 +24,13 @@ from kvstore.front.turnstile import TASKS_A_TURN, Turnstile
 from kvstore.http2.sending import CONNECTION_WINDOW
 from kvstore.mvcc import fields
 from kvstore.mvcc.fields import Fields
-from kvstore.rpc.long_reads import LONG_TURN_S, READS_UNDER_WAY, SLICES_A_TURN, LongReads
+from kvstore.rpc.long_reads import (
+    LONG_TURN_S,
+    READS_UNDER_WAY,
+    SLICES_A_TURN,
+    WAITING_CLIENTS,
+    LongReads,
+)
 from tests.rpc.harness import SERVICE, WAIT_S, Put, RawClient, Running, frame, put
 
 GET = b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n"
@@ -177,7 +185,7 @@ def send_unread(client: RawClient, calls: int, size: int = 3000) -> list[int]:
 
 
 def test_requests_wait_while_their_client_reads_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvstore.front.wire.WAITING_BYTES", 100_000)
+    monkeypatch.setattr("kvstore.front.connection.WAITING_BYTES", 100_000)
     with Running() as server, RawClient(server.port) as client:
         streams = send_unread(client, 60)
         echo = server.router.methods[SERVICE + "echo"]
@@ -191,7 +199,7 @@ def test_requests_wait_while_their_client_reads_nothing(monkeypatch: pytest.Monk
 def test_a_client_that_reads_nothing_sends_no_more_than_its_window(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("kvstore.front.wire.WAITING_BYTES", 100_000)
+    monkeypatch.setattr("kvstore.front.connection.WAITING_BYTES", 100_000)
     size, calls = 90_000, 120
     with Running() as server, RawClient(server.port) as client:
         streams = send_unread(client, calls, size)
@@ -207,7 +215,7 @@ def test_a_client_that_takes_back_its_requests_may_send_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """They waited, and have used up the connection's window."""
-    monkeypatch.setattr("kvstore.front.wire.WAITING_BYTES", 100_000)
+    monkeypatch.setattr("kvstore.front.connection.WAITING_BYTES", 100_000)
     size = 90_000
     with Running() as server, RawClient(server.port) as client:
         for stream in reversed(send_unread(client, CONNECTION_WINDOW // (size + 20), size)):
@@ -220,7 +228,7 @@ def test_a_client_that_takes_back_its_requests_may_send_again(
 
 
 def test_small_calls_do_not_wait_for_a_long_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvstore.front.wire.WAITING_BYTES", 20_000)
+    monkeypatch.setattr("kvstore.front.connection.WAITING_BYTES", 20_000)
     with Running() as server, RawClient(server.port) as client:
         client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 1000})
         client.flush()
@@ -235,7 +243,7 @@ def test_small_calls_do_not_wait_for_a_long_answer(monkeypatch: pytest.MonkeyPat
 
 
 def test_a_client_that_reads_nothing_cannot_ask_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvstore.front.wire.WAITING_BYTES", 100_000)
+    monkeypatch.setattr("kvstore.front.connection.WAITING_BYTES", 100_000)
     monkeypatch.setattr("kvstore.front.wire.WAITING_REQUESTS", 20)
     with Running() as server, RawClient(server.port) as client:
         with contextlib.suppress(OSError):
@@ -353,15 +361,55 @@ def test_only_some_long_reads_are_under_way_at_a_time() -> None:
 
         async def one() -> None:
             nonlocal under_way, most
-            async with reads.places:
+            async with reads.place("client", 0):
                 under_way += 1
                 most = max(most, under_way)
-                assert reads.crowded or under_way < READS_UNDER_WAY
                 await reads.turn()
                 under_way -= 1
 
         await asyncio.gather(*(one() for _ in range(3 * READS_UNDER_WAY)))
-        assert (most, reads.crowded) == (READS_UNDER_WAY, False)
+        assert (most, reads.crowded("client")) == (READS_UNDER_WAY, False)
+
+    asyncio.run(story())
+
+
+def test_only_so_many_clients_wait_for_a_place_with_a_first_slice() -> None:
+    async def story() -> None:
+        reads = LongReads(asyncio.get_running_loop())
+        begun = []
+
+        async def one(client: str) -> None:
+            if not reads.crowded(client):
+                begun.append(client)
+            async with reads.place(client, 0):
+                await reads.turn()
+
+        await asyncio.gather(*map(one, ["greedy"] * 100 + [str(n) for n in range(100)]))
+        assert begun.count("greedy") == READS_UNDER_WAY + 1
+        assert len(set(begun)) == WAITING_CLIENTS
+
+    asyncio.run(story())
+
+
+@given(st.lists(st.integers(0, 3 * READS_UNDER_WAY - 1) | st.none()))
+def test_no_place_is_lost_whenever_reads_are_given_up(events: list[int | None]) -> None:
+    """An event is the number of a read whose client leaves, or a turn of the event loop."""
+
+    async def story() -> None:
+        reads = LongReads(asyncio.get_running_loop())
+
+        async def one(client: str) -> None:
+            async with reads.place(client, 0):
+                await reads.turn()
+
+        running = [asyncio.ensure_future(one(str(n % 3))) for n in range(3 * READS_UNDER_WAY)]
+        for event in events:
+            if event is None:
+                await asyncio.sleep(0)
+            else:
+                running[event].cancel()
+        await asyncio.wait(running, timeout=WAIT_S)
+        assert (reads._places, reads.unplaced.clients) == (READS_UNDER_WAY, {})
 
     asyncio.run(story())
 

@@ -1,0 +1,181 @@
+"""A client that asks for hundreds of reads at once keeps neither heartbeats nor others waiting."""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+from dataclasses import dataclass, field
+
+import pytest
+from google.protobuf.message import Message
+
+from jepsen.sim.rpc import OK
+from kvstore.errors import FUTURE_REV, LEADER_CHANGED, REQUEST_TOO_MANY_REQUESTS, Status
+from kvstore.front.calls import Call, Plan
+from kvstore.mvcc.steps import SLICE_KEYS
+from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
+from kvstore.rpc import lanes
+from kvstore.rpc.kv import QUICK_BYTES
+from kvstore.rpc.long_reads import READS_UNDER_WAY
+from kvstore.rpc.new_reads import READING_S
+from tests.sim.test_requests import Story
+
+MANY = 100
+
+
+def in_txn(request: RangeRequest) -> TxnRequest:
+    return TxnRequest(success=[RequestOp(request_range=request)])
+
+
+SHORT = RangeRequest(key=b"k0000", range_end=b"k0010", serializable=True)
+LONG = RangeRequest(key=b"k", range_end=b"l", serializable=True)
+READS: dict[str, Message] = {
+    "short": SHORT,
+    "linearizable": RangeRequest(key=SHORT.key, range_end=SHORT.range_end),
+    "long": LONG,
+    "large value": RangeRequest(key=b"z", serializable=True),
+    "transaction": in_txn(SHORT),
+    "long transaction": in_txn(LONG),
+}
+
+
+@dataclass
+class Client:
+    """A `Caller` whose requests arrive in one turn, as those of one packet do."""
+
+    peer: str
+    answers: list[tuple[str, Status]]
+    streams: dict[int, Call] = field(default_factory=dict)
+    backed_up: bool = False
+
+    def answer(self, number: int, message: bytes) -> None:
+        self.refuse(number, OK)
+
+    def refuse(self, number: int, status: Status) -> None:
+        self.streams.pop(number, None)
+        self.answers.append((self.peer, status))
+
+
+class Readers(Story):
+    """A leader on which every read takes all the time that a turn has for reads."""
+
+    def __init__(self) -> None:
+        super().__init__(0)
+        self.answers: list[tuple[str, Status]] = []
+        self.core = self.leader.parts.core
+        self._asked = 0
+        self._clients: dict[str, Client] = {}
+        for number in range(3 * SLICE_KEYS):
+            self.put(self.leader, b"k%04d" % number)
+        for request in (PutRequest(key=b"z", value=bytes(QUICK_BYTES)), READS["large value"]):
+            self.ask("writer", request)
+            assert self.answered() == [("writer", OK)]
+        self.core.new_reads.time = itertools.count(0.0, 2 * READING_S).__next__
+
+    def ask(self, client: str, request: Message, times: int = 1) -> None:
+        path = "/etcdserverpb.KV/" + type(request).__name__.removesuffix("Request")
+        router, caller = self.leader.parts.router, self.client(client)
+        plan = router.plan(path, {})
+        assert isinstance(plan, Plan)
+        for _ in range(times):
+            self._asked += 1
+            body = request.SerializeToString()
+            self.core.loop.call_soon(router.call, plan, caller, self._asked, b"", body)
+
+    def client(self, name: str) -> Client:
+        return self._clients.setdefault(name, Client(name, self.answers))
+
+    def answered(self) -> list[tuple[str, Status]]:
+        """Wait for all answers, and take them."""
+        self.until(lambda: len(self.answers) == self._asked)
+        answers, self._asked = self.answers.copy(), 0
+        self.answers.clear()
+        return answers
+
+
+@pytest.mark.parametrize("name", READS)
+def test_one_read_overtakes_the_many_of_another_client(name: str) -> None:
+    story = Readers()
+    story.ask("greedy", READS[name], MANY)
+    story.ask("modest", READS[name])
+    answers = story.answered()
+    assert {status for _, status in answers} == {OK}
+    assert answers.index(("modest", OK)) <= 2 * READS_UNDER_WAY
+
+
+@pytest.mark.parametrize("request_", [LONG, in_txn(LONG)], ids=["range", "transaction"])
+def test_a_long_read_gets_the_next_place_beside_a_client_that_waits_for_many(
+    request_: Message,
+) -> None:
+    story = Readers()
+    story.core.new_reads.time = lambda: 0.0
+    story.ask("greedy", request_, MANY)
+    story.ask("modest", request_)
+    assert story.answered().index(("modest", OK)) <= 3 * READS_UNDER_WAY
+
+
+@pytest.mark.parametrize("name", ["short", "transaction"])
+def test_a_full_queue_refuses_only_clients_that_wait_in_it(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lanes, "QUEUED_BYTES", 10 * (lanes.CALL_BYTES + READS[name].ByteSize()))
+    story = Readers()
+    story.ask("early", SHORT)  # uses up the time
+    story.answered()
+    for _ in range(2):
+        story.ask("greedy", READS[name], 15)
+        story.ask("modest", READS[name])
+        assert Counter(story.answered()) == {
+            ("greedy", OK): 10,
+            ("greedy", REQUEST_TOO_MANY_REQUESTS): 5,
+            ("modest", OK): 1,
+        }
+    assert story.core.new_reads.waiting.refused == 10
+
+
+@pytest.mark.parametrize("name", READS)
+def test_a_client_with_many_unread_answers_gets_more_once_it_reads(name: str) -> None:
+    story = Readers()
+    story.client("slow").backed_up = True
+    story.ask("slow", READS[name], 3)
+    story.ask("other", READS[name], 3)
+    story.run(1.0)
+    assert story.answers == [("other", OK)] * 3
+    story.client("slow").backed_up = False
+    assert story.answered()[3:] == [("slow", OK)] * 3
+
+
+@pytest.mark.parametrize("name", READS)
+def test_nothing_is_read_or_kept_for_a_client_that_has_left(name: str) -> None:
+    story = Readers()
+    before, client = story.core.store.ranges, story.client("slow")
+    client.backed_up = True
+    story.ask("slow", READS[name], 3)
+    story.run(1.0)
+    for call in client.streams.values():
+        call.leave()
+    story.until(lambda: not story.core.new_reads.waiting.clients)
+    assert story.core.store.ranges == before
+
+
+def test_a_read_that_has_waited_fails_alone() -> None:
+    story = Readers()
+    future = RangeRequest(key=b"k", revision=10**9, serializable=True)
+    for request in (SHORT, future, in_txn(future), SHORT):
+        story.ask("client", request)
+    assert Counter(status for _, status in story.answered()) == {OK: 2, FUTURE_REV: 2}
+
+
+@pytest.mark.parametrize("name", ["long", "long transaction"])
+def test_a_snapshot_right_after_the_first_slice_ends_the_read(name: str) -> None:
+    """Its other slices would come from other data."""
+    story = Readers()
+    installs = iter((0, 1))  # the clock is read before a first slice and after it
+
+    def install_after_a_slice() -> float:
+        story.core.installs += next(installs)
+        return 0.0
+
+    story.core.new_reads.time = install_after_a_slice
+    story.ask("client", READS[name])
+    assert story.answered() == [("client", LEADER_CHANGED)]
