@@ -78,7 +78,7 @@ def test_scenario_14254_full_cluster_says_so_and_finds_the_way_out(small: Cluste
     small.wait_equal_hashes()
     # Disarmed without a defragmentation, it lasts until the next costly request.
     assert "NOSPACE" in ok(small.etcdctl("alarm", "disarm"))
-    assert alarmed(small, 0) == set()
+    assert alarmed(small, follower) == set()
     with pytest.raises(grpc.RpcError) as caught:
         small.client(follower).put(b"again", bytes(VALUE))
     assert caught.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
