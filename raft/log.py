@@ -274,6 +274,10 @@ class Log:
         assert index <= self.handed_index, (index, self.handed_index)
         self.applied_index = max(self.applied_index, index)
 
+    def put_back(self) -> None:
+        """Take back the entries that were handed out, but not applied."""
+        self.handed_index = self.applied_index
+
     def compact(self, index: int) -> None:
         """Drop the entries up to `index`, which must be applied. Does nothing if they are gone."""
         assert index <= self.applied_index, (index, self.applied_index)

@@ -213,7 +213,7 @@ class Ready:
     2. Send `messages` at once. Send `messages_after` when `token` is durable (or the previous
        token, if `token` is 0).
     3. Apply `committed`: call `apply_conf_change` for each conf change, then `applied_to`. Finish
-       this before stepping the next message.
+       this before stepping the next message, or `put_back` the rest.
     """
 
     token: int = 0

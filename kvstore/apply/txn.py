@@ -31,7 +31,7 @@ from kvstore.errors import EtcdError
 from kvstore.mvcc.index import KeyRecord
 from kvstore.mvcc.keyvalue import length_delimited, varint
 from kvstore.mvcc.range import Room, interval, range_steps
-from kvstore.mvcc.steps import Steps, drain
+from kvstore.mvcc.steps import SLICE_BYTES, Steps, drain
 from kvstore.mvcc.store import Store, WriteTxn
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
@@ -129,14 +129,18 @@ def read_only_txn_steps(store: Store, request: TxnRequest) -> Steps[Answer]:
     for op in plan.ops:
         if 0 < op.request_range.revision < lowest:
             lowest = op.request_range.revision
-    responses, room = [], Room(MAX_ANSWER_BYTES)
+    responses, room, size = [], Room(MAX_ANSWER_BYTES), 0
     with store.pinned(lowest):
         for op in plan.ops:
+            if size >= SLICE_BYTES:
+                size = 0
+                yield
             found = yield from range_steps(store, op.request_range, now, room)
             body = _inner_header(now) + encode_range(found)
             responses.append(length_delimited(_RANGE, body))
-            if op.request_range.range_end:
-                yield
+            # Only the answer to a plain get shows how much was read for it.
+            plain = not (op.request_range.range_end or op.request_range.keys_only)
+            size += len(body) if plain else SLICE_BYTES
     return now, _txn_response(plan.succeeded, responses)
 
 

@@ -4,24 +4,31 @@ A request of 2 kB can make every member look at millions of keys. Compares decid
 all members evaluate them in one go. The member that the client called also reads the ranges of a
 writing transaction in one go. Nothing else runs on a member in that time, not even heartbeats.
 
-The estimate costs two bisections per interval. Applying does not use it, because members of
-different versions must agree there: whatever is in the log is carried out.
+Counting keys costs two bisections per interval; values must be read to know their size. Applying
+uses neither, because members of different versions must agree there: whatever is in the log is
+carried out.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Final
 
 from kvstore import errors
 from kvstore.errors import EtcdError
 from kvstore.mvcc.index import KeyIndex
-from kvstore.mvcc.range import interval, is_filtered
-from kvstore.pb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
+from kvstore.mvcc.range import in_key_order, interval, is_filtered
+from kvstore.mvcc.store import Store
+from kvstore.pb.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 
 MAX_TXN_KEYS: Final = 100_000
 """Maximum number of keys in all intervals of one transaction: 0.1 to 0.7 s of work. etcd has no
 such limit; a hundred sorted ranges over 20,000 keys block it for three seconds."""
+
+MAX_TXN_VALUE_BYTES: Final = 256 << 20
+"""Maximum size of the values that one transaction reads without returning them: 0.2 s of work."""
 
 
 def check_work(index: KeyIndex, request: TxnRequest, *, read_only: bool) -> None:
@@ -32,6 +39,34 @@ def check_work(index: KeyIndex, request: TxnRequest, *, read_only: bool) -> None
     """
     if _keys_of(index, request, read_only) > MAX_TXN_KEYS:
         raise EtcdError(errors.TOO_MANY_KEYS)
+
+
+def check_values(store: Store, request: TxnRequest, *, read_only: bool) -> None:
+    """Raise TOO_MANY_BYTES if the keys that `check_work` has allowed have too large values.
+
+    Values that are returned do not count: the size of the answer bounds them.
+    """
+    size = 0
+    for (key, range_end, keys), times in Counter(_unreturned(store, request, read_only)).items():
+        for live in islice(store.index.live.irange(*interval(key, range_end), (True, False)), keys):
+            size += times * len(store.get(live) or b"")
+            if size > MAX_TXN_VALUE_BYTES:
+                raise EtcdError(errors.TOO_MANY_BYTES)
+
+
+def _unreturned(
+    store: Store, request: TxnRequest, read_only: bool
+) -> Iterator[tuple[bytes, bytes, int | None]]:
+    """Yield (key, range end, number of keys or None for all) where values are read in one go."""
+    for compare in request.compare:
+        if compare.target in (Compare.VALUE, Compare.LEASE):
+            yield compare.key, compare.range_end, None
+    for op in () if read_only else (*request.success, *request.failure):
+        read = op.request_range
+        if read.keys_only or read.sort_target == RangeRequest.VALUE:
+            yield read.key, read.range_end, _keys_of_range(store.index, read)
+        elif op.HasField("request_txn"):
+            yield from _unreturned(store, op.request_txn, read_only=False)
 
 
 def _keys_of(index: KeyIndex, request: TxnRequest, read_only: bool) -> int:
@@ -63,6 +98,6 @@ def _keys_of_range(index: KeyIndex, request: RangeRequest) -> int:
         keys += index.count_dead(start, end)
     elif request.count_only and not is_filtered(request):
         keys = 0
-    elif request.limit > 0 and request.sort_order == RangeRequest.NONE and not is_filtered(request):
+    elif request.limit > 0 and in_key_order(request) and not is_filtered(request):
         keys = min(keys, request.limit)
     return keys

@@ -260,6 +260,9 @@ class GrpcRouter:
                 serve = partial(self._serve, method, call, body, final=True)
                 self._serve_after(news, method, call, serve)
                 result = None
+            elif method.ration is not None:
+                self._serve_in_turn(method, call, partial(self._serve, method, call, body))
+                result = None
             else:
                 result = self._serve(method, call, body)
         except Exception as error:
@@ -301,6 +304,12 @@ class GrpcRouter:
             if needed and error is not None:
                 call.fail(error)
                 return
+            self._serve_in_turn(method, call, serve)
+
+        news.add_done_callback(go_on)
+
+    def _serve_in_turn(self, method: Method, call: Call, serve: Callable[[], Outcome]) -> None:
+        def go_on() -> None:
             try:
                 result = serve()
             except Exception as error:
@@ -308,7 +317,10 @@ class GrpcRouter:
             else:
                 self._settle(method, call, result)
 
-        news.add_done_callback(go_on)
+        if method.ration is None:
+            go_on()
+        else:
+            method.ration(call, go_on)
 
     def _serve(self, method: Method, call: Call, body: bytes, *, final: bool = False) -> Outcome:
         """Parse a request, check it, and pass it to its handler. `final`: see `_admit`."""

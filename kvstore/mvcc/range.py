@@ -99,7 +99,7 @@ def range_steps(
         if request.count_only:
             count = yield from _count(store, start, end, at)
             return Range([], False, count, revision)
-        if _natural_order(request) and not is_filtered(request):
+        if in_key_order(request) and not is_filtered(request):
             key_values, count = yield from _in_order(store, request, start, end, at, room)
         else:
             key_values, count = yield from _sorted(store, request, start, end, at, room)
@@ -197,7 +197,8 @@ def _check_readable(store: Store, at: int) -> None:
         raise EtcdError(errors.COMPACTED)
 
 
-def _natural_order(request: RangeRequest) -> bool:
+def in_key_order(request: RangeRequest) -> bool:
+    """Return whether a range needs no sorting."""
     if request.sort_target == RangeRequest.KEY:
         return request.sort_order != RangeRequest.DESCEND
     return False

@@ -6,7 +6,7 @@ generator to its end with `drain`. Closing a generator early releases what it pi
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import TypeVar
 
 Result = TypeVar("Result")
@@ -17,6 +17,12 @@ SLICE_KEYS = 1000
 
 SLICE_BYTES = 1 << 20
 """Bytes of values after which a slice ends early."""
+
+
+def in_one_slice(work: Callable[[], Result]) -> Steps[Result]:
+    """Turn a function into steps."""
+    yield from ()
+    return work()
 
 
 def drain(steps: Steps[Result]) -> Result:

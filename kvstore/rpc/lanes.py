@@ -6,8 +6,6 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
-from kvstore.errors import REQUEST_TOO_MANY_REQUESTS, EtcdError
-
 Item = TypeVar("Item")
 
 QUEUED_BYTES: Final = 256 << 20
@@ -22,25 +20,26 @@ class Lanes(Generic[Item]):
 
     Attributes:
         clients: the lanes that are not empty: (item, bytes), by `Call.client`.
-        refused: number of items that found no room.
     """
 
     def __init__(self) -> None:
         self.clients: dict[str, deque[tuple[Item, int]]] = {}
-        self.refused = 0
         self._order: deque[str] = deque()
         self._bytes = 0
 
+    def has_room(self, client: str, request_bytes: int) -> bool:
+        """Return whether a client may queue another item."""
+        return (
+            self._bytes + request_bytes + CALL_BYTES <= QUEUED_BYTES or client not in self.clients
+        )
+
     def add(self, client: str, item: Item, request_bytes: int) -> None:
-        """Queue an item. Raises EtcdError: REQUEST_TOO_MANY_REQUESTS."""
+        """Queue an item."""
         size = request_bytes + CALL_BYTES
         lane = self.clients.get(client)
         if lane is None:
             lane = self.clients[client] = deque()
             self._order.append(client)
-        elif self._bytes + size > QUEUED_BYTES:
-            self.refused += 1
-            raise EtcdError(REQUEST_TOO_MANY_REQUESTS)
         lane.append((item, size))
         self._bytes += size
 

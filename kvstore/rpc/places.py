@@ -37,7 +37,6 @@ from kvstore.mvcc.creation import created, last_created_before_steps, modified
 from kvstore.mvcc.keyvalue import length_delimited
 from kvstore.node.request import Kind
 from kvstore.pb import kv_pb2, rpc_pb2
-from kvstore.rpc import slices
 from kvstore.rpc.core import Core
 
 RETRY_S = 0.2
@@ -240,17 +239,20 @@ class Places:
                 outcome.cancel()
 
     async def _removable(self, place: Place) -> bool:
-        claim, store = place.claim, self._core.store
-        if claim.calls or claim.granted or modified(store, place.key) != claim.written:
-            return False
-        if not claim.found_first:
-            return bool(claim.written)
-        interval = interval_of(place.name)
-        older = await slices.search(
-            self._core,
-            lambda: last_created_before_steps(store, *interval, created(store, place.key)),
-        )
-        return older is not None
+        claim, store, older = place.claim, self._core.store, b""
+        find = partial(last_created_before_steps, store, *interval_of(place.name))
+        while not (claim.calls or claim.granted) and modified(store, place.key) == claim.written:
+            if not claim.found_first:
+                return bool(claim.written)
+            revision = created(store, place.key)
+            if 0 < created(store, older) < revision:
+                return True
+            # Anything may happen during the search, so all of the above is checked once more.
+            found = await self._core.reader.search(None, partial(find, revision))
+            if found is None:
+                break
+            older = found
+        return False
 
     async def _insist(self, kind: Kind, body: bytes) -> None:
         """Propose until it is carried out: a leftover key would block everyone queued after it."""

@@ -175,7 +175,7 @@ class MemberSnapshots:
         core.cluster.restore(self._backend)
         core.member.applier.alarms.restore(self._backend)
         core.member.applier.users.restore(self._backend)
-        core.installs += 1
+        core.reader.installs += 1
         self.on_installed()
 
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.apply.work import MAX_TXN_KEYS, check_work
-from kvstore.errors import TOO_MANY_KEYS, EtcdError
+from kvstore.apply.work import MAX_TXN_KEYS, MAX_TXN_VALUE_BYTES, check_values, check_work
+from kvstore.errors import TOO_MANY_BYTES, TOO_MANY_KEYS, EtcdError
 from kvstore.mvcc.index import KeyIndex
 from kvstore.pb.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
+from kvstore.storage.backend.memory import MemoryBackend
+from tests.mvcc.kv_member import KvMember
 
 KEYS = 1000
 FITS = MAX_TXN_KEYS // KEYS
@@ -62,3 +64,32 @@ def test_reads_in_slices_count_by_their_compares(index: KeyIndex) -> None:
     assert not refused(index, request, read_only=True)
     request.compare.extend([Compare(key=b"k", range_end=b"l")] * (FITS + 1))
     assert refused(index, request, read_only=True)
+
+
+def test_a_sort_target_alone_makes_a_range_look_at_all_keys(index: KeyIndex) -> None:
+    sort = read(limit=1, sort_target=RangeRequest.MOD)
+    assert refused(index, TxnRequest(success=[sort] * (FITS + 1)))
+
+
+BY_VALUE = TxnRequest(compare=[Compare(key=b"k", range_end=b"l", target=Compare.VALUE)])
+
+
+@pytest.mark.parametrize(
+    "once",
+    [
+        BY_VALUE,
+        TxnRequest(compare=[Compare(key=b"k", target=Compare.LEASE)]),
+        TxnRequest(failure=[RequestOp(request_txn=BY_VALUE)]),
+        TxnRequest(success=[read(keys_only=True)]),
+        TxnRequest(success=[read(limit=1, sort_target=RangeRequest.VALUE)]),
+    ],
+)
+def test_values_that_are_read_and_not_returned_count_by_their_size(once: TxnRequest) -> None:
+    member = KvMember(lambda _: MemoryBackend())
+    member.put(b"k", bytes(MAX_TXN_VALUE_BYTES // 100))
+    request = TxnRequest.FromString(once.SerializeToString() * 99)
+    check_values(member.store, request, read_only=False)
+    request.MergeFrom(once)
+    with pytest.raises(EtcdError) as caught:
+        check_values(member.store, request, read_only=False)
+    assert caught.value.status is TOO_MANY_BYTES

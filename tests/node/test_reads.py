@@ -6,8 +6,10 @@ import pytest
 
 from kvstore.errors import TIMEOUT, Status
 from kvstore.node import reads as module
-from kvstore.node.member import Limits
+from kvstore.node.member import APPLYING_S, Limits
 from kvstore.node.reads import SERVED_BETWEEN_LOOKS, ReadQueue
+from kvstore.node.request import Kind
+from kvstore.pb.rpc_pb2 import PutRequest
 from kvstore.storage.backend.memory import MemoryBackend
 from tests.node.single import Single
 
@@ -70,3 +72,21 @@ def test_long_answers_leave_in_several_turns() -> None:
         single._due.pop(0)()
         seen.append(len(answers))
     assert seen == [SERVED_BETWEEN_LOOKS, 2 * SERVED_BETWEEN_LOOKS, 3 * SERVED_BETWEEN_LOOKS]
+
+
+def test_slow_entries_are_applied_in_several_turns_and_a_read_waits_for_all() -> None:
+    single = Single(MemoryBackend(), Limits())
+    member, store = single.member, single.member.applier.store
+    member.reads.time = lambda: store.revision * 2 * APPLYING_S
+    read_at: list[int] = []
+
+    def read(_: object) -> None:
+        member.read_index(lambda _: read_at.append(store.revision))
+
+    for _ in range(3):
+        member.propose(Kind.PUT, PutRequest(key=b"k", prev_kv=True).SerializeToString(), read)
+    seen = {store.revision}
+    while single._due:
+        single._due.pop(0)()
+        seen.add(store.revision)
+    assert (seen, read_at) == ({1, 2, 3, 4}, [4, 4, 4])

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from itertools import pairwise
 from select import select
 from typing import cast
 from urllib.request import urlopen
@@ -14,8 +13,6 @@ import pytest
 from h2.errors import ErrorCodes
 from h2.events import ConnectionTerminated, PingAckReceived
 from h2.settings import SettingCodes
-from hypothesis import given
-from hypothesis import strategies as st
 
 from kvstore.front.calls import Call, Deadlines
 from kvstore.front.http1 import IGNORED_BYTES, UNREAD_BYTES
@@ -24,13 +21,6 @@ from kvstore.front.turnstile import TASKS_A_TURN, Turnstile
 from kvstore.http2.sending import CONNECTION_WINDOW
 from kvstore.mvcc import fields
 from kvstore.mvcc.fields import Fields
-from kvstore.rpc.long_reads import (
-    LONG_TURN_S,
-    READS_UNDER_WAY,
-    SLICES_A_TURN,
-    WAITING_CLIENTS,
-    LongReads,
-)
 from tests.rpc.harness import SERVICE, WAIT_S, Put, RawClient, Running, frame, put
 
 GET = b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n"
@@ -267,70 +257,6 @@ def test_answers_leave_though_another_connection_fails(caplog: pytest.LogCapture
     assert "a connection has failed" in caplog.text
 
 
-def test_long_reads_take_turns() -> None:
-    async def story() -> None:
-        reads = LongReads(asyncio.get_running_loop())
-        read = [0] * 10
-
-        async def one(number: int) -> None:
-            for _ in range(4):
-                await reads.turn()
-                read[number] += 1
-
-        running = [asyncio.ensure_future(one(number)) for number in range(len(read))]
-        before = 0
-        while not all(task.done() for task in running):
-            await asyncio.sleep(0)
-            assert sum(read) - before <= SLICES_A_TURN
-            assert max(read) - min(read) <= 1
-            before = sum(read)
-        assert sum(read) == 40
-
-    asyncio.run(story())
-
-
-class Clock(asyncio.SelectorEventLoop):
-    """An event loop whose time is set by the test."""
-
-    now = 0.0
-
-    def time(self) -> float:
-        return self.now
-
-
-@pytest.mark.parametrize(
-    ("slice_s", "turns"),
-    [(0.0, [SLICES_A_TURN, SLICES_A_TURN, 1]), (2 * LONG_TURN_S, [SLICES_A_TURN, 1, 1, 1, 1, 1])],
-)
-def test_after_a_long_turn_the_next_one_has_a_single_slice(
-    slice_s: float, turns: list[int]
-) -> None:
-    """Slices of large values take much longer than others."""
-
-    async def story(loop: Clock) -> None:
-        reads = LongReads(loop)
-        read = 0
-
-        async def one() -> None:
-            nonlocal read
-            await reads.turn()
-            read += 1
-            loop.now += slice_s
-
-        running = [asyncio.ensure_future(one()) for _ in range(sum(turns))]
-        seen = [0]
-        while not all(task.done() for task in running):
-            await asyncio.sleep(0)
-            seen.append(read)
-        assert [after - before for before, after in pairwise(seen) if after > before] == turns
-
-    loop = Clock()
-    try:
-        loop.run_until_complete(story(loop))
-    finally:
-        loop.close()
-
-
 def test_tasks_that_are_ready_together_go_on_a_few_in_a_turn() -> None:
     async def story() -> None:
         turnstile = Turnstile()
@@ -348,68 +274,6 @@ def test_tasks_that_are_ready_together_go_on_a_few_in_a_turn() -> None:
             assert len(went_on) - before <= TASKS_A_TURN
             before = len(went_on)
         assert went_on == [n for n in range(3 * TASKS_A_TURN) if n != TASKS_A_TURN]
-
-    asyncio.run(story())
-
-
-def test_only_some_long_reads_are_under_way_at_a_time() -> None:
-    """Each holds what it has read so far."""
-
-    async def story() -> None:
-        reads = LongReads(asyncio.get_running_loop())
-        under_way = most = 0
-
-        async def one() -> None:
-            nonlocal under_way, most
-            async with reads.place("client", 0):
-                under_way += 1
-                most = max(most, under_way)
-                await reads.turn()
-                under_way -= 1
-
-        await asyncio.gather(*(one() for _ in range(3 * READS_UNDER_WAY)))
-        assert (most, reads.crowded("client")) == (READS_UNDER_WAY, False)
-
-    asyncio.run(story())
-
-
-def test_only_so_many_clients_wait_for_a_place_with_a_first_slice() -> None:
-    async def story() -> None:
-        reads = LongReads(asyncio.get_running_loop())
-        begun = []
-
-        async def one(client: str) -> None:
-            if not reads.crowded(client):
-                begun.append(client)
-            async with reads.place(client, 0):
-                await reads.turn()
-
-        await asyncio.gather(*map(one, ["greedy"] * 100 + [str(n) for n in range(100)]))
-        assert begun.count("greedy") == READS_UNDER_WAY + 1
-        assert len(set(begun)) == WAITING_CLIENTS
-
-    asyncio.run(story())
-
-
-@given(st.lists(st.integers(0, 3 * READS_UNDER_WAY - 1) | st.none()))
-def test_no_place_is_lost_whenever_reads_are_given_up(events: list[int | None]) -> None:
-    """An event is the number of a read whose client leaves, or a turn of the event loop."""
-
-    async def story() -> None:
-        reads = LongReads(asyncio.get_running_loop())
-
-        async def one(client: str) -> None:
-            async with reads.place(client, 0):
-                await reads.turn()
-
-        running = [asyncio.ensure_future(one(str(n % 3))) for n in range(3 * READS_UNDER_WAY)]
-        for event in events:
-            if event is None:
-                await asyncio.sleep(0)
-            else:
-                running[event].cancel()
-        await asyncio.wait(running, timeout=WAIT_S)
-        assert (reads._places, reads.unplaced.clients) == (READS_UNDER_WAY, {})
 
     asyncio.run(story())
 

@@ -10,14 +10,30 @@ import pytest
 from google.protobuf.message import Message
 
 from jepsen.sim.rpc import OK
-from kvstore.errors import FUTURE_REV, LEADER_CHANGED, REQUEST_TOO_MANY_REQUESTS, Status
+from kvstore.apply.operations import apply_delete_range
+from kvstore.auth.checks import RULES
+from kvstore.errors import (
+    ELECTION_NO_LEADER,
+    FUTURE_REV,
+    REQUEST_TOO_MANY_REQUESTS,
+    Status,
+)
 from kvstore.front.calls import Call, Plan
 from kvstore.mvcc.steps import SLICE_KEYS
-from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
+from kvstore.pb.election_pb2 import LeaderRequest
+from kvstore.pb.rpc_pb2 import (
+    DeleteRangeRequest,
+    HashKVRequest,
+    LeaseLeasesRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
 from kvstore.rpc import lanes
 from kvstore.rpc.kv import QUICK_BYTES
-from kvstore.rpc.long_reads import READS_UNDER_WAY
-from kvstore.rpc.new_reads import READING_S
+from kvstore.rpc.reader import PLACES_OF_A_CLIENT, READING_S
+from kvstore.rpcs import find_rpc
 from tests.sim.test_requests import Story
 
 MANY = 100
@@ -36,6 +52,8 @@ READS: dict[str, Message] = {
     "large value": RangeRequest(key=b"z", serializable=True),
     "transaction": in_txn(SHORT),
     "long transaction": in_txn(LONG),
+    "leases": LeaseLeasesRequest(),
+    "hash": HashKVRequest(),
 }
 
 
@@ -70,10 +88,10 @@ class Readers(Story):
         for request in (PutRequest(key=b"z", value=bytes(QUICK_BYTES)), READS["large value"]):
             self.ask("writer", request)
             assert self.answered() == [("writer", OK)]
-        self.core.new_reads.time = itertools.count(0.0, 2 * READING_S).__next__
+        self.core.reader.time = itertools.count(0.0, 2 * READING_S).__next__
 
     def ask(self, client: str, request: Message, times: int = 1) -> None:
-        path = "/etcdserverpb.KV/" + type(request).__name__.removesuffix("Request")
+        path = next(path for path in RULES if find_rpc(path[1:]).request is type(request))
         router, caller = self.leader.parts.router, self.client(client)
         plan = router.plan(path, {})
         assert isinstance(plan, Plan)
@@ -100,7 +118,7 @@ def test_one_read_overtakes_the_many_of_another_client(name: str) -> None:
     story.ask("modest", READS[name])
     answers = story.answered()
     assert {status for _, status in answers} == {OK}
-    assert answers.index(("modest", OK)) <= 2 * READS_UNDER_WAY
+    assert answers.index(("modest", OK)) <= 2 * PLACES_OF_A_CLIENT
 
 
 @pytest.mark.parametrize("request_", [LONG, in_txn(LONG)], ids=["range", "transaction"])
@@ -108,29 +126,24 @@ def test_a_long_read_gets_the_next_place_beside_a_client_that_waits_for_many(
     request_: Message,
 ) -> None:
     story = Readers()
-    story.core.new_reads.time = lambda: 0.0
+    story.core.reader.time = lambda: 0.0
     story.ask("greedy", request_, MANY)
     story.ask("modest", request_)
-    assert story.answered().index(("modest", OK)) <= 3 * READS_UNDER_WAY
+    assert story.answered().index(("modest", OK)) <= 3 * PLACES_OF_A_CLIENT
 
 
-@pytest.mark.parametrize("name", ["short", "transaction"])
-def test_a_full_queue_refuses_only_clients_that_wait_in_it(
-    name: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(lanes, "QUEUED_BYTES", 10 * (lanes.CALL_BYTES + READS[name].ByteSize()))
+def test_a_full_queue_refuses_only_clients_that_wait_in_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lanes, "QUEUED_BYTES", 10 * (lanes.CALL_BYTES + SHORT.ByteSize()))
     story = Readers()
-    story.ask("early", SHORT)  # uses up the time
-    story.answered()
     for _ in range(2):
-        story.ask("greedy", READS[name], 15)
-        story.ask("modest", READS[name])
+        story.ask("greedy", SHORT, 16)  # the first one need not wait
+        story.ask("modest", SHORT)
         assert Counter(story.answered()) == {
-            ("greedy", OK): 10,
+            ("greedy", OK): 11,
             ("greedy", REQUEST_TOO_MANY_REQUESTS): 5,
             ("modest", OK): 1,
         }
-    assert story.core.new_reads.waiting.refused == 10
+    assert story.core.reader.refused == 10
 
 
 @pytest.mark.parametrize("name", READS)
@@ -154,7 +167,7 @@ def test_nothing_is_read_or_kept_for_a_client_that_has_left(name: str) -> None:
     story.run(1.0)
     for call in client.streams.values():
         call.leave()
-    story.until(lambda: not story.core.new_reads.waiting.clients)
+    story.until(lambda: not story.core.reader._new.clients)
     assert story.core.store.ranges == before
 
 
@@ -166,16 +179,20 @@ def test_a_read_that_has_waited_fails_alone() -> None:
     assert Counter(status for _, status in story.answered()) == {OK: 2, FUTURE_REV: 2}
 
 
-@pytest.mark.parametrize("name", ["long", "long transaction"])
-def test_a_snapshot_right_after_the_first_slice_ends_the_read(name: str) -> None:
-    """Its other slices would come from other data."""
+def test_an_election_never_names_a_leader_that_went_while_its_read_waited() -> None:
+    """The search ends in one turn of the event loop, and its task goes on in a later one."""
     story = Readers()
-    installs = iter((0, 1))  # the clock is read before a first slice and after it
+    story.ask("writer", PutRequest(key=b"e/1"))
+    story.answered()
+    client, applier = story.client("slow"), story.leader.member.applier
+    client.backed_up = True
+    story.ask("slow", LeaderRequest(name=b"e"))
+    story.run(1.0)
 
-    def install_after_a_slice() -> float:
-        story.core.installs += next(installs)
+    def delete_after_the_search() -> float:
+        delete = DeleteRangeRequest(key=b"e/1")
+        story.core.loop.call_soon(apply_delete_range, applier.store, applier.lessor, delete)
         return 0.0
 
-    story.core.new_reads.time = install_after_a_slice
-    story.ask("client", READS[name])
-    assert story.answered() == [("client", LEADER_CHANGED)]
+    story.core.reader.time, client.backed_up = delete_after_the_search, False
+    assert story.answered()[0][1].message == ELECTION_NO_LEADER.message

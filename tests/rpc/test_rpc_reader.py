@@ -1,0 +1,105 @@
+"""The reader alone, with drawn reads: bounds hold in every turn, and every read ends once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, cast
+
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from kvstore.errors import LEADER_CHANGED
+from kvstore.front.calls import Call
+from kvstore.mvcc.steps import Steps
+from kvstore.rpc.reader import PLACES, PLACES_OF_A_CLIENT, READING_S, Reader
+
+ENDLESS = 10**9
+WAIT_S = 30.0
+
+
+class Desk:
+    """A reader whose every slice uses up its time."""
+
+    def __init__(self) -> None:
+        self.reader = Reader(asyncio.get_running_loop())
+        self.reader.time = lambda: self.slices * 2 * READING_S
+        self.slices = 0
+        self.open: Counter[str] = Counter()
+
+    def read(self, client: str, slices: int) -> asyncio.Future[int]:
+        call = Call(cast(Any, None), SimpleNamespace(peer=client), 0)
+        return self.reader.run(call, partial(self._steps, client, slices))
+
+    def _steps(self, client: str, slices: int) -> Steps[int]:
+        installs = self.reader.installs
+        self.open[client] += 1
+        try:
+            for number in range(slices):
+                if number:
+                    yield
+                assert self.reader.installs == installs, "it goes on in other data"
+                self.slices += 1
+            return slices
+        finally:
+            self.open[client] -= 1
+
+    async def turn(self) -> None:
+        before = self.slices
+        await asyncio.sleep(0)
+        assert self.slices - before <= 3  # one that gets a place, one that has one, and a new one
+        assert self.open.total() <= PLACES
+        assert max(self.open.values(), default=0) <= PLACES_OF_A_CLIENT
+
+
+@settings(max_examples=100, deadline=None)
+@example([(client, 30) for client in "abcd" * 6])
+@example([("a", 2), "install"])
+@given(
+    st.lists(
+        st.tuples(st.sampled_from("abcd"), st.integers(1, 30))
+        | st.integers(0, 100)
+        | st.sampled_from(["turn", "install"]),
+        min_size=20,
+    )
+)
+def test_every_read_ends_and_leaves_nothing(events: list[tuple[str, int] | int | str]) -> None:
+    """An event is a new read, the number of one that is given up, a snapshot, or a turn."""
+
+    async def story() -> None:
+        desk = Desk()
+        reads: list[tuple[Any, int]] = []
+        for event in events:
+            if isinstance(event, tuple):
+                reads.append((desk.read(*event), event[1]))
+            elif isinstance(event, int) and reads:
+                reads[event % len(reads)][0].cancel()
+            elif event == "install":
+                desk.reader.installs += 1
+            else:
+                await desk.turn()
+        while desk.open.total() or not all(read.done() for read, _ in reads):
+            await desk.turn()
+        for read, slices in reads:
+            if not read.cancelled():
+                error = read.exception()
+                assert error.status is LEADER_CHANGED if error else read.result() == slices
+
+    asyncio.run(asyncio.wait_for(story(), WAIT_S))
+
+
+def test_endless_reads_leave_places_to_other_clients_and_never_hold_up_short_ones() -> None:
+    async def story() -> None:
+        desk = Desk()
+        for _ in range(2 * PLACES):
+            desk.read("greedy", ENDLESS)
+        assert await desk.read("greedy", 1) == 1
+        assert await desk.read("modest", 10) == 10
+        for client in range(PLACES):
+            desk.read(str(client), ENDLESS)
+        assert await desk.read("modest", 1) == 1
+        assert desk.open.total() == PLACES
+
+    asyncio.run(asyncio.wait_for(story(), WAIT_S))
