@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from kvstore.errors import Code
-from kvstore.gateway.app import JSON_PER_BYTE
+from kvstore.gateway.app import CALLS_OF_A_CONNECTION, JSON_PER_BYTE
 from kvstore.gateway.convert import THREAD_BYTES
 from tests.gateway.server import MAX_RECV_BYTES, WAIT_S, Running, raw
 from tests.rpc.harness import RawClient
@@ -262,3 +262,16 @@ def test_a_unary_call_that_waits_ends_with_its_client(server: Running) -> None:
         connection.post("/v3/lock/lock", b'{"name":"YQ=="}')
         server.await_seen("started")
     server.await_seen("cancelled")
+
+
+def test_calls_of_one_connection_are_served_some_at_a_time_but_locks_at_once() -> None:
+    """A lock may wait for a later call of the same client."""
+    with Running() as server, RawClient(server.port) as client:
+        for path in [*["/v3/kv/compaction"] * (CALLS_OF_A_CONNECTION + 1), "/v3/lock/lock"]:
+            client.data(client.open(path, content_type="application/json"), b"{}", end=True)
+        for _ in range(CALLS_OF_A_CONNECTION + 1):
+            server.await_seen("started")
+        assert server.router.methods["/etcdserverpb.KV/Compact"].started == CALLS_OF_A_CONNECTION
+        assert ask(server, "/v3/kv/put", {})[0] == 200
+        client.reset(1)
+        assert {server.service.seen.get(timeout=WAIT_S) for _ in "12"} == {"cancelled", "started"}
