@@ -27,10 +27,12 @@ class Desk:
         self.reader = Reader(asyncio.get_running_loop())
         self.reader.time = lambda: self.slices * 2 * READING_S
         self.slices = 0
+        self.callers: dict[str, SimpleNamespace] = {}
         self.open: Counter[str] = Counter()
 
     def read(self, client: str, slices: int) -> asyncio.Future[int]:
-        call = Call(cast(Any, None), SimpleNamespace(peer=client), 0)
+        caller = self.callers.setdefault(client, SimpleNamespace(peer=client))
+        call = Call(cast(Any, None), caller, 0)
         return self.reader.run(call, partial(self._steps, client, slices))
 
     def _steps(self, client: str, slices: int) -> Steps[int]:
@@ -101,5 +103,20 @@ def test_endless_reads_leave_places_to_other_clients_and_never_hold_up_short_one
             desk.read(str(client), ENDLESS)
         assert await desk.read("modest", 1) == 1
         assert desk.open.total() == PLACES
+
+    asyncio.run(asyncio.wait_for(story(), WAIT_S))
+
+
+def test_a_client_with_many_unread_answers_gets_no_further_place() -> None:
+    async def story() -> None:
+        desk = Desk()
+        reads = [desk.read("slow", 50) for _ in range(PLACES)]
+        await desk.read("slow", 1)  # all have had a first slice
+        desk.callers["slow"].backed_up = True
+        await desk.read("other", 1000)
+        assert sum(read.done() for read in reads) == PLACES_OF_A_CLIENT
+        assert not desk.open.total()
+        desk.callers["slow"].backed_up = False
+        assert await asyncio.gather(*reads) == [50] * PLACES
 
     asyncio.run(asyncio.wait_for(story(), WAIT_S))

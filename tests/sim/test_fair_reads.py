@@ -16,6 +16,7 @@ from kvstore.errors import (
     ELECTION_NO_LEADER,
     FUTURE_REV,
     REQUEST_TOO_MANY_REQUESTS,
+    USER_EMPTY,
     Status,
 )
 from kvstore.front.calls import Call, Plan
@@ -35,6 +36,7 @@ from kvstore.rpc.kv import QUICK_BYTES
 from kvstore.rpc.reader import PLACES_OF_A_CLIENT, READING_S
 from kvstore.rpcs import find_rpc
 from tests.sim.test_requests import Story
+from tests.sim.test_users import change
 
 MANY = 100
 
@@ -196,3 +198,18 @@ def test_an_election_never_names_a_leader_that_went_while_its_read_waited() -> N
 
     story.core.reader.time, client.backed_up = delete_after_the_search, False
     assert story.answered()[0][1].message == ELECTION_NO_LEADER.message
+
+
+@pytest.mark.parametrize("name", ["long", "long transaction"])
+def test_a_long_read_ends_by_the_newest_rules(name: str) -> None:
+    """Authentication is enabled between two of its slices."""
+    story = Readers()
+    reader = story.core.reader
+    reader.time, reader._left_s, reader._due = lambda: 0.0, READING_S, True  # no further turn
+    story.ask("stranger", READS[name])
+    story.until(lambda: bool(reader._placed))
+    change(story, "UserAdd", name="root", hashedPassword="unused")
+    change(story, "UserGrantRole", user="root", role="root")
+    change(story, "AuthEnable")
+    story.core.loop.call_soon(reader._next)
+    assert story.answered() == [("stranger", USER_EMPTY)]
