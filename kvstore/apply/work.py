@@ -11,8 +11,7 @@ carried out.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
@@ -46,27 +45,54 @@ def check_values(store: Store, request: TxnRequest, *, read_only: bool) -> None:
 
     Values that are returned do not count: the size of the answer bounds them.
     """
-    size = 0
-    for (key, range_end, keys), times in Counter(_unreturned(store, request, read_only)).items():
-        for live in islice(store.index.live.irange(*interval(key, range_end), (True, False)), keys):
-            size += times * len(store.get(live) or b"")
-            if size > MAX_TXN_VALUE_BYTES:
+    values = _Values(store)
+    values.add_compares(request)
+    if not read_only:
+        values.add_branches(request)
+
+
+class _Values:
+    """Sums up the values on the costliest path of a transaction, and stops at the limit."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._sizes: dict[bytes, int] = {}
+        self._sum = 0
+        self._looked_at = 0
+        """Keys on all paths. Nested transactions have many more than the costliest one."""
+
+    def add_compares(self, request: TxnRequest) -> None:
+        for compare in request.compare:
+            if compare.target in (Compare.VALUE, Compare.LEASE):
+                self._add(compare, 0)
+
+    def add_branches(self, request: TxnRequest) -> None:
+        before = most = self._sum
+        for branch in (request.success, request.failure):
+            self._sum = before
+            for op in branch:
+                read = op.request_range
+                if op.HasField("request_txn"):
+                    self.add_compares(op.request_txn)
+                    self.add_branches(op.request_txn)
+                elif read.sort_target == RangeRequest.VALUE and not read.count_only:
+                    self._add(read, 0)
+                elif read.keys_only and not read.count_only:
+                    self._add(read, read.limit)
+            most = max(most, self._sum)
+        self._sum = most
+
+    def _add(self, where: Compare | RangeRequest, limit: int) -> None:
+        keys = self._store.index.live.irange(*interval(where.key, where.range_end), (True, False))
+        for key in islice(keys, limit if limit > 0 else None):
+            if key not in self._sizes:
+                self._sizes[key] = len(self._store.get(key) or b"")
+            self._sum += self._sizes[key]
+            self._looked_at += 1
+            if self._sum > MAX_TXN_VALUE_BYTES:
                 raise EtcdError(errors.TOO_MANY_BYTES)
-
-
-def _unreturned(
-    store: Store, request: TxnRequest, read_only: bool
-) -> Iterator[tuple[bytes, bytes, int | None]]:
-    """Yield (key, range end, number of keys or None for all) where values are read in one go."""
-    for compare in request.compare:
-        if compare.target in (Compare.VALUE, Compare.LEASE):
-            yield compare.key, compare.range_end, None
-    for op in () if read_only else (*request.success, *request.failure):
-        read = op.request_range
-        if read.keys_only or read.sort_target == RangeRequest.VALUE:
-            yield read.key, read.range_end, _keys_of_range(store.index, read)
-        elif op.HasField("request_txn"):
-            yield from _unreturned(store, op.request_txn, read_only=False)
+            if self._looked_at > 2 * MAX_TXN_KEYS:
+                raise EtcdError(errors.TOO_MANY_KEYS)
 
 
 def _keys_of(index: KeyIndex, request: TxnRequest, read_only: bool) -> int:

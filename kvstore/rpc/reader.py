@@ -28,6 +28,10 @@ Result = TypeVar("Result")
 READING_S: Final = 0.002
 """Time for slices after which other events come first, seconds."""
 
+SHARE: Final = 0.25
+LONGEST_READING_S: Final = 0.02
+"""If other events take long, slices get a share of that time instead, up to so many seconds."""
+
 PLACES: Final = 12
 PLACES_OF_A_CLIENT: Final = 4
 """Reads of several slices that are under way at the same time."""
@@ -81,6 +85,7 @@ class Reader:
         self._left_s = READING_S
         """Renewed only after a read had to wait, which saves a callback in every other turn."""
         self._due = False
+        self._due_since = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self, read: Read) -> None:
@@ -163,18 +168,21 @@ class Reader:
 
     def _go_on_soon(self) -> None:
         if not self._due:
-            self._due = True
+            self._due, self._due_since = True, self.time()
             self._loop.call_soon(self._next)
 
     def _next(self) -> None:
         """Give long reads their time, and then new ones theirs."""
-        self._due, self._left_s = False, READING_S
+        share_s = SHARE * (self.time() - self._due_since)
+        reading_s = min(max(share_s, READING_S), LONGEST_READING_S)
+        self._due, self._left_s = False, reading_s
         if self._timer is not None:
             self._timer.cancel()
         self._continue_long_reads()
-        self._left_s = READING_S
+        self._left_s = reading_s
         while self._left_s > 0 and self._new.advance(Read.is_welcome):
             self._begin(self._new.pop())
+        self._due_since = self.time()
         if self._left_s <= 0 or self._placed or self._unplaced.advance(self._has_place):
             self._go_on_soon()
         elif self._new.clients or self._unplaced.clients:

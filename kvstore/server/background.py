@@ -66,12 +66,18 @@ class Ticker:
         """Tick once per heartbeat interval until cancelled."""
         interval, core, loop = self._interval, self._core, self._core.loop
         due = loop.time() + interval
-        leaderless_since = loop.time()
+        leaderless_since = now = loop.time()
         while True:
             await asyncio.sleep(max(0.0, due - loop.time()))
-            now = loop.time()
+            before, now = now, loop.time()
             if now - due > interval:
                 self._late(now - due)
+            if core.member.overtime:
+                # Renewals wait until all is applied, so the leases' clock stands still meanwhile.
+                core.lessor.extend(now - before)
+            elif now - due > core.election_s:
+                # By now the others may have a new leader, which extends the leases too (LSE-21).
+                core.lessor.extend(now - due)
             # After a stall, drop the missed ticks: a paused member would not have ticked either.
             due = max(due + interval, now + interval / 2)
             core.member.tick(now)
@@ -84,7 +90,7 @@ class Ticker:
             self._membership.tick(now)
 
     def _late(self, late_s: float) -> None:
-        """Report late heartbeats; extend leases if followers may have elected a new leader."""
+        """Report late heartbeats."""
         core = self._core
         if not core.member.is_leader:
             return
@@ -94,9 +100,6 @@ class Ticker:
             "exceeded-duration": f"{late_s * 1000:.0f}ms",
         }
         log.warning("leader failed to send out heartbeats on time", extra=fields)
-        if late_s > core.election_s:
-            # By now the other members may have a new leader, which extends the leases too (LSE-21).
-            core.lessor.extend(late_s)
 
 
 async def catch_up_forever(hub: WatchHub, behind: asyncio.Event) -> None:

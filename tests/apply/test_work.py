@@ -93,3 +93,28 @@ def test_values_that_are_read_and_not_returned_count_by_their_size(once: TxnRequ
     with pytest.raises(EtcdError) as caught:
         check_values(member.store, request, read_only=False)
     assert caught.value.status is TOO_MANY_BYTES
+
+
+def test_values_count_only_where_they_are_read() -> None:
+    member = KvMember(lambda _: MemoryBackend())
+    for key in (b"k1", b"k2"):
+        member.put(key, bytes(MAX_TXN_VALUE_BYTES // 100))
+    first = read(keys_only=True, limit=1, sort_target=RangeRequest.CREATE)
+    request = TxnRequest(success=[first] * 99, failure=[first] * 99)
+    check_values(member.store, request, read_only=False)
+    request.failure.append(first)
+    check_values(member.store, request, read_only=True)
+    with pytest.raises(EtcdError, match="too many bytes"):
+        check_values(member.store, request, read_only=False)
+
+
+def test_the_check_of_values_is_bounded_however_many_paths_there_are() -> None:
+    member = KvMember(lambda _: MemoryBackend())
+    for number in range(KEYS):
+        member.put(b"k%04d" % number)
+    reads = [read(keys_only=True)] * FITS
+    nested = TxnRequest(success=reads, failure=reads)
+    request = TxnRequest(success=reads, failure=[RequestOp(request_txn=nested)])
+    assert not refused(member.store.index, request)
+    with pytest.raises(EtcdError, match="too many keys"):
+        check_values(member.store, request, read_only=False)

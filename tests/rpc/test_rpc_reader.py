@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from kvstore.errors import LEADER_CHANGED
 from kvstore.front.calls import Call
 from kvstore.mvcc.steps import Steps
-from kvstore.rpc.reader import PLACES, PLACES_OF_A_CLIENT, READING_S, Reader
+from kvstore.rpc.reader import LONGEST_READING_S, PLACES, PLACES_OF_A_CLIENT, READING_S, Reader
 
 ENDLESS = 10**9
 WAIT_S = 30.0
@@ -25,8 +25,9 @@ class Desk:
 
     def __init__(self) -> None:
         self.reader = Reader(asyncio.get_running_loop())
-        self.reader.time = lambda: self.slices * 2 * READING_S
+        self.reader.time = lambda: self.slices * 2 * READING_S + self.others_s
         self.slices = 0
+        self.others_s = 0.0
         self.callers: dict[str, SimpleNamespace] = {}
         self.open: Counter[str] = Counter()
 
@@ -120,3 +121,15 @@ def test_a_client_with_many_unread_answers_gets_no_further_place() -> None:
         assert await asyncio.gather(*reads) == [50] * PLACES
 
     asyncio.run(asyncio.wait_for(story(), WAIT_S))
+
+
+def test_reads_get_more_time_when_other_events_take_long() -> None:
+    async def story() -> None:
+        desk = Desk()
+        reads = [desk.read("client", 1) for _ in range(100)]
+        desk.others_s = 1.0
+        await asyncio.sleep(0)
+        assert 0 <= desk.slices - 1 - round(LONGEST_READING_S / (2 * READING_S)) <= 1
+        await asyncio.gather(*reads)
+
+    asyncio.run(story())

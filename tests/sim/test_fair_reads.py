@@ -193,7 +193,8 @@ def test_an_election_never_names_a_leader_that_went_while_its_read_waited() -> N
 
     def delete_after_the_search() -> float:
         delete = DeleteRangeRequest(key=b"e/1")
-        story.core.loop.call_soon(apply_delete_range, applier.store, applier.lessor, delete)
+        if not story.core.reader._new.clients:
+            story.core.loop.call_soon(apply_delete_range, applier.store, applier.lessor, delete)
         return 0.0
 
     story.core.reader.time, client.backed_up = delete_after_the_search, False
