@@ -1,4 +1,4 @@
-"""A queue with a lane for each client, so that one who asks for much delays mostly itself."""
+"""A queue with one lane per client, so that a busy client mostly delays its own requests."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ QUEUED_BYTES: Final = 256 << 20
 """Memory for the requests in all lanes. Beyond it, only clients with an empty lane may join."""
 
 CALL_BYTES: Final = 2048
-"""What a waiting call counts in addition to its request."""
+"""Estimated memory of a waiting call, not counting its request."""
 
 
 class Lanes(Generic[Item]):
