@@ -1,8 +1,8 @@
-"""Makes docs/conformance.md: how etcd behaves, and which test shows it here.
+"""Makes docs/reference/conformance.md: how etcd behaves, and which test shows it here.
 
 A test shows an item by naming it in its docstring (``"MNT-13, 15: ..."`` or ``"MNT-05..08"``); the
 sources are read for that, so no test has to run. Items without a test, and those that differ from
-etcd on purpose, have a reason in ``notes.tsv``; unimplemented flags have theirs in the flag table.
+etcd on purpose, have a reason in ``notes.tsv``.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
 TESTS = ROOT / "tests"
-DOCUMENT = ROOT / "docs" / "conformance.md"
+DOCUMENT = ROOT / "docs" / "reference" / "conformance.md"
 
 _HEAD = """\
 # Conformance
@@ -128,15 +128,6 @@ def unexplained() -> list[str]:
     ]
 
 
-def flag_reasons() -> list[tuple[str, str]]:
-    """Flags and subcommands of etcd that this server does not implement, with the reason."""
-    from kvstore.cli.flag_table import FLAGS
-    from kvstore.cli.main import NOT_HERE
-
-    flags = [(f"--{flag.name}", flag.reason) for flag in FLAGS if flag.reason]
-    return flags + [(f"etcd {command}", reason) for command, reason in NOT_HERE.items()]
-
-
 def metric_reasons() -> list[tuple[str, str]]:
     """Metrics of etcd that this server does not expose, with the reason."""
     from kvstore.server.metric_table import NOT_EXPOSED
@@ -154,9 +145,7 @@ def render() -> str:
         for item in items().values():
             if item.name.startswith(section):
                 lines += _entry(item, tests.get(item.name, []), known.get(item.name, ""))
-    lines += ["## Flags of etcd that are not implemented", "", "| Flag | Why |", "|:--|:--|"]
-    lines += [f"| `{name}` | {reason} |" for name, reason in flag_reasons()]
-    lines += ["", "## Metrics of etcd that are not exposed", "", "| Metric | Why |", "|:--|:--|"]
+    lines += ["## Metrics of etcd that are not exposed", "", "| Metric | Why |", "|:--|:--|"]
     lines += [f"| `{name}` | {reason} |" for name, reason in metric_reasons()]
     return "\n".join(lines) + "\n"
 
@@ -172,7 +161,7 @@ def _entry(item: Item, tests: list[str], note: str) -> Iterator[str]:
     links = []
     for test in tests:
         path, name = test.removeprefix("tests/").split("::", 1)
-        links.append(f"[{name}](../tests/{path})")
+        links.append(f"[{name}](../../tests/{path})")
     yield f"Tests: {', '.join(links)}" if links else "No test."
     yield ""
 

@@ -1,4 +1,4 @@
-"""The list of behaviours is complete, and docs/conformance.md says what the tests say."""
+"""The list of behaviours is complete, and its document says what the tests say."""
 
 from __future__ import annotations
 
