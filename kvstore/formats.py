@@ -23,7 +23,13 @@ FIRST_LEVEL: Final = 1
 """The level of a cluster whose leader has not decided on one yet."""
 USERS_LEVEL: Final = 2
 """From here on the log may have users and roles."""
-LEVELS: Final[Mapping[int, str]] = {FIRST_LEVEL: "3.6.0", USERS_LEVEL: "3.6.0"}
+MIGRATED_LEVEL: Final = 3
+"""Needed to apply the lease grants in a log that was migrated from version 0.1.0."""
+LEVELS: Final[Mapping[int, str]] = {
+    FIRST_LEVEL: "3.6.0",
+    USERS_LEVEL: "3.6.0",
+    MIGRATED_LEVEL: "3.6.0",
+}
 """The cluster levels that this program supports, each with the cluster version that etcd's API
 shows at it. A new level is due for a new kind of log entry, for a new field that applying depends
 on, for a new stored format, and for a new minor version of etcd's API."""
