@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
@@ -110,6 +110,21 @@ class Place(NamedTuple):
     inside: tuple[str, ...] = ()
 
 
+def _accepts_joins_sixth(cls: type[T]) -> type[T]:
+    """Also accept the positional arguments of version 0.1.0, which had no `program`."""
+    init: Callable[..., None] = cls.__init__
+
+    @functools.wraps(init)
+    def either(self: T, *args: Any, **kwargs: Any) -> None:
+        if len(args) > 5 and isinstance(args[5], str):
+            args = (*args[:5], (), *args[5:])
+        init(self, *args, **kwargs)
+
+    cls.__init__ = either  # type: ignore[assignment,method-assign]
+    return cls
+
+
+@_accepts_joins_sixth
 @dataclass(slots=True)
 class Member:
     """One member: its fixed address and files, and its process if there is one.
