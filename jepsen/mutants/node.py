@@ -176,6 +176,5 @@ def alarm_on_one_member_only(patch: Patches) -> None:
     def alarm(original: Any, self: Applier, body: bytes, *rest: Any) -> Any:
         answer = original(self, body, *rest)
         if not self.lessor.is_primary:
-            self.alarms._active.clear()
-            self.alarms._summarize()
+            self.alarms._update(set())
         return answer

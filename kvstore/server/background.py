@@ -12,6 +12,7 @@ from kvstore.front.router import GrpcRouter
 from kvstore.rpc.core import Core
 from kvstore.server.measurements import Measurements
 from kvstore.server.membership import Membership
+from kvstore.server.quota_warning import QuotaWarning
 from kvstore.watch.hub import WatchHub
 
 log = logging.getLogger("server")
@@ -61,6 +62,7 @@ class Ticker:
         self._router = router
         self._membership = membership
         self._measured = measured
+        self._quota_warning = QuotaWarning(core.member.quota)
 
     async def run(self) -> None:
         """Tick once per heartbeat interval until cancelled."""
@@ -88,6 +90,7 @@ class Ticker:
             elif now - leaderless_since > 3 * core.election_s:
                 self._router.leaderless()
             self._membership.tick(now)
+            self._quota_warning.check()
 
     def _late(self, late_s: float) -> None:
         """Report late heartbeats."""
@@ -133,4 +136,7 @@ def _compact_step(core: Core, batch: int, measured: Measurements) -> bool:
     started = time.perf_counter()
     more = core.member.compact_step(batch)
     measured.compaction_step(time.perf_counter() - started, more=more)
+    if not more:
+        fields = {"compact-revision": core.store.finished_compact_revision}
+        log.info("finished scheduled compaction", extra=fields)
     return more

@@ -116,10 +116,13 @@ class MemberSnapshots:
         log.info("sending a snapshot", extra=fields)
         started = time.perf_counter()
         try:
-            return await self._transport.send_snapshot(message, source)
+            sent = await self._transport.send_snapshot(message, source)
         finally:
             source.close()
             self._measured.backend_copy.observe(time.perf_counter() - started)
+        if sent:
+            log.info("sent database snapshot", extra=fields)
+        return sent
 
     # In.
 

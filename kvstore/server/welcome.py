@@ -10,9 +10,11 @@ from collections.abc import Callable, Container, Sequence
 from html import escape
 from typing import Final
 
+from kvstore.apply.alarms import ADVICE
 from kvstore.front.exchange import Response, error
 from kvstore.front.http import Handler, Request
 from kvstore.membership.cluster import MemberInfo
+from kvstore.pb.rpc_pb2 import AlarmType
 from kvstore.version import VERSION, own_version
 
 HTML: Final = "text/html; charset=utf-8"
@@ -41,7 +43,11 @@ curl has --cacert, --cert and --key.</p>"""
 
 
 def welcome_page(
-    here: int, leader: int, members: Sequence[MemberInfo], lost: Container[int] = ()
+    here: int,
+    leader: int,
+    members: Sequence[MemberInfo],
+    lost: Container[int] = (),
+    alarms: Sequence[tuple[int, int]] = (),
 ) -> str:
     """Return the page.
 
@@ -49,6 +55,7 @@ def welcome_page(
         here: id of the member that serves the page.
         leader: id of the leader, 0 if there is none.
         lost: ids of members that are not connected to this one.
+        alarms: (member id, type) of the raised alarms.
     """
     name = next((member.name for member in members if member.id == here), "")
     endpoints = [member.client_urls[0] for member in members if member.client_urls]
@@ -68,6 +75,10 @@ def welcome_page(
         f"""curl {endpoints[0] if endpoints else ""}/v3/kv/range -d '{{"key": "Z3JlZXRpbmc="}}'"""
     )
     secure = _SECURE if any(url.startswith("https://") for url in endpoints) else ""
+    raised = "".join(
+        f'\n<p role="alert"><b>Alarm {AlarmType.Name(alarm)}:</b> {escape(ADVICE[alarm])}.</p>'
+        for alarm in sorted({alarm for _, alarm in alarms})
+    )
     return f"""<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
@@ -78,7 +89,7 @@ def welcome_page(
 <p>A key-value store that speaks etcd's API. This is member <b>{escape(name)}</b>; programs connect
 to it at this address.</p>
 <p class="dim">kvstore {escape(own_version())}, compatible with etcd {VERSION}</p>
-<h2>{state}</h2>
+<h2>{state}</h2>{raised}
 <table>{"".join(_row(member, here, leader, lost) for member in members)}</table>
 <h2>Try it in a terminal</h2>{secure}
 <code>{escape(chr(10).join(commands))}</code>

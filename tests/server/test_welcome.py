@@ -8,6 +8,7 @@ import pytest
 
 from kvstore.front.http import Request
 from kvstore.membership.cluster import MemberInfo
+from kvstore.pb.rpc_pb2 import NOSPACE
 from kvstore.server.welcome import welcome_page, welcome_routes
 
 MEMBERS = [
@@ -57,3 +58,9 @@ def test_only_browsers_get_the_page(method: str, accept: bytes, status: int) -> 
     answer = asyncio.run(serve(Request(method, "/", {}, {b"accept": accept})))
     assert answer.status == status
     assert (answer.body == b"the page") == (status == 200)
+
+
+def test_the_page_names_each_kind_of_alarm_once_with_its_remedy() -> None:
+    assert "Alarm" not in welcome_page(1, 2, MEMBERS)
+    page = welcome_page(1, 2, MEMBERS, alarms=[(1, NOSPACE), (2, NOSPACE)])
+    assert page.count("Alarm NOSPACE") == page.count("etcdctl alarm disarm") == 1
