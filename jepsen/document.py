@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-DOCUMENT: Final = Path("docs/reliability.md")
+DOCUMENT: Final = Path("jepsen/results/README.md")
 """Relative to a source checkout, where these commands run."""
 
 

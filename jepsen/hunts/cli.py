@@ -1,7 +1,7 @@
 """``python -m jepsen hunts``: look for etcd's known bugs in a server.
 
 ``--json`` keeps the results in a file, next to those of other servers. ``--table`` writes them into
-the table of ``docs/reliability.md``.
+the table of ``jepsen/results/README.md``.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from jepsen.hunts.base import Hunt, Outcome, Result, Server, hunt
 
 _MODULES: Final = (watches, compactions, snapshots, leases, reads, permissions, absent)
 HUNTS: Final[dict[str, Hunt]] = {made.name: made for module in _MODULES for made in module.HUNTS}
-RESULTS: Final = Path("docs/hunts.json")
+RESULTS: Final = Path("jepsen/results/hunts.json")
 
 
 def parser() -> argparse.ArgumentParser:
@@ -112,7 +112,7 @@ def table(results: Iterable[Result]) -> str:
     for name, made in HUNTS.items():
         cells = " | ".join(_cell(by_place.get((name, server))) for server in servers)
         lines.append(f"| {name} | {made.broken} | {cells} |")
-    lines += ["", "What was seen, and why some cannot be had:", ""]
+    lines += ["", "Evidence, and why some hunts are not possible:", ""]
     for name in HUNTS:
         told = [by_place[name, server] for server in servers if (name, server) in by_place]
         for text in dict.fromkeys(result.text for result in told if result.text):

@@ -26,7 +26,7 @@ from jepsen.options import whole
 LIMITS_S: Final = {"sim": 4 * SIM_BUDGET_S, "chaos": 480.0, "power": 300.0}
 """Time after which a hunt is killed."""
 HANGS: Final = "the simulation hangs"
-RESULTS: Final = Path("docs/mutants.json")
+RESULTS: Final = Path("jepsen/results/mutants.json")
 
 
 def main(arguments: Sequence[str]) -> int:

@@ -171,7 +171,7 @@ class Mutant:
 
     Attributes:
         breaks: the promise that it breaks.
-        item: the semantics item, scenario of docs/reliability.md, or section of the Raft paper.
+        item: the semantics item, scenario of tests/scenarios, or section of the Raft paper.
         told_by: findings that count as a catch: names of invariants (`find.INVARIANTS`), or
             ``checker: kind of finding``. Any other finding is a mistake.
         hunt: the plan for finding it.

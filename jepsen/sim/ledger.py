@@ -1,6 +1,6 @@
 """The ledger of simulated time: what was simulated at which commit, and how much of it failed.
 
-A tab-separated file in the repository (`docs/simulated.tsv`), one line for each command that was
+A tab-separated file (`jepsen/results/simulated.tsv`), one line for each command that was
 told to write there. Virtual time counts up to the end of each run, or to its failure.
 """
 
@@ -98,8 +98,7 @@ def table(lines: Iterable[Line]) -> str:
     lines = list(lines)
     days = sum(line.virtual_hours for line in lines) / 24
     rows = [
-        f"{days:.1f} cluster-days so far. The first goal is {FIRST_GOAL_DAYS}, the next"
-        f" {GOAL_YEARS} cluster-years.",
+        f"{days:.1f} cluster-days so far.",
         "",
         "| Runs | Seeds | Cluster-days | Seeds that failed |",
         "|:--|--:|--:|--:|",

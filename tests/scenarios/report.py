@@ -1,4 +1,4 @@
-"""Makes the table of scenarios in docs/reliability.md from ``scenarios.tsv`` (`make scenarios`).
+"""Makes the table of scenarios in jepsen/results/README.md from ``scenarios.tsv`` (`make docs`).
 
 A scenario is a bug that a consensus store once had, or nearly had, and the promise that it broke.
 Each is shown by tests named in the table: on the member core or a simulated cluster (*simulated*),
@@ -20,7 +20,7 @@ from jepsen.document import with_table
 
 ROOT = Path(__file__).parents[2]
 TABLE = Path(__file__).parent / "scenarios.tsv"
-DOCUMENT = ROOT / "docs" / "reliability.md"
+DOCUMENT = ROOT / "jepsen" / "results" / "README.md"
 COUNT = 40
 
 
@@ -75,7 +75,8 @@ def table() -> str:
     """The table in Markdown."""
     lines = ["| | Promise | Simulated | Real |", "|--:|:--|:--|:--|"]
     for row in scenarios():
-        text = f"{row.promise} ({row.issues})" + (f". *{row.note}*" if row.note else "")
+        text = row.promise + (f" ({row.issues})" if row.issues else "")
+        text += f". *{row.note}*" if row.note else ""
         simulated, real = (", ".join(map(_link, tests)) or "-" for tests in row[3:5])
         lines.append(f"| {row.number} | {text} | {simulated} | {real} |")
     return "\n".join(lines)
@@ -83,7 +84,7 @@ def table() -> str:
 
 def _link(test: str) -> str:
     path, _, name = test.partition("::")
-    return f"[{name.removeprefix('test_')}](../{path})"
+    return f"[{name.removeprefix('test_')}](../../{path})"
 
 
 def updated(document: str) -> str:

@@ -1,4 +1,4 @@
-"""Every scenario is shown by tests that exist, and docs/reliability.md says which."""
+"""Every scenario is shown by tests that exist, and jepsen/results/README.md says which."""
 
 from __future__ import annotations
 

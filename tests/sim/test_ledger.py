@@ -17,7 +17,7 @@ def test_each_command_adds_a_line_and_the_document_has_the_sum(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    document.DOCUMENT.parent.mkdir()
+    document.DOCUMENT.parent.mkdir(parents=True)
     document.DOCUMENT.write_text(
         "before\n<!-- simulated: begin -->\nold\n<!-- simulated: end -->\nafter\n"
     )
