@@ -19,36 +19,44 @@ CORE := $(addprefix tests/,raft storage mvcc apply lease membership node watch)
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster tools quick test test-long test-upgrade test-kube test-patroni test-large conformance lint format proto sim days differential mutants hunts fuzz soak bench floods growth failover rolling scenarios clean
+.PHONY: help cluster tools quick test test-long test-upgrade test-kube test-patroni test-large docs conformance lint format proto sim days differential mutants hunts fuzz soak bench floods growth failover rolling scenarios clean
 
 help:
-	@echo "make cluster       run three members on this machine until Ctrl-C (ARGS='--size 5 --ephemeral')"
-	@echo "make tools         install etcdctl and the test tools into .venv/bin"
-	@echo "make quick         run lint, types and the core's tests, in a minute"
-	@echo "make test          run lint, types and one test of each guarantee (ARGS='tests/raft -k vote')"
-	@echo "make test-long     run the other tests: mixed faults, hundreds of seeds, other clients"
-	@echo "make test-upgrade  run members of the oldest supported version beside the present ones"
-	@echo "make conformance   write docs/conformance.md: how etcd behaves, and which test shows it"
-	@echo "make test-patroni  run Patroni and PostgreSQL on our cluster (needs PostgreSQL's programs)"
-	@echo "make test-kube     run the real kube-apiserver on our cluster (KUBE_APISERVER=/path/to/it)"
-	@echo "make lint          run ruff, mypy and the import contracts"
-	@echo "make format        format the code with ruff"
-	@echo "make proto         generate kvstore/pb from proto/"
-	@echo "make differential  send the same requests to real etcd and to our server (ARGS='--seeds 500')"
-	@echo "make sim           simulate clusters with faults, on all cores (SEEDS=1000, ARGS='--members 5')"
-	@echo "make days          simulate days of calm with short faults (SEEDS=20 DAYS=5); docs keep the sum"
-	@echo "make fuzz          look for inputs on which a decoder fails (ARGS='http2-frames --seconds 60')"
-	@echo "make soak          alternate chaos, simulation and power cuts (MINUTES=600, ARGS='--out DIR')"
-	@echo "make mutants       check that deliberate bugs are found (ARGS='--half sim --jobs 2')"
-	@echo "make hunts         look for etcd's known bugs in our server (or BINARY=/path/to/etcd)"
-	@echo "make scenarios     write the table of scenarios into docs/reliability.md"
-	@echo "make bench         compare our speed with etcd's (ARGS='--quick')"
-	@echo "make floods        time a quiet client beside others that flood a member, and etcd"
-	@echo "make growth        show what calls cost as keys and members grow, beside etcd"
-	@echo "make failover      kill leaders, ours and etcd's, and time the outages (ARGS='--kills 10')"
-	@echo "make rolling       restart members one by one, and count failed calls (ARGS='--restarts 100')"
-	@echo "make test-large    change a cluster of a million keys under load, beside etcd (needs root)"
-	@echo "make clean         remove .venv, build and caches"
+	@echo "Use:"
+	@echo "  make cluster       run three members on this machine until Ctrl-C (ARGS='--size 5 --ephemeral')"
+	@echo "  make tools         install etcdctl and the test tools into .venv/bin"
+	@echo "  make clean         remove .venv, build and caches"
+	@echo
+	@echo "Test:"
+	@echo "  make lint          run ruff, mypy and the import contracts"
+	@echo "  make quick         lint, then run the core's tests"
+	@echo "  make test          lint, then run all tests not marked long (ARGS='tests/raft -k vote')"
+	@echo "  make test-long     run the long tests: mixed faults, many seeds, other clients"
+	@echo "  make test-upgrade  check compatibility with earlier releases"
+	@echo "  make test-kube     run kube-apiserver on a cluster (KUBE_APISERVER=/path/to/it)"
+	@echo "  make test-patroni  run Patroni on a cluster (needs PostgreSQL)"
+	@echo "  make differential  compare responses with etcd's (ARGS='--seeds 500')"
+	@echo "  make sim           simulate clusters with faults (SEEDS=1000 ARGS='--members 5')"
+	@echo "  make days          simulate days of operation and record them (SEEDS=20 DAYS=5 START=1000)"
+	@echo "  make fuzz          fuzz the decoders (ARGS='http2-frames --seconds 60')"
+	@echo "  make soak          alternate chaos, simulation and power cuts (MINUTES=600 ARGS='--out DIR')"
+	@echo "  make mutants       check that deliberate bugs are caught (ARGS='--half sim --jobs 2')"
+	@echo "  make hunts         look for etcd's known bugs in kvstore (or BINARY=/path/to/etcd)"
+	@echo
+	@echo "Measure, side by side with etcd:"
+	@echo "  make bench         throughput, latency and CPU time (ARGS='--quick')"
+	@echo "  make growth        cost of a call as keys and members grow"
+	@echo "  make floods        latency of a quiet client during floods"
+	@echo "  make failover      outage after the leader is killed (ARGS='--kills 10')"
+	@echo "  make rolling       failed calls during rolling restarts (ARGS='--restarts 100')"
+	@echo "  make test-large    maintenance under load with a million keys (needs root)"
+	@echo
+	@echo "Generate:"
+	@echo "  make docs          all generated pages in docs/reference and jepsen/results"
+	@echo "  make conformance   only docs/reference/conformance.md"
+	@echo "  make scenarios     only the table of scenarios"
+	@echo "  make proto         kvstore/pb from proto/"
+	@echo "  make format        format the code with ruff"
 
 $(VENV)/created:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
@@ -87,6 +95,9 @@ test-long: $(VENV)/installed-test $(VENV)/installed-clients
 test-upgrade: $(VENV)/installed-test
 	$(BIN)/python -m pytest -v tests/upgrade $(ARGS)
 
+docs: $(VENV)/installed-test
+	$(BIN)/python -m tests.docs.generate
+
 conformance: $(VENV)/installed-test
 	$(BIN)/python -m tests.conformance.report
 
@@ -114,10 +125,9 @@ proto: $(VENV)/installed-test
 sim: $(VENV)/installed-test
 	$(BIN)/python -m jepsen sim --seeds $(SEEDS) $(ARGS)
 
-# Adds what it simulates to docs/simulated.tsv and the sum to docs/reliability.md. START: a seed
-# that the ledger does not have yet.
+# START: a seed that the ledger does not have yet.
 days: $(VENV)/installed-test
-	$(BIN)/python -m jepsen sim --days $(DAYS) --seeds $(SEEDS) --start $(START) --ledger docs/simulated.tsv $(ARGS)
+	$(BIN)/python -m jepsen sim --days $(DAYS) --seeds $(SEEDS) --start $(START) --ledger jepsen/results/simulated.tsv $(ARGS)
 
 differential: $(VENV)/installed-test
 	$(BIN)/python -m tests.differential.run $(ARGS)
@@ -130,14 +140,12 @@ fuzz: $(VENV)/installed-test
 soak: $(VENV)/installed-test
 	$(BIN)/python -m jepsen soak --minutes $(MINUTES) $(ARGS)
 
-# Runs all mutants (15 minutes with --jobs 2 on two cores) and writes the table in docs/reliability.md.
 mutants: $(VENV)/installed-test
 	@$(BIN)/python -m jepsen mutants $(ARGS); code=$$?; \
 		$(BIN)/python -m jepsen mutants --table; exit $$code
 
-# Stores the results in docs/hunts.json and writes the table in docs/reliability.md.
 hunts: $(VENV)/installed-test
-	$(BIN)/python -m jepsen hunts --json docs/hunts.json $(if $(BINARY),--binary $(BINARY)) $(ARGS)
+	$(BIN)/python -m jepsen hunts --json jepsen/results/hunts.json $(if $(BINARY),--binary $(BINARY)) $(ARGS)
 	$(BIN)/python -m jepsen hunts --table
 
 test-large: $(VENV)/installed-test

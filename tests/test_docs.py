@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import re
+import subprocess
 from pathlib import Path
 
 import pytest
+
+from tests.docs.generate import PAGES
 
 ROOT = Path(__file__).parents[1]
 DOCUMENTS = sorted(
     path
     for path in [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "raft/README.md",
-                 ROOT / "tests/README.md"]
+                 ROOT / "tests/README.md", ROOT / "jepsen/results/README.md"]
 )  # fmt: skip
-LINK = re.compile(r"(?<!!)\[([^\]]+)\]\(([^)\s]+)\)")
+LINK = re.compile(r"\[([^\]]+)\]\(([^)\s]+)\)")
 NAME = re.compile(r"^`(?:(\w+)\.)?(\w+)`$")
 """The text of a link that names a class or function of the file it leads to."""
 
@@ -44,3 +47,35 @@ def test_links_lead_somewhere(document: Path) -> None:
 
 def test_the_readme_is_short() -> None:
     assert len((ROOT / "README.md").read_text().splitlines()) <= 120
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_generated_pages_are_up_to_date(page: str) -> None:
+    assert (ROOT / page).read_text() == PAGES[page](), "run `make docs`"
+
+
+def test_every_page_is_in_an_index() -> None:
+    listed = {
+        (index.parent / target).resolve()
+        for index in (ROOT / "README.md", ROOT / "docs/internals/README.md")
+        for _, target in LINK.findall(index.read_text())
+    }
+    assert {page.resolve() for page in ROOT.glob("docs/**/*.md")} <= listed
+
+
+def test_pages_that_the_source_names_exist() -> None:
+    named = {
+        page
+        for pattern in ("kvstore/**/*.py", "jepsen/**/*.py", "proto/**/*.proto", "Makefile")
+        for source in ROOT.glob(pattern)
+        for page in re.findall(r"\bdocs/[\w/-]+\.md", source.read_text())
+    }
+    assert [page for page in named if not (ROOT / page).exists()] == []
+
+
+def test_make_help_lists_every_target_and_documents_name_no_other() -> None:
+    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    shown = subprocess.check_output(["make", "help"], cwd=ROOT, text=True)
+    assert {"help", *re.findall(r"  make ([a-z-]+)", shown)} == targets
+    for document in DOCUMENTS:
+        assert set(re.findall(r"`make ([a-z-]+)", document.read_text())) <= targets, document

@@ -1,0 +1,21 @@
+"""`make docs`: writes every generated page."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+from tests.conformance import report as conformance
+from tests.docs import faults, metrics, results
+
+ROOT = Path(__file__).parents[2]
+PAGES: Mapping[str, Callable[[], str]] = {
+    "docs/reference/conformance.md": conformance.render,
+    "docs/reference/faults.md": faults.render,
+    "docs/reference/metrics.md": metrics.render,
+    "jepsen/results/README.md": results.render,
+}
+
+if __name__ == "__main__":
+    for page, render in PAGES.items():
+        (ROOT / page).write_text(render())
