@@ -32,7 +32,7 @@ help:
 	@echo "  make quick         lint, then run the core's tests"
 	@echo "  make test          lint, then run all tests not marked long (ARGS='tests/raft -k vote')"
 	@echo "  make test-long     run the long tests: mixed faults, many seeds, other clients"
-	@echo "  make test-upgrade  check compatibility with earlier releases"
+	@echo "  make test-upgrade  check data, names and rolling upgrades of earlier releases"
 	@echo "  make test-kube     run kube-apiserver on a cluster (KUBE_APISERVER=/path/to/it)"
 	@echo "  make test-patroni  run Patroni on a cluster (needs PostgreSQL)"
 	@echo "  make differential  compare responses with etcd's (ARGS='--seeds 500')"

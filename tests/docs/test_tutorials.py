@@ -133,7 +133,7 @@ def test_the_readmes_chaos_command_writes_a_report(terminal: Terminal) -> None:
     """The run is cut short, so on a busy machine its verdict may be unknown (exit code 3)."""
     command = blocks("README.md", "sh")[-1].strip()
     terminal.shell(f"{command} --seconds 5 --workloads set --faults kill-leader || [ $? = 3 ]")
-    assert "kill-leader" in (terminal.directory / "run/report.html").read_text()
+    assert "durability" in (terminal.directory / "run/report.html").read_text()
 
 
 @pytest.mark.long
