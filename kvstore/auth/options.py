@@ -9,7 +9,8 @@ from collections.abc import Callable
 from typing import Final
 
 from kvstore.auth import tokens
-from kvstore.auth.tokens import SimpleTokens, Tokens
+from kvstore.auth.tokens import Identity, SimpleTokens, Tokens
+from kvstore.errors import AUTH_FAILED, EtcdError
 
 INVALID_OPTIONS: Final = "auth: invalid auth options"
 _JWT_OPTIONS: Final = frozenset({"sign-method", "pub-key", "priv-key", "ttl"})
@@ -19,12 +20,20 @@ class AuthTokenError(ValueError):
     """The flag --auth-token is invalid. The text begins as etcd's and says what is wrong."""
 
 
+class _NoTokens(SimpleTokens):
+    """An empty --auth-token: as in etcd, only certificates identify users."""
+
+    def issue(self, identity: Identity, letters: str, index: int, now: float) -> str:
+        raise EtcdError(AUTH_FAILED)
+
+
 def open_tokens(
     flag: str,
     *,
     simple_ttl_s: float = tokens.TTL_S,
     read_file: Callable[[str], bytes],
     parse_duration_ns: Callable[[str], int],
+    warn: Callable[[str], None] = lambda _: None,
 ) -> Tokens:
     """Return what issues and checks tokens.
 
@@ -32,19 +41,23 @@ def open_tokens(
         simple_ttl_s: --auth-token-ttl, for simple tokens only; 0 = the default, as in etcd.
         read_file: returns a file's content or raises OSError.
         parse_duration_ns: parses a Go duration or raises ValueError.
+        warn: receives warnings about the flag.
 
     Raises:
-        AuthTokenError: an option is malformed, unknown or missing, or a key is unusable.
+        AuthTokenError: an option is malformed or missing, or a key is unusable.
     """
     kind, *words = flag.split(",")
     options = _parse(words)
+    if not kind:
+        warn("--auth-token is empty: users cannot log in with a password")
+        return _NoTokens()
     if kind == "simple":
         return SimpleTokens(simple_ttl_s or tokens.TTL_S)  # ignores options, as etcd does
     if kind != "jwt":
         raise AuthTokenError(f"{INVALID_OPTIONS}: {kind!r} is neither simple nor jwt")
     unknown = ", ".join(sorted(options.keys() - _JWT_OPTIONS))
     if unknown:
-        raise AuthTokenError(f"{INVALID_OPTIONS}: jwt does not know {unknown}")
+        warn(f"ignored unknown JWT options of --auth-token: {unknown}")
     return _open_jwt(options, read_file, parse_duration_ns)
 
 

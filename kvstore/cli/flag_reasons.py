@@ -1,7 +1,7 @@
 """Why some flags of etcd are not implemented, refused or without effect here.
 
-The reason is printed with the refusal, in ``--help`` and in docs/conformance.md. A flag is listed
-here exactly if its status in `flag_table` is not IMPLEMENTED.
+The reason appears in the warning or refusal, in ``--help`` and in docs/reference/flags.md. A flag
+is listed here exactly if its status in `flag_table` is not IMPLEMENTED.
 """
 
 from __future__ import annotations
@@ -37,7 +37,18 @@ REASONS: Final[Mapping[str, str]] = {
     ),
     "discovery-insecure-skip-tls-verify": "grpcio always verifies TLS; see --discovery-cacert",
     **_all("this server never calls its own client port", "client-cert-file", "client-key-file"),
-    "max-wals": "this server keeps only the files that it needs",
+    **_all("this server keeps only the files that it needs", "max-wals", "max-snapshots"),
+    **_all(
+        "this server has no v2 API",
+        *("enable-v2", "experimental-enable-v2v3", "v2-deprecation", "discovery-proxy"),
+        *("proxy-dial-timeout", "proxy-failure-wait", "proxy-read-timeout"),
+        *("proxy-refresh-interval", "proxy-write-timeout"),
+    ),
+    "proxy": "this server has no v2 proxy and would run as a member; connect clients directly",
+    "discovery": "this server has no v2 discovery; use --discovery-endpoints or --initial-cluster",
+    "discovery-fallback": "this server always exits if discovery fails",
+    "log-package-levels": "--log-level applies to the whole server",
+    "next-cluster-version-compatible": "this server does not join clusters of etcd",
     "backend-bbolt-freelist-type": "the backend is not bbolt",
     "downgrade-check-time": "this server does not support downgrades of the cluster version",
     "socket-reuse-address": "SO_REUSEADDR is always set, as in Go",

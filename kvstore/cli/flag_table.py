@@ -1,10 +1,8 @@
 """Every flag of etcd: its kind, its default, and what this server does with it.
 
-This table is the only source about flags: the command line, the environment, the config file and
-``--help`` all use it. It includes flags that this server does not implement (yet), so that they are
-refused by name and not mistaken for typing errors. Removed flags are in `REMOVED`. On a command
-line they are unknown, as in etcd; the table only adds what replaced them (`deprecated_flags`
-accepts those of etcd 3.6 under their old names).
+This table is the only source about flags: the command line, the environment, the config file,
+``--help`` and docs/reference/flags.md all use it. It covers etcd 3.4 to 3.7. Flags that etcd has
+renamed are in `REMOVED`; `deprecated_flags` accepts them under their old names.
 """
 
 from __future__ import annotations
@@ -17,7 +15,7 @@ from kvstore.cli.flag_reasons import REASONS
 
 
 class Kind(Enum):
-    """How a value is written. In the config file, a DURATION is integer nanoseconds instead."""
+    """How a value is written. In the config file, a DURATION may be integer nanoseconds."""
 
     STRING = "string"
     BOOL = "bool"
@@ -44,11 +42,11 @@ class Status(Enum):
 
     IMPLEMENTED = "implemented"
     NOT_IMPLEMENTED = "not implemented"
-    """Known, but refused unless set to its default."""
+    """Refused at the first start, which depends on it; ignored with a warning afterwards."""
     IGNORED = "no effect"
-    """Accepted; has no effect here."""
+    """Ignored with a warning."""
     REFUSED = "refused"
-    """Known, but refused on purpose unless set to its default."""
+    """Unsafe to ignore: refused unless set to its default."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +58,7 @@ class Flag:
         default: as it would be typed.
         group: its heading in ``--help``.
         config_key: its dotted path in the config file; None if it cannot be set there.
+        choices: the valid values. An ENUM refuses others; a STRING falls back to its default.
     """
 
     name: str
@@ -157,18 +156,18 @@ FLAGS: Final[tuple[Flag, ...]] = (
              "HTTP-only client listeners; then listen-client-urls is gRPC only"),
         _void("max-wals", Kind.UINT, "5",
              "most WAL files to keep"),
+        _void("max-snapshots", Kind.UINT, "5", "most snapshot files to keep"),
         _on("memory-mlock", Kind.BOOL, "false", "lock pages in RAM"),
         _on("quota-backend-bytes", Kind.INT, "0",
              "backend size limit in bytes; 0 means 2147483648, negative turns it off"),
-        _void("backend-bbolt-freelist-type", Kind.ENUM, "",
-             "bbolt freelist kind", choices=("array", "map")),
+        _void("backend-bbolt-freelist-type", Kind.STRING, "", "bbolt freelist kind"),
         _on("backend-batch-interval", Kind.DURATION, "0s",
              "longest wait before a backend commit; 0 means 100ms"),
         _on("backend-batch-limit", Kind.INT, "0",
              "most operations before a backend commit; 0 means 10000"),
         _on("max-txn-ops", Kind.UINT, "128", "operations allowed in one txn"),
         _on("max-request-bytes", Kind.UINT, "1572864",
-             "largest request accepted; gRPC receive limit is this plus 524288"),
+             "largest request accepted, up to 128 MiB; gRPC receive limit is this plus 524288"),
         _on("max-concurrent-streams", Kind.UINT32, "4294967295", "HTTP/2 streams per connection"),
         _on("grpc-keepalive-min-time", Kind.DURATION, "5s",
              "shortest ping gap allowed from clients, else GOAWAY too_many_pings"),
@@ -213,7 +212,7 @@ FLAGS: Final[tuple[Flag, ...]] = (
              "v3 discovery ping wait", key="discovery-config.client.keepalive-timeout"),
         _on("discovery-insecure-transport", Kind.BOOL, "true",
              "v3 discovery without TLS", key="discovery-config.client.secure.insecure-transport"),
-        _off("discovery-insecure-skip-tls-verify", Kind.BOOL, "false",
+        _void("discovery-insecure-skip-tls-verify", Kind.BOOL, "false",
              "v3 discovery without certificate check",
              key="discovery-config.client.secure.insecure-skip-tls-verify"),
         _on("discovery-cert", Kind.STRING, "",
@@ -226,10 +225,8 @@ FLAGS: Final[tuple[Flag, ...]] = (
              "v3 discovery user or user:password", key="discovery-config.client.auth.username"),
         _on("discovery-password", Kind.STRING, "",
              "v3 discovery password", key="discovery-config.client.auth.password"),
-        _on("discovery-fallback", Kind.ENUM, "exit",
-             "action on discovery failure; proxy is refused", key=None, choices=("exit", "proxy")),
         _off("discovery-srv", Kind.STRING, "", "DNS SRV domain for bootstrap"),
-        _off("discovery-srv-name", Kind.STRING, "", "suffix of the SRV service name"),
+        _void("discovery-srv-name", Kind.STRING, "", "suffix of the SRV service name"),
         _on("strict-reconfig-check", Kind.BOOL, "true",
              "refuse membership changes that risk quorum"),
         _on("pre-vote", Kind.BOOL, "true", "raft pre-vote"),
@@ -256,6 +253,9 @@ FLAGS: Final[tuple[Flag, ...]] = (
              "revocation list for client certificates", key=None),
         _on("client-cert-allowed-hostname", Kind.STRINGS, "",
              "SAN names accepted from clients", key="client-transport-security.allowed-hostname"),
+        _on("client-cert-allowed-cn", Kind.STRINGS, "",
+             "CNs accepted from clients (etcd has only the config key)",
+             key="client-transport-security.allowed-cn"),
         _on("trusted-ca-file", Kind.STRING, "",
              "CA for client certificates", key="client-transport-security.trusted-ca-file"),
         _on("auto-tls", Kind.BOOL, "false",
@@ -288,7 +288,7 @@ FLAGS: Final[tuple[Flag, ...]] = (
         _on("tls-min-version", Kind.ENUM, "TLS1.2",
              "lowest TLS version", choices=("TLS1.2", "TLS1.3")),
         _on("tls-max-version", Kind.ENUM, "",
-             "highest TLS version, empty is Go default", choices=("", "TLS1.2", "TLS1.3")),
+             "highest TLS version, empty for no limit", choices=("", "TLS1.2", "TLS1.3")),
     ),
     *_group(
         "auth",
@@ -299,21 +299,22 @@ FLAGS: Final[tuple[Flag, ...]] = (
     ),
     *_group(
         "monitoring",
-        _refused("enable-pprof", Kind.BOOL, "false",
-             "profiling of the Go runtime, which this server does not use"),
-        _on("metrics", Kind.ENUM, "basic",
+        _void("enable-pprof", Kind.BOOL, "false",
+             "profiling of the Go runtime"),
+        _on("metrics", Kind.STRING, "basic",
              "extensive adds gRPC latency histograms", choices=("basic", "extensive")),
         _on("listen-metrics-urls", Kind.URLS, "", "extra listeners for /metrics and health paths"),
     ),
     *_group(
         "logging",
-        _on("logger", Kind.ENUM, "zap", "log backend", choices=("zap",)),
+        _on("logger", Kind.STRING, "zap", "log backend", choices=("zap",)),
         _on("log-outputs", Kind.STRINGS, "default",
              "default, stderr, stdout, systemd/journal or file paths"),
         _on("log-level", Kind.ENUM, "info",
              "lowest level that is logged",
              choices=("debug", "info", "warn", "error", "panic", "fatal")),
         _on("log-format", Kind.ENUM, "json", "log encoding", choices=("json", "console")),
+        _void("log-package-levels", Kind.STRING, "", "log levels of single Go packages"),
         _on("enable-log-rotation", Kind.BOOL, "false", "rotate one log file"),
         _on("log-rotation-config-json", Kind.STRING,
              '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, '
@@ -324,11 +325,11 @@ FLAGS: Final[tuple[Flag, ...]] = (
     ),
     *_group(
         "tracing",
-        _off("enable-distributed-tracing", Kind.BOOL, "false", "OpenTelemetry on"),
-        _off("distributed-tracing-address", Kind.STRING, "localhost:4317", "OTLP collector"),
-        _off("distributed-tracing-service-name", Kind.STRING, "etcd", "service name in spans"),
-        _off("distributed-tracing-instance-id", Kind.STRING, "", "unique instance id in spans"),
-        _off("distributed-tracing-sampling-rate", Kind.INT, "0", "samples per million spans"),
+        _void("enable-distributed-tracing", Kind.BOOL, "false", "OpenTelemetry on"),
+        _void("distributed-tracing-address", Kind.STRING, "localhost:4317", "OTLP collector"),
+        _void("distributed-tracing-service-name", Kind.STRING, "etcd", "service name in spans"),
+        _void("distributed-tracing-instance-id", Kind.STRING, "", "unique instance id in spans"),
+        _void("distributed-tracing-sampling-rate", Kind.INT, "0", "samples per million spans"),
     ),
     *_group(
         "features",
@@ -345,11 +346,30 @@ FLAGS: Final[tuple[Flag, ...]] = (
              "defragment at start if it frees this much, 0 off"),
         _on("max-learners", Kind.INT, "1", "learners allowed"),
         _void("downgrade-check-time", Kind.DURATION, "5s", "period of downgrade checks"),
+        _void("next-cluster-version-compatible", Kind.BOOL, "false",
+             "let etcd 3.4 join a cluster of 3.5"),
+    ),
+    *_group(
+        "v2",
+        _void("enable-v2", Kind.BOOL, "false", "serve the v2 API"),
+        _void("experimental-enable-v2v3", Kind.STRING, "", "v3 prefix that backs the v2 API"),
+        _void("v2-deprecation", Kind.STRING, "write-only", "stage of the v2 store's removal"),
+        _off("discovery", Kind.STRING, "", "v2 discovery URL"),
+        _void("discovery-proxy", Kind.STRING, "", "HTTP proxy for v2 discovery"),
+        _void("discovery-fallback", Kind.ENUM, "exit",
+             "action on discovery failure", choices=("exit", "proxy")),
+        _refused("proxy", Kind.ENUM, "off",
+             "run as a v2 proxy, not as a member", choices=("off", "on", "readonly")),
+        _void("proxy-dial-timeout", Kind.UINT, "1000", "v2 proxy dial limit, ms"),
+        _void("proxy-failure-wait", Kind.UINT, "5000", "v2 proxy pause after a failure, ms"),
+        _void("proxy-read-timeout", Kind.UINT, "0", "v2 proxy read limit, ms"),
+        _void("proxy-refresh-interval", Kind.UINT, "30000", "v2 proxy refresh period, ms"),
+        _void("proxy-write-timeout", Kind.UINT, "5000", "v2 proxy write limit, ms"),
     ),
     *_group(
         "unsafe",
         _on("force-new-cluster", Kind.BOOL, "false", "restart as a one member cluster"),
-        _refused("unsafe-no-fsync", Kind.BOOL, "false",
+        _void("unsafe-no-fsync", Kind.BOOL, "false",
              "no fsync"),
     ),
     *_group(
@@ -381,9 +401,6 @@ FLAGS: Final[tuple[Flag, ...]] = (
 REMOVED: Final[tuple[Removed, ...]] = (
     Removed("ca-file", "", "3.3", "trusted-ca-file"),
     Removed("debug", "false", "3.4", "log-level=debug"),
-    Removed("discovery", "", "3.6", "discovery-token + discovery-endpoints"),
-    Removed("discovery-proxy", "", "3.6"),
-    Removed("enable-v2", "false", "3.5"),
     Removed("experimental-backend-bbolt-freelist-type", "map", "3.4",
             "backend-bbolt-freelist-type"),
     Removed("experimental-bootstrap-defrag-threshold-megabytes", "0", "3.6",
@@ -409,7 +426,6 @@ REMOVED: Final[tuple[Removed, ...]] = (
             "feature-gates=LeaseCheckpoint"),
     Removed("experimental-enable-lease-checkpoint-persist", "false", "3.6",
             "feature-gates=LeaseCheckpointPersist"),
-    Removed("experimental-enable-v2v3", "", "3.5"),
     Removed("experimental-initial-corrupt-check", "false", "3.6",
             "feature-gates=InitialCorruptCheck"),
     Removed("experimental-memory-mlock", "false", "3.6", "memory-mlock"),
@@ -426,17 +442,7 @@ REMOVED: Final[tuple[Removed, ...]] = (
     Removed("experimental-watch-progress-notify-interval", "0s", "3.6",
             "watch-progress-notify-interval"),
     Removed("log-output", "default", "3.4", "log-outputs"),
-    Removed("log-package-levels", "", "3.4"),
-    Removed("max-snapshots", "5", "3.7"),
-    Removed("next-cluster-version-compatible", "false", "3.4"),
     Removed("peer-ca-file", "", "3.3", "peer-trusted-ca-file"),
-    Removed("proxy", "off", "3.5"),
-    Removed("proxy-dial-timeout", "1000", "3.5"),
-    Removed("proxy-failure-wait", "5000", "3.5"),
-    Removed("proxy-read-timeout", "0", "3.5"),
-    Removed("proxy-refresh-interval", "30000", "3.5"),
-    Removed("proxy-write-timeout", "5000", "3.5"),
-    Removed("v2-deprecation", "write-only", "3.7"),
 )
 # fmt: on
 

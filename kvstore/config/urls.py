@@ -8,6 +8,16 @@ from collections.abc import Iterable
 from kvstore.membership.urls import is_unix, split_host_port
 
 
+def normal_url(text: str) -> str:
+    """Return a typed URL as Go reads it: trimmed, with its scheme in lower case."""
+    scheme, separator, rest = text.strip().partition(":/")
+    if not separator:
+        return scheme
+    if scheme.lower() in ("unix", "unixs") and not rest.startswith("/"):
+        separator = ":///"
+    return scheme.lower() + separator + rest
+
+
 def same_addresses(some: Iterable[str], others: Iterable[str]) -> bool:
     """Return whether each URL in either list leads to the same address as one in the other."""
     one, two = tuple(some), tuple(others)

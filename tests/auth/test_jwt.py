@@ -186,12 +186,10 @@ INVALID = "auth: invalid auth options: "
 @pytest.mark.parametrize(
     ("flag", "text"),
     [
-        ("", INVALID + "'' is neither simple nor jwt"),
         ("basic", INVALID + "'basic' is neither simple nor jwt"),
         ("simple,x", INVALID + "'x' is not name=value"),
         ("jwt,ttl=1=2", INVALID + "'ttl=1=2' is not name=value"),
         ("jwt,ttl=1s,ttl=1s", INVALID + "ttl is given twice"),
-        ("jwt,sign-methods=RS256", INVALID + "jwt does not know sign-methods"),
         ("jwt,ttl=5", INVALID + "ttl '5': parse error"),
         ("jwt,ttl=0s", INVALID + "ttl '0s' is not positive"),
         ("jwt", "auth: invalid auth signature method"),

@@ -65,20 +65,19 @@ def test_an_unknown_flag_ends_the_server_as_in_etcd(tmp_path: Path) -> None:
 
 
 def test_a_flag_without_implementation_ends_the_server(tmp_path: Path) -> None:
-    done = kvstore("server", "--distributed-tracing-address=x", cwd=tmp_path)
+    done = kvstore("server", "--discovery-srv=x", cwd=tmp_path)
     assert done.returncode == USAGE_EXIT
     assert done.stderr == (
-        "flag --distributed-tracing-address is not implemented in this server: "
-        f"{REASONS['distributed-tracing-address']}\n"
+        f"flag --discovery-srv is not implemented in this server: {REASONS['discovery-srv']}\n"
     )
 
 
 def test_a_variable_without_implementation_ends_the_server(tmp_path: Path) -> None:
-    done = kvstore("server", cwd=tmp_path, ETCD_DISTRIBUTED_TRACING_ADDRESS="x")
+    done = kvstore("server", cwd=tmp_path, ETCD_DISCOVERY_SRV="x")
     assert done.returncode == USAGE_EXIT
     assert done.stderr == (
-        "flag --distributed-tracing-address is not implemented in this server "
-        f"(set by ETCD_DISTRIBUTED_TRACING_ADDRESS): {REASONS['distributed-tracing-address']}\n"
+        "flag --discovery-srv is not implemented in this server "
+        f"(set by ETCD_DISCOVERY_SRV): {REASONS['discovery-srv']}\n"
     )
 
 
@@ -106,3 +105,39 @@ def test_a_log_file_that_cannot_be_opened_is_told_on_standard_error(tmp_path: Pa
 def test_a_refused_start_leaves_no_files(tmp_path: Path) -> None:
     kvstore("server", "--heartbeat-interval=0", cwd=tmp_path)
     assert list(tmp_path.iterdir()) == []
+
+
+def test_all_problems_of_flags_and_variables_are_reported_at_once(tmp_path: Path) -> None:
+    done = kvstore(
+        *("server", "--data-dri", "d", "--pre-vote", "false", "--snapshot-count=x", "--proxy=on"),
+        *("--auth-token=basic", "--heartbeat-interval=0", "--cipher-suites=A"),
+        cwd=tmp_path,
+        ETCD_MAX_TXN_OPS="many",
+    )
+    assert done.returncode == USAGE_EXIT
+    assert done.stderr.partition("Usage:")[0].splitlines() == [
+        "flag provided but not defined: -data-dri (did you mean --data-dir?)",
+        'invalid value "x" for flag -snapshot-count: parse error',
+        "'false' is not a valid flag",
+        'invalid value "many" for ETCD_MAX_TXN_OPS: parse error',
+        f"flag --proxy is refused: {REASONS['proxy']}",
+        "auth: invalid auth options: 'basic' is neither simple nor jwt (--auth-token)",
+        "--heartbeat-interval must be >0 (set to 0ms)",
+        '--cipher-suites: unexpected TLS cipher suite "A"',
+    ]
+
+
+def test_all_problems_of_a_config_file_are_reported_once(tmp_path: Path) -> None:
+    """The heartbeat is too long for the default election timeout, which nobody asked for."""
+    (tmp_path / "c").write_text(
+        "election-timeout: 5s\nheartbeat-interval: 500\npre-vote: 2\nnmae: a\ncipher-suites: [A]"
+    )
+    done = kvstore("server", "--config-file=c", cwd=tmp_path)
+    lines = map(json.loads, done.stderr.splitlines())
+    assert done.returncode == CONFIG_EXIT
+    assert [line.get("error", line["msg"]) for line in lines] == [
+        'ignored unknown key "nmae" in c; did you mean "name"?',
+        '--config-file c: key "election-timeout" must be an integer (line 1)',
+        '--config-file c: key "pre-vote" must be true or false (line 3)',
+        '--cipher-suites: unexpected TLS cipher suite "A"',
+    ]

@@ -9,16 +9,18 @@ import pytest
 from kvstore.cli.deprecated_flags import DEPRECATED
 from kvstore.cli.flag_reasons import REASONS
 from kvstore.cli.flag_table import BY_CONFIG_KEY, BY_ENV, FLAGS, REMOVED, Flag, Kind, Status
-from kvstore.cli.flags import UsageError, help_text, parse_command_line
-from kvstore.cli.settings import NotImplementedFlag, refuse_missing
+from kvstore.cli.flags import UsageError, help_text, parse_command_line, read_settings
+from kvstore.cli.settings import NotImplementedFlag, build_config, refuse_missing
 from kvstore.cli.values import Settings, default_value
+from kvstore.config.config import Config
 
 EXPECTED = Path(__file__).with_name("etcd_flags.txt").read_text().splitlines()[1:]
-CURRENT = [line for line in EXPECTED if not line.endswith(" removed")]
-GONE = [line.removesuffix(" removed") for line in EXPECTED if line.endswith(" removed")]
+CURRENT = [line for line in EXPECTED if not line.endswith(" renamed")]
+GONE = [line.removesuffix(" renamed") for line in EXPECTED if line.endswith(" renamed")]
 
 OTHER_VALUES = {
     Kind.STRING: "another",
+    Kind.ANY: "another",
     Kind.BOOL: None,
     Kind.INT: "12345",
     Kind.UINT: "12345",
@@ -40,7 +42,8 @@ def other_value(flag: Flag) -> str:
 
 
 def test_the_table_has_exactly_the_flags_of_etcd() -> None:
-    assert sorted(flag.name for flag in FLAGS) == CURRENT
+    only_a_key_in_etcd = "client-cert-allowed-cn"
+    assert sorted(flag.name for flag in FLAGS) == sorted([*CURRENT, only_a_key_in_etcd])
     assert sorted(flag.name for flag in REMOVED) == GONE
 
 
@@ -69,10 +72,26 @@ def test_a_flag_without_implementation_says_why_unless_it_holds_its_default(flag
     assert str(raised.value) == expected
 
 
-def test_giving_up_fsync_is_refused() -> None:
-    line = parse_command_line(["--unsafe-no-fsync"])
-    with pytest.raises(NotImplementedFlag, match="--unsafe-no-fsync is refused"):
-        refuse_missing(Settings(dict(line.values), {"unsafe-no-fsync": "--unsafe-no-fsync"}))
+@pytest.mark.parametrize(
+    "flag",
+    [f for f in (*FLAGS, *(old.flag for old in DEPRECATED.values())) if f.status is Status.IGNORED],
+    ids=lambda flag: flag.name,
+)
+def test_a_harmless_setting_gets_one_warning_from_each_source(flag: Flag, tmp_path: Path) -> None:
+    value = other_value(flag)
+    sources: list[tuple[str, list[str], dict[str, str]]] = [
+        (flag.name, [f"--{flag.name}={value}"], {}),
+        (flag.env, [], {flag.env: value}),
+    ]
+    if flag.config_key:
+        (tmp_path / "c").write_text(f"{flag.config_key}: {value}")
+        sources.append((flag.config_key, [f"--config-file={tmp_path}/c"], {}))
+    for name, arguments, environment in sources:
+        settings = read_settings(parse_command_line(arguments), environment)
+        assert build_config(settings) == Config()
+        (warning,) = [notice.message for notice in settings.notices if notice.level == "warn"]
+        assert warning.startswith("ignored ")
+        assert name in warning
 
 
 @pytest.mark.parametrize("name", [name for name in GONE if name not in DEPRECATED])
@@ -82,8 +101,8 @@ def test_a_removed_flag_is_unknown(name: str) -> None:
 
 
 def test_a_removed_flag_names_its_successor() -> None:
-    with pytest.raises(UsageError, match="use --log-outputs"):
-        parse_command_line(["--log-output", "stdout"])
+    with pytest.raises(UsageError, match="use --trusted-ca-file"):
+        parse_command_line(["--ca-file", "a"])
 
 
 @pytest.mark.parametrize("flag", FLAGS, ids=lambda flag: flag.name)

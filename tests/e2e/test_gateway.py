@@ -502,7 +502,7 @@ def test_the_gateway_can_be_switched_off(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("flags", "why"),
     [
-        (["--enable-pprof"], "flag --enable-pprof is refused"),
+        (["--proxy=on"], "flag --proxy is refused"),
         (
             ["--listen-client-http-urls=http://127.0.0.1:2379",
              "--listen-client-urls=http://127.0.0.1:2379",
