@@ -28,6 +28,7 @@ OPERATIONS: Final = {
     Kind.TXN: "Txn",
     Kind.COMPACT: "Compaction",
     Kind.LEASE_GRANT: "LeaseGrant",
+    Kind.MIGRATED_LEASE_GRANT: "MigratedLeaseGrant",
     Kind.LEASE_REVOKE: "LeaseRevoke",
     Kind.PUBLISH: "ClusterMemberAttrSet",
     Kind.CLUSTER_LEVEL: "ClusterVersionSet",

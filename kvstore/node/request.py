@@ -22,7 +22,7 @@ from enum import IntEnum
 from typing import Final
 
 from kvstore.apply.lives import NO_LIFE
-from kvstore.formats import FIRST_LEVEL, USERS_LEVEL
+from kvstore.formats import FIRST_LEVEL, MIGRATED_LEVEL, USERS_LEVEL
 from kvstore.lease.lessor import RandomBits
 
 HEADER: Final = struct.Struct(">BBQQ")
@@ -54,6 +54,8 @@ class Kind(IntEnum):
     """The proposer starts to number its requests (`apply.lives`)."""
     CLUSTER_LEVEL = 14
     """8 was the cluster version, which follows from the level now."""
+    MIGRATED_LEASE_GRANT = 15
+    """A grant from a log of version 0.1.0. Its lease does not record the entry's index."""
     MEMBER_UPDATE = 16
     MEMBER_ADD = 17
     """This kind and the next two only occur as the context of a conf change, never as entries."""
@@ -65,7 +67,11 @@ class Kind(IntEnum):
     """Another request, and who has sent it (`node.as_user`)."""
 
 
-NEEDS: Final[dict[int, int]] = {Kind.AUTH: USERS_LEVEL, Kind.AS_USER: USERS_LEVEL}
+NEEDS: Final[dict[int, int]] = {
+    Kind.AUTH: USERS_LEVEL,
+    Kind.AS_USER: USERS_LEVEL,
+    Kind.MIGRATED_LEASE_GRANT: MIGRATED_LEVEL,
+}
 """Kind -> the cluster level that it needs, for kinds that came after `FIRST_LEVEL`. A request that
 means something new to the members that apply it takes a new kind."""
 
