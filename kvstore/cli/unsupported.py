@@ -5,10 +5,12 @@ A setting is refused only if the member would do harm without it.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from kvstore.cli.flag_table import BY_NAME, Flag, Kind, Status
+from kvstore.cli.go_syntax import parse_duration_ns
 from kvstore.cli.values import Settings, Value, default_value
 from kvstore.config.config import Report, fail
 from kvstore.node.request import MAX_REQUEST_BYTES
@@ -60,6 +62,11 @@ def replace_unusable(settings: Settings) -> None:
         if replacement := _replacement(BY_NAME[name], value):
             settings.values[name], reason = replacement
             settings.warn(f"{settings.source(name)} {reason}; using {settings.values[name]}")
+    # Without a certificate, the rules refuse every https URL.
+    given = [name for name in ("cert-file", "key-file", "auto-tls") if settings.values.get(name)]
+    if given in (["cert-file"], ["key-file"]):
+        del settings.values[given[0]]
+        settings.warn(f"ignored {settings.source(given[0])}: TLS needs a certificate and its key")
 
 
 def _replacement(flag: Flag, value: Value) -> tuple[Value, str] | None:
@@ -68,6 +75,12 @@ def _replacement(flag: Flag, value: Value) -> tuple[Value, str] | None:
             return 0, "is negative"
         if flag.name == "max-request-bytes" and value > MAX_REQUEST_BYTES:
             return MAX_REQUEST_BYTES, "is more than members accept from each other"
+        if flag.name == "self-signed-cert-validity" and value == 0:
+            return 1, "is 0"
+    elif flag.name == "auto-compaction-retention":
+        with suppress(ValueError):
+            if parse_duration_ns(str(value)) < 0:
+                return "0", "is negative"
     elif flag.kind is Kind.STRING and flag.choices and value not in flag.choices:
         return flag.default, f'is "{value}", not {" or ".join(flag.choices)}'
     return None

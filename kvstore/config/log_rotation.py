@@ -4,7 +4,8 @@ When ``etcd.log`` is full, it is renamed to ``etcd-2006-01-02T15-04-05.000.log``
 begins. A separate thread compresses and removes rotated files, because compressing 100 MB takes
 seconds and the event loop's own thread writes the log. A file that is already full at start is
 rotated, too. If somebody moves or removes the log file, the server fills it up first and then
-begins a new one as usual.
+begins a new one as usual. A symbolic link stays, and its target is rotated; a device or pipe is
+never rotated.
 """
 
 from __future__ import annotations
@@ -14,19 +15,21 @@ import gzip
 import json
 import logging
 import os
+import re
 import shutil
+import stat
 import sys
 import threading
 import time
-from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 MEGABYTE: Final = 1024 * 1024
 DEFAULT_MAX_SIZE_MB: Final = 100
 _STAMP: Final = "%Y-%m-%dT%H-%M-%S"
+_STAMP_PATTERN: Final = r"\d{4}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{3}"
 _KEYS: Final = {
     "maxsize": int, "maxage": int, "maxbackups": int, "localtime": bool, "compress": bool
 }  # fmt: skip
@@ -66,16 +69,16 @@ def parse_rotation(text: str) -> LogRotation:
     found: dict[str, int] = {}
     for key, value in document.items():
         expected = _KEYS.get(key.lower())
-        if expected is None:
+        if expected is None or value is None:
             continue
         if type(value) is not expected:
             raise ValueError(
                 f"invalid log rotation config: {key} must be of type {expected.__name__}"
             )
         assert isinstance(value, int)
-        if value < 0:
+        if value < 0 and key.lower() == "maxsize":
             raise ValueError(f"invalid log rotation config: {key} must be >=0 (set to {value})")
-        found[key.lower()] = value
+        found[key.lower()] = max(value, 0)
     return LogRotation(
         max_size_mb=found.get("maxsize", 0) or DEFAULT_MAX_SIZE_MB,
         max_age_days=found.get("maxage", 0),
@@ -94,13 +97,14 @@ class RotatingFile(logging.Handler):
 
     def __init__(self, path: str, rotation: LogRotation) -> None:
         """Open the file. Raises OSError."""
-        super().__init__()
-        self._path = Path(path)
+        Path(path).parent.mkdir(parents=True, exist_ok=True)
+        self.stream = open(path, "ab", buffering=0)  # noqa: SIM115 - closed by close
+        super().__init__()  # registers `close` for the exit, so the file must be open by now
+        self._path = Path(path).resolve()
         self._rotation = rotation
         self._max_bytes = rotation.max_size_mb * MEGABYTE
         self._tidying = threading.Lock()
         self._tidiers: list[threading.Thread] = []
-        self.stream = open(self._path, "ab", buffering=0)  # noqa: SIM115 - closed by close
         self._size = os.fstat(self.stream.fileno()).st_size
         if self._size >= self._max_bytes:
             self._rotate()
@@ -130,10 +134,13 @@ class RotatingFile(logging.Handler):
         """
         self._size = 0
         try:
+            mode = os.fstat(self.stream.fileno()).st_mode
+            if not stat.S_ISREG(mode):
+                return
             with contextlib.suppress(FileNotFoundError):  # somebody else has moved it
                 os.rename(self._path, self._backup_path())
             self._path.parent.mkdir(parents=True, exist_ok=True)
-            with open(self._path, "ab", buffering=0) as fresh:
+            with _append(self._path, mode) as fresh:
                 self._size = os.fstat(fresh.fileno()).st_size
                 os.dup2(fresh.fileno(), self.stream.fileno(), inheritable=False)
         except OSError as error:
@@ -151,7 +158,7 @@ class RotatingFile(logging.Handler):
             shown = moment.astimezone() if self._rotation.local_time else moment
             stamp = f"{shown.strftime(_STAMP)}.{shown.microsecond // 1000:03d}"
             path = self._path.with_name(f"{self._path.stem}-{stamp}{self._path.suffix}")
-            if not path.exists() and not Path(f"{path}.gz").exists():
+            if not os.path.lexists(path) and not os.path.lexists(f"{path}.gz"):
                 return path
             moment += timedelta(milliseconds=1)
 
@@ -159,37 +166,42 @@ class RotatingFile(logging.Handler):
         """Remove and compress rotated files. Anything that fails is left for the next time."""
         rotation = self._rotation
         with self._tidying, contextlib.suppress(OSError):
-            kept = sorted(self._backups(), reverse=True)
-            if rotation.max_backups:
-                for path in kept[rotation.max_backups :]:
+            backups = self._backups()
+            kept = sorted(set(backups.values()), reverse=True)[: rotation.max_backups or None]
+            for path, stamp in backups.items():
+                age_days = (time.time() - path.stat().st_mtime) / 86_400
+                if stamp not in kept or 0 < rotation.max_age_days < age_days:
                     path.unlink(missing_ok=True)
-                del kept[rotation.max_backups :]
-            if rotation.max_age_days:
-                oldest = time.time() - rotation.max_age_days * 86_400
-                for path in [path for path in kept if path.stat().st_mtime < oldest]:
-                    path.unlink(missing_ok=True)
-                    kept.remove(path)
-            if rotation.compress:
-                for path in kept:
-                    if path.suffix != ".gz":
+            if rotation.compress:  # after the removals, which make room on a full disk
+                for path in self._backups():
+                    if path.suffix != ".gz" and not os.path.lexists(f"{path}.gz"):
                         _compress(path)
 
-    def _backups(self) -> Iterator[Path]:
-        """Yield the rotated files of this log, and no others in the directory."""
-        for path in self._path.parent.glob(f"{self._path.stem}-*{self._path.suffix}*"):
-            name = path.name.removesuffix(".gz").removesuffix(self._path.suffix)
-            stamp, point, milliseconds = name.removeprefix(f"{self._path.stem}-").partition(".")
-            if not point or not milliseconds.isdigit():
-                continue
-            with contextlib.suppress(ValueError):
-                datetime.strptime(stamp, _STAMP)
-                yield path
+    def _backups(self) -> dict[Path, str]:
+        """Return the regular files that are named exactly as rotated ones, with their times."""
+        stem, suffix = re.escape(self._path.stem), re.escape(self._path.suffix)
+        name = re.compile(rf"{stem}-({_STAMP_PATTERN}){suffix}(\.gz)?", re.ASCII)
+        return {
+            path: match[1]
+            for path in self._path.parent.iterdir()
+            if (match := name.fullmatch(path.name)) and stat.S_ISREG(path.lstat().st_mode)
+        }
+
+
+def _append(path: Path, mode: int) -> BinaryIO:
+    """Open a file for appending. A new one gets at most the permissions in ``mode``."""
+    return open(path, "ab", opener=lambda name, flags: os.open(name, flags, stat.S_IMODE(mode)))
 
 
 def _compress(path: Path) -> None:
     """Compress a file. The new file is complete before the old one is removed."""
     partial = Path(f"{path}.gz.partial")
-    with path.open("rb") as source, gzip.open(partial, "wb") as target:
+    partial.unlink(missing_ok=True)  # left by an interrupted attempt
+    with (
+        path.open("rb") as source,
+        _append(partial, path.stat().st_mode) as file,
+        gzip.GzipFile(path.name, "wb", fileobj=file) as target,
+    ):
         shutil.copyfileobj(source, target)
     os.utime(partial, (path.stat().st_atime, path.stat().st_mtime))
     partial.rename(f"{path}.gz")
