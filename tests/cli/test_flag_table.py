@@ -10,9 +10,11 @@ from kvstore.cli.deprecated_flags import DEPRECATED
 from kvstore.cli.flag_reasons import REASONS
 from kvstore.cli.flag_table import BY_CONFIG_KEY, BY_ENV, FLAGS, REMOVED, Flag, Kind, Status
 from kvstore.cli.flags import UsageError, help_text, parse_command_line, read_settings
-from kvstore.cli.settings import NotImplementedFlag, build_config, refuse_missing
+from kvstore.cli.settings import build_config
+from kvstore.cli.unsupported import NotImplementedFlag, refuse_missing
 from kvstore.cli.values import Settings, default_value
 from kvstore.config.config import Config
+from tests.docs import flags as reference
 
 EXPECTED = Path(__file__).with_name("etcd_flags.txt").read_text().splitlines()[1:]
 CURRENT = [line for line in EXPECTED if not line.endswith(" renamed")]
@@ -119,3 +121,7 @@ def test_no_reason_is_left_behind() -> None:
 @pytest.mark.parametrize("flag", FLAGS, ids=lambda flag: flag.name)
 def test_every_flag_is_in_the_help(flag: Flag) -> None:
     assert f"  --{flag.name} '{flag.default}'" in help_text()
+
+
+def test_the_reference_is_up_to_date() -> None:
+    assert reference.DOCUMENT.read_text() == reference.render(), "python -m tests.docs.flags"

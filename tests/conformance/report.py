@@ -128,13 +128,6 @@ def unexplained() -> list[str]:
     ]
 
 
-def metric_reasons() -> list[tuple[str, str]]:
-    """Metrics of etcd that this server does not expose, with the reason."""
-    from kvstore.server.metric_table import NOT_EXPOSED
-
-    return sorted(NOT_EXPOSED.items())
-
-
 def render() -> str:
     """Return the document."""
     tests, known = tests_by_item(), notes()
@@ -145,9 +138,7 @@ def render() -> str:
         for item in items().values():
             if item.name.startswith(section):
                 lines += _entry(item, tests.get(item.name, []), known.get(item.name, ""))
-    lines += ["## Metrics of etcd that are not exposed", "", "| Metric | Why |", "|:--|:--|"]
-    lines += [f"| `{name}` | {reason} |" for name, reason in metric_reasons()]
-    return "\n".join(lines) + "\n"
+    return "\n".join(lines)
 
 
 def _entry(item: Item, tests: list[str], note: str) -> Iterator[str]:
