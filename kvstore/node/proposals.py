@@ -108,6 +108,7 @@ class Proposals:
         """Find out whether there is room for more requests. Answers leave without being counted, as
         there are thousands of them in a moment."""
         self._added_bytes = 0
+        self._drop_cancelled(self._unsent)  # the others take their room in the log
         self.full = sum(len(waiter[3]) for waiter in self.waiting.values()) > MAX_WAITING_BYTES
 
     # To Raft.
@@ -164,12 +165,8 @@ class Proposals:
 
     def _repeat(self) -> None:
         """Queue everything again that was handed over and is still awaited, in its order."""
-        waiting = self.waiting
-        entries = {
-            number: entry
-            for number, (_, _, _, entry, has_left) in waiting.items()
-            if entry and (number >= self._unsent or has_left is None or not has_left())
-        }
+        self._drop_cancelled(0)
+        entries = {number: waiter[3] for number, waiter in self.waiting.items() if waiter[3]}
         self._queued = list(entries.values())
         self.repeated += sum(number < self._unsent for number in entries)
 
@@ -182,7 +179,7 @@ class Proposals:
             count = bisect_right(list(accumulate(map(len, queued))), most) or 1
         if count and _number(queued[count - 1]) >= self._oldest + WINDOW:
             # A request that falls out of the window could not be repeated.
-            open_ones = (n for n, waiter in self.waiting.items() if waiter[3])
+            open_ones = (n for n, w in self.waiting.items() if w[3] and not _is_cancelled(w))
             self._oldest = next(open_ones, self._next)
             count = min(count, sum(_number(entry) < self._oldest + WINDOW for entry in queued))
         return queued[:count]
@@ -253,6 +250,15 @@ class Proposals:
             if deadline > now:
                 break
             expired[number] = since
+        self._time_out(expired, has_leader)
+
+    def _drop_cancelled(self, first: int) -> None:
+        """Time out the requests whose callers have left, from number `first` on."""
+        cancelled = {n: w[2] for n, w in self.waiting.items() if n >= first and _is_cancelled(w)}
+        self._time_out(cancelled, has_leader=True)
+
+    def _time_out(self, expired: dict[int, float], has_leader: bool) -> None:
+        """Fail requests, given as number -> time of the request."""
         if not expired:
             return
         self._queued = [entry for entry in self._queued if _number(entry) not in expired]
@@ -271,6 +277,11 @@ class Proposals:
         """Answer all waiting requests with `status`."""
         for number in list(self.waiting):
             self.fail(number, status)
+
+
+def _is_cancelled(waiter: Waiter) -> bool:
+    has_left = waiter[4]
+    return has_left is not None and has_left()
 
 
 def _number(entry: bytes) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from threading import Event
 
 import pytest
 
@@ -150,15 +151,57 @@ def test_requests_in_flight_are_sent_again_on_a_new_connection_to_the_leader() -
         assert follower.forwarded() == expected
 
 
+def cancellable_put(follower, value):
+    """Propose a put. Return the function that cancels it, and the list that gets its result."""
+    cancelled, results = Event(), []
+    request = rpc_pb2.PutRequest(key=b"k", value=value).SerializeToString()
+    follower.member.propose(Kind.PUT, request, results.append, has_left=cancelled.is_set)
+    return cancelled.set, results
+
+
 def test_a_request_whose_caller_has_left_is_not_sent_again() -> None:
     follower = Connected()
     follower.follow()
-    request = rpc_pb2.PutRequest(key=b"k", value=b"a").SerializeToString()
-    follower.member.propose(Kind.PUT, request, lambda _: None, has_left=lambda: True)
+    cancel, results = cancellable_put(follower, b"a")
     follower.begin_put(b"b")
     assert follower.forwarded() == [[b"a", b"b"]]
+    cancel()
     follower.follow(leader=8)
     assert follower.forwarded() == [[b"b"]]
+    assert follower.member.pending == 1
+    assert [result.code for result in results] == [Code.UNAVAILABLE], "it may yet be applied"
+
+
+@pytest.mark.parametrize("new_leader", [False, True])
+def test_a_cancelled_request_keeps_no_place_in_the_window(monkeypatch, new_leader):
+    monkeypatch.setattr(proposals, "WINDOW", 3)
+    follower = Connected()
+    follower.follow()
+    cancel, _ = cancellable_put(follower, b"lost")
+    follower.run()
+    assert follower.forwarded() == [[b"lost"]]
+    cancel()
+    if new_leader:
+        follower.follow(leader=8)
+    for number in range(4):
+        follower.begin_put(b"%d" % number)
+    assert follower.forwarded() == [[b"0"], [b"1"], [b"2"]]
+
+
+def test_requests_cancelled_during_an_outage_take_no_memory_and_are_never_sent(monkeypatch):
+    monkeypatch.setattr(proposals, "MAX_WAITING_BYTES", 1000)
+    monkeypatch.setattr(proposals, "RECOUNT_BYTES", 200)
+    follower = Connected()
+    follower.follow()
+    follower.connected = False
+    for _ in range(50):
+        cancel, results = cancellable_put(follower, bytes(100))
+        cancel()
+    follower.begin_put(b"awaited")
+    follower.connected = True
+    follower.follow(leader=8)
+    assert follower.forwarded() == [[b"awaited"]]
+    assert [result.code for result in results] == [Code.DEADLINE_EXCEEDED]
 
 
 def test_no_more_is_in_flight_than_members_remember(monkeypatch: pytest.MonkeyPatch) -> None:
