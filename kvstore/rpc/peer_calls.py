@@ -9,7 +9,15 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from enum import IntEnum
 
-from kvstore.errors import LEADER_CHANGED, NO_LEADER, TIMEOUT, Code, EtcdError, Status
+from kvstore.errors import (
+    LEADER_CHANGED,
+    NO_LEADER,
+    REQUEST_TOO_MANY_REQUESTS,
+    TIMEOUT,
+    Code,
+    EtcdError,
+    Status,
+)
 from kvstore.rpc.core import Core
 
 RETRY_S = 0.05
@@ -74,8 +82,8 @@ async def try_leader(
     """Run a call on the leader once, be it this member or another.
 
     Returns:
-        None if there was no answer: no leader, a new leader meanwhile, a lost connection, or
-        `deadline` passed (seconds of the event loop's clock).
+        None if there was no answer: no leader, a new leader meanwhile, a lost connection, too many
+        calls in flight, or `deadline` passed (seconds of the event loop's clock).
 
     Raises:
         EtcdError: the call's own error.
@@ -94,7 +102,7 @@ async def try_leader(
             await asyncio.wait((answer,), timeout=min(LOOK_S, deadline - now()))
         return answer.result() if answer.done() else None
     except EtcdError as error:
-        if error.status not in (NO_LEADER, LEADER_CHANGED):
+        if error.status not in (NO_LEADER, LEADER_CHANGED, REQUEST_TOO_MANY_REQUESTS):
             raise
     except (ConnectionError, TimeoutError):
         pass
