@@ -34,7 +34,7 @@ BROKEN = ("a member fails",)
 
 @mutant("an expired lease is never revived", "LSE-11, scenario 5", *EARLY, hunt=BUSY)
 def expired_lease_revived(patch: Patches) -> None:
-    def renew(self: Lessor, lease_id: int, now: float) -> int:
+    def renew(self: Lessor, lease_id: int, now: float, waited_s: float) -> int:
         lease = self._leases.get(lease_id)
         if not self._primary:
             raise EtcdError(NOT_PRIMARY_LESSOR)
@@ -52,14 +52,31 @@ def leases_expire_early(patch: Patches) -> None:
     def expired(original: Any, self: Lessor, now: float, limit: int = 500) -> Any:
         return original(self, now + 1.0, limit)
 
+    patch.set(Lessor, "has_due", lambda self, now: True)
+
+
+@mutant("a backlog of entries keeps no lease alive", "LSE-20", "a lease ends on time")
+def expiry_waits_for_applying(patch: Patches) -> None:
+    @patch.around(LeaseKeeper, "_expire")
+    def expire(original: Any, self: LeaseKeeper) -> None:
+        if self._member.applied_index == self._member.raft.commit_index:
+            original(self)
+
+
+@mutant("a backlog of entries ends no renewed lease", "LSE-20", *EARLY)
+def renewals_wait_for_applying(patch: Patches) -> None:
+    @patch.around(LeaseKeeper, "renew")
+    def renew(original: Any, self: LeaseKeeper, *arguments: Any) -> None:
+        self._member.read_index(lambda error: original(self, *arguments))
+
 
 @mutant("a renewal restarts the TTL", "LSE-05", *EARLY)
 def renewals_forgotten(patch: Patches) -> None:
     @patch.around(Lessor, "renew")
-    def renew(original: Any, self: Lessor, lease_id: int, now: float) -> int:
+    def renew(original: Any, self: Lessor, lease_id: int, now: float, waited_s: float) -> int:
         lease = self._leases.get(lease_id)
         expiry = lease.expiry if lease is not None else 0.0
-        ttl = int(original(self, lease_id, now))
+        ttl = int(original(self, lease_id, now, waited_s))
         if ttl > 0 and lease is not None:
             lease.expiry = expiry
         return ttl

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from jepsen.sim.bursts import Burster
 from jepsen.sim.checks import Checks
+from jepsen.sim.lease_bounds import check_lease_bounds
 from jepsen.sim.loop import Loop, Violation
 from jepsen.sim.node import REQUEST_TIMEOUT_S
 from kvstore.errors import NO_SPACE, USER_EMPTY
@@ -33,12 +34,13 @@ class Calm:
         self._burster = burster
 
     def examine(self) -> None:
-        """Raise Violation unless all members serve, each one answers all puts of a burst, and the
-        leader gives leadership away before it stops."""
+        """Raise Violation unless all members serve, each one answers all puts of a burst, leases
+        end on time under load, and the leader gives leadership away before it stops."""
         self._within(READY_S, self._missing)
         for _ in range(BURSTS):
             if self._puts_succeed():
                 break
+        check_lease_bounds(self._loop, self._checks)
         # A change still under way may have added a voter, which cannot lead before it is there.
         self._within(READY_S, self._absent)
         members = self._checks.members()

@@ -3,6 +3,7 @@
 from jepsen.workloads.append import Append
 from jepsen.workloads.base import Workload
 from jepsen.workloads.burst import Burst
+from jepsen.workloads.expiry import Expiry
 from jepsen.workloads.kube import Kube
 from jepsen.workloads.leases import Lease, Lock
 from jepsen.workloads.register import Register
@@ -10,7 +11,8 @@ from jepsen.workloads.sets import Bank, Set
 from jepsen.workloads.watch import Watch
 
 WORKLOADS: dict[str, type[Workload]] = {
-    kind.name: kind for kind in (Register, Append, Set, Bank, Watch, Lease, Lock, Kube, Burst)
+    kind.name: kind
+    for kind in (Register, Append, Set, Bank, Watch, Lease, Lock, Kube, Burst, Expiry)
 }
 
 __all__ = ["WORKLOADS", "Workload"]

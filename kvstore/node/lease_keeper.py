@@ -5,17 +5,32 @@ the leader's entries succeed (LSE-09). One rule is easy to break. Once a lease's
 the log or on its way there, no renewal may be acknowledged until a later entry has cancelled the
 checkpoint. Otherwise the next leader would count from the old remaining time and end the lease
 early.
+
+Neither renewing nor expiring waits for entries to be applied. A backlog of slow writes therefore
+ends no lease early and keeps none alive.
 """
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
 
+from kvstore.apply.applier import read
 from kvstore.errors import NO_LEADER, EtcdError, Status
 from kvstore.lease import wire
-from kvstore.node.member import Member
+from kvstore.lease.lessor import RENEW_EXPIRED
+from kvstore.node.as_user import decode_as
+from kvstore.node.member import MAX_APPLY_LAG, Member
 from kvstore.node.proposals import Result
-from kvstore.node.request import Kind
+from kvstore.node.request import HEADER_SIZE, Kind
+from kvstore.pb.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
+from raft import NORMAL
+
+BACKLOG: Final = MAX_APPLY_LAG // 2
+"""Unapplied entries from which on revocations are limited to one batch a tick."""
 
 Renewed = Callable[[list[int] | Status], None]
 """Gets the results of `Lessor.renew`, or the reason why it could not be called."""
@@ -34,6 +49,8 @@ class LeaseKeeper:
         self._member = member
         self._lessor = member.applier.lessor
         self._now = now
+        self._taking_back: set[int] = set()
+        """Leases for which the entry of `_take_back` is in flight."""
 
     def tick(self) -> None:
         """Propose revocations and checkpoints that are due. Call this every heartbeat interval."""
@@ -42,26 +59,30 @@ class LeaseKeeper:
             self._checkpoint()
 
     def _expire(self) -> None:
-        """Confirm the leadership, then propose to revoke the expired leases.
+        """Confirm the leadership, then propose to revoke the leases that have expired by now.
+
+        Confirmations keep their order, so renewals that have arrived by now come first.
+        """
+        now = self._member.now
+        if self._lessor.has_due(now):
+            self._member.confirm_leadership(partial(self._revoke, now))
+
+    def _revoke(self, expired_by: float, error: Status | None) -> None:
+        """Propose one batch of revocations.
 
         Until such an entry is applied, clients may revoke the lease and grant its id again. The
         entry therefore also names the grant.
         """
         lessor, member = self._lessor, self._member
-        term = member.raft.term
-        due = [(lease_id, lessor.grant_of(lease_id)) for lease_id in lessor.expired(member.now)]
-        if not due:
+        if error is not None:
             return
-
-        def revoke(error: Status | None) -> None:
-            # If leadership was lost and regained, every lease has a new full TTL (LSE-21).
-            if error is None and lessor.is_primary and member.raft.term == term:
-                for lease_id, grant in due:
-                    body = wire.encode_expiry(lease_id, grant)
-                    member.propose_as_leader(Kind.LEASE_EXPIRE, body)
-                    self.expired += 1
-
-        member.read_index(revoke)
+        for lease_id in lessor.expired(expired_by):
+            body = wire.encode_expiry(lease_id, lessor.grant_of(lease_id))
+            member.propose_as_leader(Kind.LEASE_EXPIRE, body)
+            self.expired += 1
+        # With many due at once, do not wait for the next tick, but leave room for clients' writes.
+        if lessor.has_due(expired_by) and member.raft.last_index - member.applied_index < BACKLOG:
+            member.confirm_leadership(partial(self._revoke, expired_by))
 
     def _checkpoint(self) -> None:
         """Propose checkpoints. A lost one is replaced after the next interval."""
@@ -73,43 +94,65 @@ class LeaseKeeper:
             self._member.propose_as_leader(Kind.LEASE_CHECKPOINT, wire.encode_checkpoints(due))
 
     def renew(self, lease_ids: Sequence[int], done: Renewed) -> None:
-        """Renew leases, once no checkpoint in the log contradicts any of them.
+        """Confirm the leadership, then renew leases (LSE-09).
 
-        First confirm the leadership and apply everything committed, then look at the leases
-        (LSE-09, LSE-10).
+        A lease whose answer depends on an entry that is not applied yet gets RENEW_EXPIRED, so that
+        the caller asks again and the other leases need not wait. Its TTL restarts all the same.
         """
-        lessor = self._lessor
+        lessor, arrived = self._lessor, self._now()
 
-        def fresh(error: Status | None) -> None:
-            if error is not None:
-                done(error)
-            elif not lessor.is_primary:
-                done(NO_LEADER)
-            elif checkpointed := list(filter(lessor.is_checkpointed, lease_ids)):
-                self._take_back(checkpointed, lambda: self.renew(lease_ids, done), done)
-            else:
-                now = self._now()
-                done([lessor.renew(lease_id, now) for lease_id in lease_ids])
+        def confirmed(error: Status | None) -> None:
+            if error is not None or not lessor.is_primary:
+                done(error or NO_LEADER)
+                return
+            now = self._now()
+            ttls = [lessor.renew(lease_id, now, now - arrived) for lease_id in lease_ids]
+            checkpointed = set(filter(lessor.is_checkpointed, lease_ids))
+            if new := checkpointed - self._taking_back:
+                self._take_back(sorted(new))
+            if undecided := checkpointed | self._changing():
+                pairs = zip(lease_ids, ttls, strict=True)
+                ttls = [RENEW_EXPIRED if i in undecided else ttl for i, ttl in pairs]
+            done(ttls)
 
-        self._member.read_index(fresh)
+        self._member.confirm_leadership(confirmed)
 
-    def _take_back(
-        self, lease_ids: Sequence[int], go_on: Callable[[], None], failed: Callable[[Status], None]
-    ) -> None:
-        """Replicate an entry that restores the full TTL of leases, then go on."""
+    def _changing(self) -> set[int]:
+        """Return the leases that committed, unapplied entries grant or revoke. A faster member may
+        have acknowledged those entries already (LSE-10)."""
+        first, log = self._member.applied_index + 1, self._member.raft.log
+        if first > log.commit_index:
+            return set()
+        entries = log.slice(first, log.commit_index + 1, sys.maxsize)
+        return {_lease_of(data) for _, kind, data in entries if kind == NORMAL and data} - {0}
+
+    def _take_back(self, lease_ids: Sequence[int]) -> None:
+        """Replicate an entry that restores the full TTL of leases. If that fails, the next renewal
+        tries again."""
         lessor = self._lessor
         marks = [(lease_id, lessor.checkpoint_mark(lease_id)) for lease_id in lease_ids]
         body = wire.encode_checkpoints([(i, lessor.grant_of(i), 0) for i in lease_ids])
 
         def applied(result: Result) -> None:
-            if isinstance(result, Status):
-                failed(result)
-                return
-            for lease_id, mark in marks:
-                lessor.settle_checkpoints(lease_id, mark)
-            go_on()
+            self._taking_back.difference_update(lease_ids)
+            if not isinstance(result, Status):
+                for lease_id, mark in marks:
+                    lessor.settle_checkpoints(lease_id, mark)
 
-        try:
+        with suppress(EtcdError):
             self._member.propose(Kind.LEASE_CHECKPOINT, body, applied)
-        except EtcdError as error:
-            failed(error.status)
+            self._taking_back.update(lease_ids)
+
+
+def _lease_of(data: bytes) -> int:
+    """Return the lease that an entry grants or revokes, 0 for any other entry."""
+    try:
+        if data[0] == Kind.AS_USER:
+            _, data = decode_as(data)
+        if data[0] == Kind.LEASE_GRANT:
+            return read(LeaseGrantRequest.FromString, data[HEADER_SIZE:]).ID
+        if data[0] == Kind.LEASE_REVOKE:
+            return read(LeaseRevokeRequest.FromString, data[HEADER_SIZE:]).ID
+    except EtcdError:
+        pass  # applying skips an unreadable entry
+    return 0

@@ -49,14 +49,15 @@ class ReadQueue:
         "time",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, first_context: int = 0) -> None:
+        """`first_context` keeps the rounds of two queues on one Raft apart."""
         self.time: Callable[[], float] = lambda: 0.0
         self._waiting: _Waiting = []
         self._round: _Waiting = []
         self._ready: deque[tuple[int, _Waiting]] = deque()
         self._free: deque[tuple[ReadDone, float]] = deque()
         """Reads that may be served."""
-        self._context = 0
+        self._context = first_context
         self._first = 0
         self._sent_at = 0.0
         self.slow = 0
@@ -111,7 +112,9 @@ class ReadQueue:
     def serve(self) -> bool:
         """Serve the reads that need not wait any longer. Returns whether some are left."""
         free = self._free
-        end = self.time() + SERVED_S if free else 0.0
+        if not free:
+            return False
+        end = self.time() + SERVED_S
         for served in range(1, min(len(free), SERVED_AT_ONCE) + 1):
             free.popleft()[0](None)
             if served % SERVED_BETWEEN_LOOKS == 0 and self.time() > end:

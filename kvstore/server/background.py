@@ -68,18 +68,15 @@ class Ticker:
         """Tick once per heartbeat interval until cancelled."""
         interval, core, loop = self._interval, self._core, self._core.loop
         due = loop.time() + interval
-        leaderless_since = now = loop.time()
+        leaderless_since = loop.time()
         while True:
             await asyncio.sleep(max(0.0, due - loop.time()))
-            before, now = now, loop.time()
+            now = loop.time()
             if now - due > interval:
                 self._late(now - due)
-            if core.member.overtime:
-                # Renewals wait until all is applied, so the leases' clock stands still meanwhile.
-                core.lessor.extend(now - before)
-            elif now - due > core.election_s:
-                # By now the others may have a new leader, which extends the leases too (LSE-21).
-                core.lessor.extend(now - due)
+            if now - due > core.election_s:
+                # Renewals sent during the stall are still unread.
+                core.lessor.extend(now - due, latest=now + core.election_s)
             # After a stall, drop the missed ticks: a paused member would not have ticked either.
             due = max(due + interval, now + interval / 2)
             core.member.tick(now)

@@ -7,7 +7,7 @@ import pytest
 from jepsen.sim.node import CHECKPOINT_INTERVAL_S, ELECTION_S, MIN_TTL_S, TICK_S, Node
 from kvstore.errors import Status
 from kvstore.lease import wire
-from kvstore.lease.lessor import SPREAD_MIN_LEASES, SPREAD_PER_SECOND, Lessor
+from kvstore.lease.lessor import RENEW_EXPIRED, SPREAD_MIN_LEASES, SPREAD_PER_SECOND, Lessor
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
@@ -36,11 +36,16 @@ def revoke(story: Story, lease_id: int) -> None:
 
 
 def renew(node: Node, lease_id: int) -> list[int | Status]:
-    """Ask for a renewal; the list gets its answer."""
+    """Ask for a renewal, and again while the leader says so; the list gets its answer."""
     answers: list[int | Status] = []
-    node.lease_keeper.renew(
-        [lease_id], lambda result: answers.extend(result if isinstance(result, list) else [result])
-    )
+
+    def done(result: list[int] | Status) -> None:
+        if result == [RENEW_EXPIRED]:
+            node.lease_keeper.renew([lease_id], done)
+        else:
+            answers.extend(result if isinstance(result, list) else [result])
+
+    node.lease_keeper.renew([lease_id], done)
     return answers
 
 
@@ -149,6 +154,8 @@ def test_the_expiry_of_a_lease_spares_the_next_one_of_its_id(story: Story) -> No
     grant(story, 1, ttl=MIN_TTL_S)
     leader = story.leader
     story.until(lambda: leader.lessor._get(1).expiry <= story.simulation.loop.now)
+    for node in story.nodes:
+        node.disk.write_s = TICK_S / 2  # the confirmation needs no disk, so it comes first
     leader.member.tick(story.simulation.loop.now)
     leader.lease_keeper.tick()
     revoke(story, 1)

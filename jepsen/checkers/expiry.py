@@ -1,0 +1,70 @@
+"""Check that a lease that nobody renews ends neither early nor late (LSE-20).
+
+Workload ``expiry``, key: the lease's id. f ``abandon`` grants a lease and renews it for the last
+time (result: ``[granted TTL, Raft term]``). f ``probe`` is a write that also reads the lease's key
+(result: ``[whether the key exists, Raft term]``). A probe enters the log after every revocation
+that was proposed before it began, so the verdict does not depend on how long applying takes.
+
+A new leader restarts all TTLs, so only probes in the term of the grant can prove a lease late.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from jepsen.checkers.leases import NS_PER_S
+from jepsen.history import Op, Outcome
+from jepsen.verdict import Finding, Findings, Validity, Verdict
+
+EXPIRY: Final = "expiry"
+TTL_S: Final = 2
+"""The shortest TTL under default flags. A cluster that grants more has slower timers, and gets
+more time in proportion."""
+PROBE_S: Final = 0.2
+"""Pause before each probe."""
+LATE_S: Final = 1.0
+"""Time after the TTL within which the leader must propose the revocation."""
+STEADY_S: Final = 0.5
+"""A longer time between two acknowledged probes may hide a stall or a failed hand-over."""
+LATE_PROBES: Final = 25
+"""The bound after such a gap, in probes, each of which proves that the leader worked. It covers
+the extension after a stall and the retry of a lost revocation."""
+
+
+def check_expiry(ops: Iterable[Op]) -> Verdict:
+    """Check workload ``expiry``."""
+    judged = [op for op in ops if op.workload == EXPIRY and op.outcome is Outcome.OK]
+    probes: dict[str, list[Op]] = defaultdict(list)
+    for op in sorted(judged, key=lambda op: op.start):
+        if op.f == "probe":
+            probes[op.key].append(op)
+    if not probes:
+        return Verdict(EXPIRY, Validity.UNKNOWN, len(judged), note="no probe succeeded")
+    findings = Findings()
+    for op in judged:
+        if op.f == "abandon" and (finding := _check(op, probes[op.key])):
+            findings.append(finding)
+    return findings.verdict(EXPIRY, len(judged))
+
+
+def _check(abandon: Op, probes: Sequence[Op]) -> Finding | None:
+    ttl, term = abandon.result
+    scale = ttl / TTL_S
+    steady, overdue_probes, previous = True, 0, abandon
+    for probe in probes:
+        exists, probe_term = probe.result
+        early_s = ttl - (probe.end - abandon.start) / NS_PER_S
+        if not exists and early_s > 0:
+            text = f"lease {probe.key} was gone {early_s:.3f} s before its time"
+            return Finding("lease ended early", text, [abandon, probe])
+        late_s = (probe.start - abandon.end) / NS_PER_S - ttl
+        steady = steady and probe.end - previous.end <= STEADY_S * NS_PER_S
+        overdue_probes += late_s > 0
+        late = late_s > scale * LATE_S if steady else overdue_probes > scale * LATE_PROBES
+        if exists and late and probe_term == term:
+            text = f"lease {probe.key} was not revoked {late_s:.3f} s after its time"
+            return Finding("lease ended late", text, [abandon, probe])
+        previous = probe
+    return None

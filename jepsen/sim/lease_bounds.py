@@ -1,0 +1,111 @@
+"""Check both bounds of a lease's life on a leader that is far behind with applying (LSE-20).
+
+One lease is abandoned: its revocation must be in the leader's log within its TTL and `LATE_S`.
+Another is renewed in time: it must live.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Final
+
+from jepsen.sim.checks import Checks
+from jepsen.sim.loop import Loop, Violation
+from jepsen.sim.node import Node
+from kvstore.apply.applier import Answer
+from kvstore.lease import wire
+from kvstore.node.proposals import Result
+from kvstore.node.request import Kind, encode
+from kvstore.pb import rpc_pb2
+
+LATE_S: Final = 1.0
+"""Time allowed after the TTL, at the default heartbeat interval."""
+ENTRY_S: Final = (0.06, 0.2)
+"""Range of the processor time of one slow entry."""
+ITERATION_S: Final = 0.0001
+ABANDONED: Final = -1
+RENEWED: Final = -2
+"""Lease ids that no client uses."""
+_SLOW: Final = rpc_pb2.DeleteRangeRequest(key=b"slow").SerializeToString()
+
+
+def check_lease_bounds(loop: Loop, checks: Checks) -> None:
+    """Raise Violation if a bound is broken. The cluster must be healed.
+
+    Nothing is judged if a grant is refused, or if the leader or the voters change meanwhile.
+    """
+    members = [node for node in checks.members() if node.serves_all]
+    leader = next((node for node in members if node.lessor.is_primary), None)
+    if leader is None:
+        return
+    before = len(checks.leaders), checks.voters_since
+    ttl, slower = leader.min_ttl_s, leader.around.slower
+    if not _grant(leader, ttl):
+        return
+    through, entry_s = loop.random.choice(members), slower * loop.random.uniform(*ENTRY_S)
+    deadline = loop.now + ttl + slower * LATE_S
+    with backlog(leader, int((deadline - loop.now) / entry_s) + 2, entry_s):
+        while loop.now < deadline:
+            through.aio.deliver(lambda: _renew(through))
+            loop.run_until(min(loop.now + ttl / 3, deadline))
+    stands = leader.up and leader.lessor.is_primary and through in checks.members()
+    if not stands or before != (len(checks.leaders), checks.voters_since):
+        return
+    if not _is_revoked(leader, ABANDONED):
+        raise Violation(f"{leader.name} has not proposed to revoke an expired lease")
+    if _is_revoked(leader, RENEWED):
+        raise Violation(f"{leader.name} revokes a lease that {through.name} renewed in time")
+    checks.count("lease bounds checked")
+
+
+def _grant(leader: Node, ttl: int) -> bool:
+    results: list[Result] = []
+    for lease in (ABANDONED, RENEWED):
+        request = rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl)
+        leader.propose(Kind.LEASE_GRANT, request.SerializeToString(), results.append)
+    leader.loop.run_until(leader.loop.now + ttl, lambda: len(results) == 2)
+    return sum(isinstance(result, bytes) for result in results) == 2
+
+
+def _renew(node: Node) -> None:
+    renewal = node.parts.services.lease._renewals.begin([RENEWED])
+    renewal.outcome.add_done_callback(lambda outcome: outcome.exception())
+
+
+def _is_revoked(leader: Node, lease: int) -> bool:
+    """Return whether a lease is gone, or its revocation waits in the leader's log."""
+    if not leader.lessor.exists(lease):
+        return True
+    log = leader.member.raft.log
+    expiry = encode(Kind.LEASE_EXPIRE, wire.encode_expiry(lease, leader.lessor.grant_of(lease)))
+    unapplied = log.slice(log.applied_index + 1, log.last_index + 1, sys.maxsize)
+    return any(data == expiry for _, _, data in unapplied)
+
+
+@contextmanager
+def backlog(node: Node, entries: int, entry_s: float) -> Iterator[None]:
+    """Propose entries, each of which keeps this member's process busy for `entry_s`."""
+    member, process = node.member, node.process
+    delete, time = member._handlers[Kind.DELETE_RANGE], member.reads.time
+    soon = member._schedule
+
+    def busy_until() -> float:
+        return max(process.paused_until, node.loop.now)
+
+    def slow_delete(body: bytes, answered: bool) -> Answer:
+        process.paused_until = busy_until() + entry_s
+        return delete(body, answered)
+
+    member._handlers[Kind.DELETE_RANGE], member.reads.time = slow_delete, busy_until
+    # A real event loop polls sockets and timers in each iteration; this one only if time passes.
+    member._schedule = partial(node.parts.driver.later, ITERATION_S)
+    for _ in range(entries):
+        node.propose(Kind.DELETE_RANGE, _SLOW, lambda result: None)
+    try:
+        yield
+    finally:
+        member._handlers[Kind.DELETE_RANGE], member.reads.time = delete, time
+        member._schedule = soon

@@ -1,0 +1,82 @@
+"""Leases on a leader that is behind with applying, or stalls (LSE-20)."""
+
+import pytest
+
+from jepsen.sim.lease_bounds import backlog, check_lease_bounds
+from jepsen.sim.node import CHECKPOINT_INTERVAL_S, ELECTION_S, MIN_TTL_S, TICK_S
+from kvstore.lease.lessor import EXPIRED_LIMIT
+from kvstore.node.as_user import SERVER, encode_as
+from kvstore.node.request import Kind
+from kvstore.pb import rpc_pb2
+from tests.sim.test_keep_alive import KeepAlive, grant_many
+from tests.sim.test_leases import LONG_S, grant, renew
+from tests.sim.test_requests import Story
+
+
+@pytest.fixture(params=range(3))
+def story(request):
+    story = Story(request.param)
+    story.run(ELECTION_S)
+    return story
+
+
+def test_an_abandoned_lease_ends_on_time_and_a_renewed_one_lives(story):
+    checks = story.simulation.checks
+    check_lease_bounds(story.simulation.loop, checks)
+    assert checks.counts["lease bounds checked"] == 1
+
+
+@pytest.mark.parametrize("named", [False, True])
+def test_renewals_agree_with_what_a_faster_follower_has_acknowledged(story, named):
+    """LSE-07, LSE-10, LSE-24: and renewals of other leases do not wait for those."""
+    revoked, granted, checkpointed, other = 1, 2, 3, 4
+    leader, follower = story.leader, story.followers[0]
+    grant(story, checkpointed)
+    story.run(2 * CHECKPOINT_INTERVAL_S)
+    grant(story, revoked, MIN_TTL_S)
+    grant(story, other, MIN_TTL_S)
+    with backlog(leader, entries=25, entry_s=0.06):
+        answers = []
+        for kind, request in (
+            (Kind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=revoked)),
+            (Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=granted, TTL=9)),
+        ):
+            body = request.SerializeToString()
+            entry = (Kind.AS_USER, encode_as(SERVER, kind, body)) if named else (kind, body)
+            follower.member.propose(*entry, answers.append)
+        story.until(lambda: len(answers) == 2)
+        waiting, passing = KeepAlive(story, follower), KeepAlive(story, follower)
+        waiting.renew([revoked, granted, checkpointed])
+        passing.renew([other])
+        story.until(lambda: passing.answers)
+        assert passing.answers == [(other, MIN_TTL_S)]
+        assert leader.lessor.exists(revoked)
+        story.until(lambda: len(waiting.answers) == 3)
+    assert waiting.answers == [(revoked, 0), (granted, 9), (checkpointed, LONG_S)]
+
+
+def test_a_renewal_counts_from_its_arrival_however_long_the_confirmation_takes(story):
+    grant(story, 1, MIN_TTL_S)
+    story.run(MIN_TTL_S - TICK_S)
+    for follower in story.followers:
+        follower.pause(4 * TICK_S)
+    answers = renew(story.leader, 1)
+    story.run(MIN_TTL_S)
+    assert answers == [MIN_TTL_S]
+    assert story.leader.lessor.exists(1)
+
+
+def test_repeated_stalls_keep_no_lease_alive(story):
+    grant(story, 1, MIN_TTL_S)
+    for _ in range(4):
+        for node in story.nodes:
+            node.pause(1.5 * ELECTION_S)
+        story.run(1.5 * ELECTION_S + TICK_S / 2)
+    assert not story.leader.lessor.exists(1)
+
+
+def test_more_leases_expire_in_a_second_than_its_ticks_take():
+    story = Story(0)
+    leases = grant_many(story, 13 * EXPIRED_LIMIT, MIN_TTL_S)
+    story.run(MIN_TTL_S + 1)
+    assert story.leader.lease_keeper.expired == len(leases)
