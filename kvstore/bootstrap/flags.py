@@ -58,7 +58,7 @@ def _defragment(backend: Backend, threshold: int) -> None:
     size, used = backend.size(), backend.size_in_use()
     fields = {"size": size, "size-in-use": used, "threshold": threshold}
     if size - used < threshold:
-        log.info("skipping defragmentation", extra=fields)
+        log.info("Skipping defragmentation", extra=fields)
         return
     try:
         backend.pack()

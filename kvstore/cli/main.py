@@ -20,7 +20,7 @@ NOT_HERE: Final = {
 """Subcommands of etcd that this program does not have, with the reasons."""
 
 ETCDCTL_COMMANDS: Final = frozenset(
-    ("alarm", "auth", "check", "compaction", "defrag", "elect", "endpoint", "lease", "lock",
+    ("alarm", "auth", "check", "compaction", "elect", "endpoint", "lease", "lock",
      "make-mirror", "member", "move-leader", "role", "txn", "user")
 )  # fmt: skip
 
@@ -34,6 +34,8 @@ _USAGE = """Usage:
                              read and write keys; flags and output are etcdctl's
   kvstore certs [options]    make the certificates of a cluster, and show the flags that use them
   kvstore snapshot ...       save, check or restore a snapshot; files and flags are etcd's
+  kvstore defrag --data-dir DIR
+                             defragment the database of a stopped member
   kvstore chaos [options]    inject faults into a real cluster and check its guarantees
   kvstore version            print the version (also: --version)
 """
@@ -64,6 +66,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from kvstore.cli import snapshot
 
         return snapshot.main(rest)
+    if command == "defrag":
+        from kvstore.cli import defrag
+
+        return defrag.main(rest)
     if command in KEY_COMMANDS:
         from kvstore.cli import keys
 

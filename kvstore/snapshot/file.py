@@ -1,7 +1,7 @@
 """Snapshot files: an etcd database, followed by its SHA-256 if it came over the network.
 
 A file has a digest if its size is 32 more than a multiple of 512, because a database's size never
-is. A file without a digest is a copy of a data directory's ``db``.
+is. A file without a digest is a copy of a data directory's ``db``, etcd's or ours.
 """
 
 from __future__ import annotations
@@ -10,12 +10,15 @@ import hashlib
 import mmap
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import BinaryIO, Final
 
 from kvstore.bbolt.errors import BoltDamaged
+from kvstore.bbolt.layout import MAGIC, PAGE
 from kvstore.bbolt.reader import Database
 from kvstore.snapshot.errors import SnapshotError
+from kvstore.snapshot.own_database import exported
+from kvstore.storage.backend.pages import is_lmdb
 
 DIGEST_BYTES: Final = hashlib.sha256().digest_size
 SECTOR_BYTES: Final = 512
@@ -25,6 +28,15 @@ _READ_BYTES: Final = 1 << 20
 def has_digest(size: int) -> bool:
     """Return whether a snapshot file ends with a digest, which its size shows."""
     return size % SECTOR_BYTES == DIGEST_BYTES
+
+
+def is_etcd_database(path: str | os.PathLike[str]) -> bool:
+    """Return whether a file exists and begins like a snapshot or a database of etcd."""
+    try:
+        with open(path, "rb") as file:
+            return file.read(SECTOR_BYTES).startswith(MAGIC.to_bytes(4, "little"), PAGE.size)
+    except FileNotFoundError:
+        return False
 
 
 def sha256_of(file: BinaryIO, size: int) -> bytes:
@@ -39,19 +51,20 @@ def sha256_of(file: BinaryIO, size: int) -> bytes:
 
 @contextmanager
 def open_snapshot(
-    path: str, *, digest_needed: bool = False, check_digest: bool = True
+    path: str, *, digest_needed: bool = False, check_digest: bool = True, scratch: str | None = None
 ) -> Iterator[Database]:
     """Open a snapshot file for reading.
 
     Args:
         digest_needed: refuse a file without a digest.
         check_digest: refuse a file with a wrong digest.
+        scratch: where a database of ours is converted; by default the temporary directory.
 
     Raises:
         SnapshotError: the file is refused or is not a database; the text names it.
         OSError: the file cannot be read.
     """
-    with open(path, "rb") as file:
+    with open(path, "rb") as file, ExitStack() as held:
         size = os.fstat(file.fileno()).st_size
         if not size:
             raise SnapshotError(f"{path}: the file is empty")
@@ -65,7 +78,9 @@ def open_snapshot(
                 )
         elif digest_needed:
             raise SnapshotError(f"{path}: snapshot missing hash but --skip-hash-check=false")
-        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+        ours = is_lmdb(os.pread(file.fileno(), SECTOR_BYTES, 0))
+        source = held.enter_context(exported(path, scratch)) if ours else file
+        with mmap.mmap(source.fileno(), 0, access=mmap.ACCESS_READ) as data:
             try:
                 database = Database(data)
             except BoltDamaged as error:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 
 if sys.platform == "darwin":  # pragma: no cover
     import fcntl
@@ -47,8 +48,9 @@ def make_directory(path: str) -> None:
         return
     parent = os.path.dirname(os.path.abspath(path))
     make_directory(parent)
-    os.mkdir(path, 0o700)
-    sync_directory(parent)
+    os.makedirs(path, 0o700, exist_ok=True)  # members may create a shared parent at the same time
+    with suppress(PermissionError):  # a parent may be writable without being readable
+        sync_directory(parent)
 
 
 def replace_durably(source: str, target: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import mmap
 import os
 import shutil
@@ -256,3 +257,60 @@ def test_received_snapshots_left_by_a_crash_are_removed(tmp_path: Path) -> None:
         path.write_bytes(b"half")
     opened(config).backend.close()
     assert not any(path.exists() for path in left)
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_a_start_keeps_the_files_that_it_did_not_make(tmp_path: Path, restart: bool) -> None:
+    config = config_for(tmp_path)
+    if restart:
+        started(config)
+    names = ("db.bak", "nightly.snap", "db.packed.1", "0.tmp", "lost+found/1", f"{9:016x}.snap.db")
+    places = (".", "member", "member/snap", "member/wal")
+    kept = [tmp_path / place / name for place in places for name in names]
+    for path in kept:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(b"mine")
+    started(config)
+    assert {path.read_bytes() for path in kept} == {b"mine"}
+
+
+@pytest.mark.parametrize("force", [False, True])
+@pytest.mark.parametrize("size", [10, 100_000])
+def test_an_unknown_file_named_db_is_kept(tmp_path: Path, size: int, force: bool) -> None:
+    path = tmp_path / "member/snap/db"
+    path.parent.mkdir(parents=True)
+    path.write_bytes(b"x" * size)
+    with pytest.raises((datadir.DataDirError, CorruptBackend), match="snap/db"):
+        opened(replace(config_for(tmp_path), force_new_cluster=force))
+    assert path.read_bytes() == b"x" * size
+
+
+@pytest.mark.parametrize("published", ["m1", "", "before"])
+def test_a_member_restarts_under_a_name_that_another_has(tmp_path: Path, published: str) -> None:
+    config = config_for(tmp_path)
+    state = opened(config)
+    state.cluster.add(MemberInfo(7, "m1", ("http://localhost:1",)), max_learners=0)
+    state.cluster.publish(state.member_id, published, ())
+    state.backend.commit()
+    state.backend.close()
+    again = opened(config)
+    again.backend.close()
+    assert again.member_id == state.member_id
+
+
+def test_the_data_of_another_member_serves_only_for_a_forced_cluster(tmp_path: Path) -> None:
+    state, urls = opened(config_for(tmp_path)), ("http://localhost:1",)
+    state.cluster.add(MemberInfo(7, "m2", urls), max_learners=0)
+    state.backend.commit()
+    state.backend.close()
+    other = replace(config_for(tmp_path), name="m2", initial_cluster=(("m2", urls),))
+    with pytest.raises(datadir.DataDirError, match="--name=m2 is member 7"):
+        opened(other)
+    started(replace(other, force_new_cluster=True))
+
+
+def test_the_lock_of_an_older_release_is_respected(tmp_path: Path) -> None:
+    with (tmp_path / datadir.LOCK_FILE).open("w") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        with pytest.raises(datadir.DataDirError, match="in use by another process"):
+            datadir.lock(tmp_path)

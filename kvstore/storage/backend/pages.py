@@ -73,6 +73,11 @@ class _Meta(NamedTuple):
     last_page: int
 
 
+def is_lmdb(head: bytes) -> bool:
+    """Return whether these bytes begin like an LMDB file."""
+    return head.startswith(struct.pack("=I", _MAGIC), _PAGE.size)
+
+
 def check_pages(path: str) -> None:
     """Check the structure of a file that nobody is writing.
 

@@ -1,0 +1,24 @@
+"""Make the first state of a member durable."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+from kvstore.membership.cluster import Cluster
+from kvstore.node.member import store_applied
+from kvstore.storage.backend.contract import Backend, store_format
+from kvstore.storage.wal.log import Wal
+from raft import HardState, SnapshotMeta
+
+
+def create_at(
+    wal_dir: Path, backend: Backend, cluster: Cluster, member_id: int, position: SnapshotMeta
+) -> None:
+    """Commit the backend, then create a log that begins after `position`. Raises StorageError."""
+    store_format(backend)
+    store_applied(backend, position)
+    backend.commit()
+    metadata = json.dumps({"member_id": member_id, "cluster_id": cluster.cluster_id}).encode()
+    hard_state = HardState(term=position.term, vote=0, commit=position.index)
+    Wal.create(str(wal_dir), metadata, hard_state=hard_state, snapshot=position).close()

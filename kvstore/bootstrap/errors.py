@@ -1,0 +1,11 @@
+"""The errors of a data directory."""
+
+from __future__ import annotations
+
+
+class DataDirError(Exception):
+    """The data directory cannot be used; the text names it and says why."""
+
+
+class MemberRemoved(DataDirError):
+    """The directory belongs to a member that was removed from its cluster."""

@@ -1,0 +1,56 @@
+"""``kvstore defrag --data-dir``: defragment a stopped member, as ``etcdutl defrag`` does."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from kvstore.bootstrap.datadir import DataDirError, check_versions, lock
+from kvstore.snapshot.file import is_etcd_database
+from kvstore.storage.backend.lmdb import PACKED_SUFFIX, LmdbBackend
+from kvstore.storage.backend.pages import check_pages
+from kvstore.storage.backend.readonly import LmdbFile
+from kvstore.storage.errors import StorageError
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run ``kvstore defrag`` with ``arguments``; return the exit code."""
+    parser = argparse.ArgumentParser(
+        prog="kvstore defrag",
+        usage="%(prog)s --data-dir DIR    (for a running member, use etcdctl defrag)",
+        description="Defragment the database of a stopped member.",
+        allow_abbrev=False,
+    )
+    parser.add_argument("--data-dir", type=Path, required=True, metavar="DIR")
+    data_dir = parser.parse_args(arguments).data_dir
+    try:
+        before, after = defragment(data_dir)
+    except (DataDirError, StorageError, OSError) as error:
+        sys.stderr.write(f"Error: {error}\n")
+        return 1
+    sys.stdout.write(f"Defragmented {data_dir} from {before} to {after} bytes\n")
+    return 0
+
+
+def defragment(data_dir: Path) -> tuple[int, int]:
+    """Replace the database by a packed copy; return the file's sizes before and after."""
+    path = data_dir / "member" / "snap" / "db"
+    before = path.stat()
+    if is_etcd_database(path):
+        raise DataDirError(f"{path} was written by etcd: use etcdutl defrag")
+    with ExitStack() as held:
+        held.callback(os.close, lock(data_dir))
+        check_pages(str(path))
+        with closing(LmdbFile(str(path))) as tables:
+            check_versions(tables, str(path))
+        Path(f"{path}{PACKED_SUFFIX}").unlink(missing_ok=True)
+        held.callback(Path(f"{path}-lock").unlink, missing_ok=True)
+        with closing(LmdbBackend(path)) as backend:
+            backend.pack()
+        if os.geteuid() == 0:  # after sudo, the member must still be able to open the file
+            os.chown(path, before.st_uid, before.st_gid)
+    return before.st_size, path.stat().st_size

@@ -1,0 +1,52 @@
+"""Read a member's own ``member/snap/db`` as a snapshot, by exporting it to a temporary file."""
+
+from __future__ import annotations
+
+import fcntl
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from typing import BinaryIO
+
+from kvstore.formats import DATABASE
+from kvstore.snapshot.errors import SnapshotError
+from kvstore.snapshot.export import export
+from kvstore.storage.backend.contract import META, load_format
+from kvstore.storage.backend.pages import check_pages
+from kvstore.storage.backend.readonly import LmdbFile
+from kvstore.storage.errors import StorageError
+
+
+@contextmanager
+def exported(path: str, scratch: str | None) -> Iterator[BinaryIO]:
+    """Yield the database in etcd's format, as an unnamed file in the directory `scratch`.
+
+    Raises SnapshotError, OSError.
+    """
+    _refuse_in_use(path)
+    with tempfile.TemporaryFile(dir=scratch) as file:
+        try:
+            check_pages(path)
+            with closing(LmdbFile(path)) as tables:
+                # The first format has no number, and differs in nothing that is exported.
+                version = load_format(tables) or 0
+                if version > DATABASE.newest:
+                    raise SnapshotError(f"{path} {DATABASE.problem(version)}")
+                for _ in tables.scan(META, b"", None):  # only a scan notices a lost write
+                    pass
+                export(tables, file)
+        except StorageError as error:
+            raise SnapshotError(f"{path}: {error}") from error
+        file.flush()
+        yield file
+
+
+def _refuse_in_use(path: str) -> None:
+    """Refuse the file of a running member, whose commits would overwrite pages being read."""
+    with suppress(OSError), open(f"{path}-lock", "r+b") as lock:
+        try:
+            fcntl.lockf(lock, fcntl.LOCK_EX | fcntl.LOCK_NB, 1)  # LMDB's users share this byte
+        except (BlockingIOError, PermissionError):
+            raise SnapshotError(
+                f"{path} is in use by a running member: stop it, or use `snapshot save`"
+            ) from None
