@@ -25,6 +25,7 @@ def load(*arguments: str) -> tuple[Config, list[str]]:
     ("typed", "meant"),
     [
         ("--log-level=ERROR", "--log-level=error"),
+        ("--debug=false", ""),
         ("--log-level=warning", "--log-level=warn"),
         ("--log-level= --log-format= --metrics= --auto-compaction-mode= --tls-min-version=", ""),
         ("--listen-peer-urls= --advertise-client-urls= --max-concurrent-streams=0", ""),
