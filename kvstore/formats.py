@@ -61,8 +61,9 @@ class Format:
         return ""
 
 
-LOG: Final = Format("log", 2, 2)
-"""Records of the write-ahead log. Version 1 had entries that named no level."""
+LOG: Final = Format("log", 1, 2)
+"""Records of the write-ahead log. Version 1 has the same records with other entries in them, which
+`bootstrap.migration` converts before a member starts."""
 DATABASE: Final = Format("database", 2, 2)
 """Tables of a member's database, which are also the content of the snapshots that members send each
 other."""
