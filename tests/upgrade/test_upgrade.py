@@ -16,16 +16,16 @@ from kvstore.server.outside import FATAL_EXIT
 from kvstore.testing import Cluster
 from kvstore.testing.processes import wait_until
 from tests.upgrade.rolling import roll
-from tests.upgrade.versions import NEXT_VERSION, OLDEST, PRESENT, Version, unpack
+from tests.upgrade.versions import LAST_RELEASE, NEXT_VERSION, PRESENT, Version, unpack
 
 WAIT_S = 20.0
 
 
-def test_members_of_the_oldest_supported_version_are_upgraded_one_by_one(
+def test_members_of_the_last_release_are_upgraded_one_by_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first one goes back once, as after a doubt."""
-    old = unpack(OLDEST, tmp_path / "old")
+    old = unpack(LAST_RELEASE, tmp_path / "old")
     steps = [(0, PRESENT), (0, old), (0, PRESENT), (1, PRESENT), (2, PRESENT)]
     roll(tmp_path / "run", monkeypatch, old, steps, ("set", "register"), pause_s=0.3, rate=30.0)
 
@@ -36,7 +36,7 @@ def test_all_workloads_go_on_while_members_go_to_and_fro(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, upgrade: str
 ) -> None:
     if upgrade == "to the present tree":
-        old, new = unpack(OLDEST, tmp_path / "old"), PRESENT
+        old, new = unpack(LAST_RELEASE, tmp_path / "old"), PRESENT
     else:
         old, new = PRESENT, NEXT_VERSION
     up = [(number, new) for number in range(3)]

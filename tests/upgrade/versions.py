@@ -1,7 +1,7 @@
 """Versions of this server that run beside each other: a commit, the present tree, and the next one.
 
 A commit is unpacked into a folder, which comes first on the path of its members. They share this
-interpreter and its packages if the commit asks for the same ones. Otherwise it gets a virtual
+interpreter and its packages if they meet the commit's requirements. Otherwise it gets a virtual
 environment of its own, which takes half a minute and a package index.
 """
 
@@ -16,15 +16,21 @@ import tomllib
 import venv
 from dataclasses import dataclass
 from functools import cached_property
+from importlib import metadata
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 from kvstore.testing.processes import Member
 
 ROOT = Path(__file__).parents[2]
-OLDEST = (Path(__file__).parent / "oldest_supported").read_text().split()[0]
-"""The oldest commit whose members must work together with the present ones."""
+RELEASES = dict(
+    line.split() for line in (Path(__file__).parent / "releases.tsv").read_text().splitlines()[1:]
+)
+"""Version -> commit of each release, oldest first."""
+LAST_RELEASE = list(RELEASES)[-1]
+"""Its members must work together with the present ones."""
 NEXT = Path(__file__).parent / "next_version.py"
 
 
@@ -46,7 +52,7 @@ class Version:
     def python(self) -> str:
         """The interpreter, with the packages that this version needs."""
         wanted = _dependencies(self.tree)
-        if wanted == _dependencies(ROOT):
+        if self.tree == ROOT or all(map(_is_installed, wanted)):
             return sys.executable
         folder = self.tree / ".venv"
         venv.create(folder, with_pip=True)
@@ -54,11 +60,16 @@ class Version:
         subprocess.run([python, "-m", "pip", "install", "--quiet", *wanted], check=True)
         return python
 
+    @property
+    def environment(self) -> dict[str, str]:
+        """The variables that make the interpreter import this version."""
+        # Without a safe path, the working directory would come first, and it has this tree.
+        return {"PYTHONPATH": str(self.tree), "PYTHONSAFEPATH": "1"}
+
     def give_to(self, member: Member) -> None:
         """Let a member start with this version from now on."""
         member.program = (self.python, *self.program)
-        # Without a safe path, the working directory would come first, and it has this tree.
-        member.environment = {"PYTHONPATH": str(self.tree), "PYTHONSAFEPATH": "1"}
+        member.environment = self.environment
 
 
 PRESENT = Version("the present tree", ROOT)
@@ -71,12 +82,18 @@ def _dependencies(tree: Path) -> list[str]:
     return sorted(project["dependencies"])
 
 
-def unpack(commit: str, folder: Path) -> Version:
-    """Unpack a commit into a folder. Skips the test, and says why, if there is no such history."""
+def _is_installed(dependency: str) -> bool:
+    wanted = Requirement(dependency)
+    return any(d.version in wanted.specifier for d in metadata.distributions(name=wanted.name))
+
+
+def unpack(release: str, folder: Path) -> Version:
+    """Unpack a release or commit into a folder. Skips the test, and says why, without its history."""
+    commit = RELEASES.get(release, release)
     if shutil.which("git") is None:
         pytest.skip(f"commit {commit:.12} is needed, and there is no git")
     archive = subprocess.run(
-        ["git", "-C", str(ROOT), "archive", commit, "pyproject.toml", "kvstore", "raft"],
+        ["git", "-C", str(ROOT), "archive", commit],
         capture_output=True,
         check=False,
     )
@@ -87,4 +104,4 @@ def unpack(commit: str, folder: Path) -> Version:
         )
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(folder, filter="data")
-    return Version(f"commit {commit:.12}", folder)
+    return Version(f"release {release}", folder)
