@@ -48,6 +48,11 @@ def apply_flags(config: Config, state: State, wal: Wal) -> State:
         state = stand_alone(state, wal)
     if config.bootstrap_defrag_megabytes:
         _defragment(state.backend, config.bootstrap_defrag_megabytes * MEGABYTE)
+    if state.backend.capacity < config.quota_backend_bytes:
+        log.warning(
+            "the address space (ulimit -v) limits the database to less than its quota",
+            extra={"limit-bytes": state.backend.capacity},
+        )
     if config.memory_mlock:
         lock_memory()
     return state

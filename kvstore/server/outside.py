@@ -103,7 +103,7 @@ class Machine:
         ring = open_ring(ring_writer.CAPACITY)
         if ring is not None:
             return RingWriter(self._wal, ring, persisted, self.fatal, metrics=observe)
-        log.info("a thread writes the log: this system does not allow io_uring")
+        log.info("a thread writes the log: io_uring is unavailable or not safe to use here")
         return WalWriter(
             self._wal,
             on_done=persisted,

@@ -7,6 +7,7 @@ and the caller says what it was doing. Where the system allows it, data syncs om
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 from contextlib import suppress
@@ -30,7 +31,21 @@ else:
 
     def preallocate(fd: int, size: int) -> None:
         """Make the file `size` bytes of zeros whose blocks are reserved on the disk."""
-        os.posix_fallocate(fd, 0, size)
+        try:
+            os.posix_fallocate(fd, 0, size)
+        except OSError as error:
+            if error.errno != errno.EOPNOTSUPP:
+                raise
+            os.ftruncate(fd, size)  # unlike glibc, musl does not emulate the call
+
+
+def write_all(fd: int, data: bytes, offset: int) -> None:
+    """Write at an offset. A short write is continued, which completes it or reveals the error."""
+    while data:
+        written = os.pwrite(fd, data, offset)
+        if not written:
+            raise OSError(errno.EIO, "nothing was written")
+        data, offset = data[written:], offset + written
 
 
 def sync_directory(path: str) -> None:

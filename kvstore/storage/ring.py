@@ -147,11 +147,18 @@ class Ring:
         os.close(self._fd)
 
 
+def _filtered() -> bool:
+    """Return whether a seccomp filter is active. It may kill the process for a mere attempt."""
+    with open("/proc/self/status", "rb") as status:
+        return any(line.split() == [b"Seccomp:", b"2"] for line in status)
+
+
 def open_ring(capacity: int) -> Ring | None:
     """Return a `Ring`, or None if the system does not give this process one."""
-    if sys.platform != "linux":
+    # Other processors need memory barriers to read the ring, and Python has none.
+    if sys.platform != "linux" or os.uname().machine != "x86_64":
         return None
     try:
-        return Ring(capacity)
+        return None if _filtered() else Ring(capacity)
     except OSError:
         return None

@@ -1,4 +1,4 @@
-"""Disk space: how much may be written next to the log without endangering it.
+"""Disk and address space: how much may be taken without endangering the member.
 
 A log that cannot be written ends the process. Copies, images and received snapshots can wait, so
 they must leave some space.
@@ -6,6 +6,7 @@ they must leave some space.
 
 from __future__ import annotations
 
+import mmap
 import os
 
 from kvstore.storage.wal.log import SEGMENT_BYTES
@@ -30,3 +31,20 @@ def require_room(directory: str | os.PathLike[str], need: int) -> None:
         raise OSError(
             f"no space left on device: {free} bytes are free, {need + SPARE_BYTES} needed"
         )
+
+
+def fitting_map(wanted: int, least: int) -> int:
+    """Return the size for a database's map: `wanted`, or down to `least` if addresses are scarce.
+
+    It must fit three times: for the file, for a snapshot or packed copy that replaces the file, and
+    for the rest of the process.
+    """
+    while wanted > least:
+        try:
+            mmap.mmap(-1, 3 * wanted, flags=mmap.MAP_PRIVATE, prot=0).close()
+        except OSError:
+            wanted = wanted * 7 // 8
+        else:
+            break
+    size = max(wanted, least)
+    return size + -size % mmap.PAGESIZE

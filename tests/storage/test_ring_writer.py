@@ -180,16 +180,22 @@ def test_a_large_group_needs_no_new_thread(monkeypatch):
     run(story)
 
 
-def test_a_thread_writes_if_the_kernel_refuses():
+def test_a_thread_writes_if_the_kernel_refuses(caplog):
     """As it does while syncs are made to fail or to take longer: see `jepsen.strace`."""
 
     async def story(folder):
         log = Log(folder)
         await log.write(1)
+        working = os.dup(log.ring.fileno())
         other = os.open("/dev/null", os.O_RDWR)
         os.dup2(other, log.ring.fileno(), inheritable=False)
         os.close(other)
-        await log.write(*range(2, 20))
+        await log.write(*range(2, 19))
+        assert caplog.text.count("io_uring refuses") == 1
+        os.dup2(working, log.ring.fileno(), inheritable=False)
+        os.close(working)
+        log.writer.submit(19, batch(19))
+        assert log.ring.busy
         await log.writer.close()
         assert log.errors == []
         assert log.recover().entries == [entry(i) for i in range(1, 20)]

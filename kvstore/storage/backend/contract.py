@@ -158,6 +158,10 @@ class Backend(Readable, Protocol):
     def size_in_use(self) -> int:
         """Return how many bytes of the file hold data. The rest can be reused."""
 
+    @property
+    def overhead(self) -> int:
+        """Bytes of `size` that even an empty backend takes."""
+
     def room(self) -> int:
         """Return the free bytes on the file's disk."""
 

@@ -11,6 +11,7 @@ one of the two uses the log at a time.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -20,6 +21,8 @@ from typing import Any
 from kvstore.storage.ring import Ring
 from kvstore.storage.wal.log import ZERO_AHEAD_BYTES, Appended, Batch, Wal, Write
 from kvstore.storage.wal.writer import GROUP_BYTES
+
+log = logging.getLogger("server")
 
 LOOP_BYTES = 256 << 10
 """Maximum bytes of entries that the event loop prepares. It takes about 0.1 ms for them."""
@@ -64,7 +67,7 @@ class RingWriter:
         self._waiting: list[tuple[int, Batch] | _Release] = []
         self._busy = False
         self._refused = False
-        """Whether the kernel no longer takes writes from this process."""
+        """Whether the kernel has ever refused a write; only the first time is logged."""
         self._writing: tuple[int, Write, float, float] | None = None
         """The write under way: last token, frame, start of its preparation, start of the write."""
         self._idle = asyncio.Event()
@@ -129,15 +132,15 @@ class RingWriter:
 
     def _by_ring(self, token: int, batches: list[Batch]) -> bool:
         """Start to write a group. Returns False if that takes the thread."""
-        if self._refused:
-            return False
         began = perf_counter()
         write = self._wal.begin(batches)
         if write is None:
             return False
         try:
             self._ring.start(write.fd, write.parts, write.offset)
-        except OSError:
+        except OSError as error:
+            if not self._refused:
+                log.warning("a thread writes the log whenever io_uring refuses to: %s", error)
             self._refused = True
             return False
         self._writing = token, write, began, perf_counter()
