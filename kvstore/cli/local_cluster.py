@@ -250,9 +250,9 @@ def _command() -> str:
     """Return the command that runs this program in another terminal, in the same directory."""
     script = Path(sys.executable).with_name("kvstore")
     if not script.exists():
-        return f"{sys.executable} -m kvstore"
-    if sys.prefix == sys.base_prefix:
+        return shlex.join([sys.executable, "-m", "kvstore"])
+    if str(script.parent) in ("/usr/bin", "/usr/local/bin"):
         return "kvstore"
-    # A virtual environment that is active here may not be active there.
+    # A virtual or conda environment that is active here may not be active there.
     here = Path.cwd()
-    return str(script.relative_to(here) if script.is_relative_to(here) else script)
+    return shlex.quote(str(script.relative_to(here) if here in script.parent.parents else script))

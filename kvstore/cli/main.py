@@ -43,9 +43,21 @@ _USAGE = """Usage:
 EXIT_USAGE: Final = 2
 
 
+def _is_server_flag(word: str) -> bool:
+    name = word.lstrip("-").partition("=")[0]
+    if not word.startswith("-") or name in ("debug", "h", "help", "version"):
+        return False
+    from kvstore.cli.flag_table import BY_NAME, REMOVED_BY_NAME
+
+    return name in BY_NAME or name in REMOVED_BY_NAME
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command; return its exit code."""
     words = list(sys.argv[1:] if arguments is None else arguments)
+    as_etcd = arguments is None and os.path.basename(sys.argv[0]) == "etcd"
+    if as_etcd or (words and _is_server_flag(words[0])):
+        words.insert(0, "server")  # launchers made for etcd take a program and no subcommand
     if words and words[0].startswith("--") and (named := KEY_COMMANDS.intersection(words)):
         # etcdctl's documentation writes ``--endpoints=... get KEY``.
         words.insert(0, words.pop(min(map(words.index, named))))
