@@ -101,7 +101,9 @@ def parser() -> argparse.ArgumentParser:
     )
     server = made.add_mutually_exclusive_group()
     server.add_argument("--binary", help="server to test: any program that takes etcd's flags")
-    server.add_argument("--mutant", help="test a server broken on purpose (docs/reliability.md)")
+    server.add_argument(
+        "--mutant", help="test a server broken on purpose (jepsen/results/README.md)"
+    )
     made.add_argument(
         "--flags",
         type=_words,
@@ -182,6 +184,11 @@ def main(arguments: Sequence[str]) -> int:
             f"--out: {directory} contains the members of another run: choose another folder\n"
         )
         return 2
+    report = directory / "report.html"
+    for path in (directory / HISTORY, report):
+        if path.exists():
+            sys.stderr.write(f"--out: the run would overwrite {path}: choose another folder\n")
+            return 2
     if plan.network == "namespaces":
         unshare.enter()
     ended_by = signal.SIGINT
@@ -211,7 +218,6 @@ def main(arguments: Sequence[str]) -> int:
     sys.stdout.write(summary(result))
     if options.mutant:
         print(f"mutant {options.mutant}: {_found(result, mutants()[options.mutant])}")
-    report = directory / "report.html"
     command = shlex.join(
         ["kvstore", "chaos", f"--seed={seed}", *_without(arguments, "--seed", "--out")]
     )
@@ -228,7 +234,7 @@ def _broken(name: str) -> tuple[str, ...]:
     if name not in mutants():
         close = get_close_matches(name, mutants(), n=5, cutoff=0.4)
         told = f"; close to it: {', '.join(close)}" if close else ""
-        raise Refused(f"there is no {name!r}{told} (docs/reliability.md lists all)")
+        raise Refused(f"there is no {name!r}{told} (jepsen/results/README.md lists all)")
     return program(name)
 
 
@@ -243,7 +249,7 @@ def _found(result: Result, mutant: Mutant) -> str:
     if said & set(mutant.told_by):
         return "found"
     other = f" (only: {', '.join(sorted(said))})" if said else ""
-    return f"NOT found{other}; docs/reliability.md says what finds it"
+    return f"NOT found{other}; jepsen/results/README.md says what finds it"
 
 
 def _without(arguments: Sequence[str], *options: str) -> list[str]:

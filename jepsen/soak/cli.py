@@ -50,6 +50,9 @@ def main(arguments: Sequence[str]) -> int:
     directory = options.out or Path(tempfile.mkdtemp(prefix="soak-"))
     try:
         directory.mkdir(parents=True, exist_ok=True)
+        if any(path.is_dir() or path.name == "summary.txt" for path in directory.iterdir()):
+            # Turns overwrite and delete files, so they stay away from what is there already.
+            directory = Path(tempfile.mkdtemp(prefix="soak-", dir=directory))
     except OSError as error:
         sys.stderr.write(f"--out: {error}\n")
         return 2

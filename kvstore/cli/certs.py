@@ -6,7 +6,8 @@ hosts. A user's certificate would also pass at the peer port, because the author
 ``--peer-cert-allowed-cn`` among the flags shown prevents that.
 
 What exists is kept, so the same command adds a user later. It is an error if something that exists
-does not serve the purpose any more; ``--force`` makes it anew. The authority is never replaced.
+does not serve the purpose any more; ``--force`` makes it anew. The authority is never replaced,
+and files that it did not sign are moved aside instead of being overwritten.
 """
 
 from __future__ import annotations
@@ -16,7 +17,9 @@ import ipaddress
 import re
 import shlex
 import sys
+import tempfile
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -147,10 +150,24 @@ def make_certificates(
         make_private_directory(folder.path)
         for entry in entries:
             if entry.new:
+                _keep_foreign(folder, entry.name, authority)
                 entry.pair.write(*folder.files(entry.name))
     except OSError as error:
         raise CertsError(str(error)) from error
     return entries
+
+
+def _keep_foreign(folder: Folder, name: str, authority: Authority) -> None:
+    """Move a certificate and its key to a new subdirectory, unless the authority issued them."""
+    files = folder.files(name)
+    with suppress(FileNotFoundError, ValueError):
+        if authority.has_signed(files[0].read_bytes()):
+            return
+    if found := [path for path in files if path.exists()]:
+        aside = Path(tempfile.mkdtemp(prefix=f"{name}.old-", dir=folder.path))
+        for path in found:
+            path.rename(aside / path.name)
+            sys.stderr.write(f"kvstore certs: {path} is not from this CA; moved it to {aside}\n")
 
 
 def _authority(folder: Folder, now: datetime) -> tuple[Authority, bool]:

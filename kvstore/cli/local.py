@@ -141,6 +141,8 @@ def claim_data_dir(data_dir: Path, size: int, base_port: int, *, tls: bool = Fal
         found = json.loads(path.read_text())
     except (OSError, ValueError) as error:
         raise LocalError(f"--data-dir {data_dir}: {error}") from error
+    if not isinstance(found, dict) or "size" not in found:
+        raise LocalError(f"{path} was not written by kvstore local: use another --data-dir")
     if found != shape:
         options = " ".join(
             f"--{key.replace('_', '-')}" + ("" if value is True else f" {value}")

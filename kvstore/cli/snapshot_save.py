@@ -8,6 +8,8 @@ from __future__ import annotations
 import argparse
 import hashlib
 import os
+import tempfile
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -16,7 +18,8 @@ import grpc
 from kvstore.cli.connection import connect, explain_silence
 from kvstore.client import never_sent
 from kvstore.snapshot.errors import SnapshotError
-from kvstore.snapshot.file import DIGEST_BYTES, has_digest
+from kvstore.snapshot.file import DIGEST_BYTES, SECTOR_BYTES, has_digest
+from kvstore.storage.backend.pages import is_lmdb
 from kvstore.storage.durable import replace_durably
 
 
@@ -31,15 +34,29 @@ def save(options: argparse.Namespace) -> str:
         OSError: the file cannot be written.
     """
     filename = options.filename
-    part = Path(f"{filename}.part")
+    target = Path(filename)
+    _check_replaceable(target)
+    descriptor, name = tempfile.mkstemp(".part", f"{target.name}.", target.parent)
+    part = Path(name)
     try:
-        with open(os.open(part, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600), "w+b") as file:
+        with open(descriptor, "w+b") as file:
             version = _fetch(options, file)
             os.fsync(file.fileno())
         replace_durably(str(part), filename)
     finally:
         part.unlink(missing_ok=True)
     return version
+
+
+def _check_replaceable(target: Path) -> None:
+    """Refuse a target that nobody means to lose: a device, a pipe, a member's database."""
+    if not target.exists():
+        return
+    if not target.is_file():
+        raise SnapshotError(f"{target} exists and is not a regular file")
+    with suppress(PermissionError), target.open("rb") as file:
+        if is_lmdb(file.read(SECTOR_BYTES)):
+            raise SnapshotError(f"{target} is a member's database: choose another file name")
 
 
 def _fetch(options: argparse.Namespace, file: BinaryIO) -> str:

@@ -1,0 +1,65 @@
+"""Commands neither delete nor overwrite files that they did not make."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+from kvstore.cli.local import SHAPE_FILE, LocalError, claim_data_dir
+from kvstore.cli.main import main
+from kvstore.testing.processes import PROGRAM
+from tests.e2e.cluster import Cluster
+from tests.e2e.snapshots import run
+
+
+def test_saving_replaces_only_the_file_that_was_named(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "backup.part").write_text("mine")
+    os.mkfifo(tmp_path / "pipe")
+    with Cluster(1, tmp_path, PROGRAM) as cluster:
+        cluster.start()
+        member = cluster.members[0]
+        save = ["snapshot", "save", f"--endpoints={member.endpoint}"]
+        for _ in range(2):
+            assert main([*save, f"{tmp_path}/backup"]) == 0
+        assert main([*save, f"{tmp_path}/pipe"]) == 1
+        assert "not a regular file" in capsys.readouterr().err
+        assert main([*save, f"{member.data_dir}/member/snap/db"]) == 1
+        assert "is a member's database" in capsys.readouterr().err
+    assert [path.read_text() for path in tmp_path.glob("*.part")] == ["mine"]
+
+
+def test_forced_certificates_keep_those_of_others(tmp_path: Path) -> None:
+    names = ["ca.key.part", "peer.key", "server.crt", "server.key"]
+    for name in names:
+        (tmp_path / name).write_text("mine")
+    for _ in range(2):
+        assert main(["certs", f"--dir={tmp_path}", "--force"]) == 0
+    kept = [*tmp_path.glob("*.part"), *tmp_path.glob("*.old-*/*")]
+    assert sorted((path.name, path.read_text()) for path in kept) == [(n, "mine") for n in names]
+
+
+def test_local_refuses_a_description_that_it_did_not_write(tmp_path: Path) -> None:
+    (tmp_path / SHAPE_FILE).write_text("[1]")
+    with pytest.raises(LocalError, match="was not written by kvstore local"):
+        claim_data_dir(tmp_path, 3, 2379)
+    assert (tmp_path / SHAPE_FILE).read_text() == "[1]"
+
+
+@pytest.mark.parametrize("name", ["report.html", "history.jsonl"])
+def test_chaos_does_not_overwrite_results(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).write_text("mine")
+    done = run(sys.executable, "-m", "jepsen", "chaos", f"--out={tmp_path}")
+    assert (done.returncode, name in done.stderr) == (2, True)
+    assert (tmp_path / name).read_text() == "mine"
+
+
+def test_soak_works_beside_earlier_results(tmp_path: Path) -> None:
+    (tmp_path / "summary.txt").write_text("mine")
+    done = run(sys.executable, "-m", "jepsen", "soak", "--minutes=1e-12", f"--out={tmp_path}")
+    assert f"in {tmp_path}/soak-" in done.stdout
+    assert (tmp_path / "summary.txt").read_text() == "mine"
