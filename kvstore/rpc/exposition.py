@@ -49,7 +49,7 @@ class MetricsSource(Protocol):
 
 
 def exposition(source: MetricsSource, specs: Mapping[str, Spec]) -> Callable[[], bytes]:
-    """Return the function that writes one scrape's text.
+    """Return the function that writes one scrape's text, sorted as etcd's is.
 
     It raises KeyError for a value without a spec and ValueError for a value that does not fit its
     spec. Both are bugs in the server, and no wrong metric is exposed.
@@ -57,7 +57,7 @@ def exposition(source: MetricsSource, specs: Mapping[str, Spec]) -> Callable[[],
 
     def scrape() -> bytes:
         lines: list[str] = []
-        for name, value in source.metrics().items():
+        for name, value in sorted(source.metrics().items()):
             _write(lines, name, specs[name], value)
         return "\n".join((*lines, "")).encode()
 
@@ -71,12 +71,12 @@ def _write(lines: list[str], name: str, spec: Spec, value: Value) -> None:
     text = spec.help.replace("\\", "\\\\").replace("\n", "\\n")
     lines.append(f"# HELP {name} {text}")
     lines.append(f"# TYPE {name} {spec.kind}")
-    for values, number in series.items():
+    for values in series:
         if len(values) != len(spec.labels):
             raise ValueError(f"{name} has the labels {spec.labels}, not {values}")
-        labels = ",".join(
-            f'{label}="{_escaped(value)}"' for label, value in zip(spec.labels, values, strict=True)
-        )
+    rows = [(sorted(zip(spec.labels, values, strict=True)), n) for values, n in series.items()]
+    for pairs, number in sorted(rows):
+        labels = ",".join(f'{label}="{_escaped(value)}"' for label, value in pairs)
         if isinstance(number, Histogram):
             _write_histogram(lines, name, spec, labels, number)
         elif spec.kind == "histogram":
@@ -111,7 +111,7 @@ def _number(value: float) -> str:
     """Return the shortest text of a value. Parsers accept it, so Go's spelling is not needed."""
     if isinstance(value, float) and math.isinf(value):
         return "+Inf" if value > 0 else "-Inf"
-    return str(value)
+    return str(value).removesuffix(".0")
 
 
 @lru_cache(maxsize=1024)

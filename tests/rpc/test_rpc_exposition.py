@@ -132,3 +132,14 @@ def test_bounds_are_spelled_as_go_does(number: float, spelled: str) -> None:
 def test_bounds_of_long_histograms_stay_exact() -> None:
     bounds = exponential(1, 2, 24)
     assert [float(go_float(bound)) for bound in bounds] == list(bounds)
+
+
+def test_metrics_labels_and_series_are_sorted_as_in_etcd() -> None:
+    specs = {"a": Spec("gauge", ""), "b": Spec("gauge", "", ("type", "code"))}
+    values = Values(b={("x", "2"): 1.0, ("y", "1"): 0.5}, a=3)
+    lines = exposition(values, specs)().decode().splitlines()
+    assert [line for line in lines if not line.startswith("#")] == [
+        "a 3",
+        'b{code="1",type="y"} 0.5',
+        'b{code="2",type="x"} 1',
+    ]
