@@ -168,6 +168,18 @@ ELECTION_MISSING_LEADER = Status(Code.UNKNOWN, '"leader" field must be provided'
 RANGE_STREAM_ORDER = Status(Code.UNIMPLEMENTED, "RangeStream does not support custom sort orders")
 RANGE_STREAM_FILTER = Status(Code.UNIMPLEMENTED, "RangeStream does not support revision filters")
 
+BEFORE_3_6 = {
+    status: Status(_UNAVAILABLE, status.message)
+    for status in (NOT_SUPPORTED_FOR_LEARNER, NOT_CAPABLE, CLUSTER_VERSION_UNAVAILABLE)
+}
+"""Errors whose code changed in etcd 3.6. Older Go clients retry only when they get the old one."""
+
+# The body of the gateway's 400 for a client that relies on its certificate's name.
+GATEWAY_COMMON_NAME = (
+    "CommonName of client sending a request against gateway will be ignored"
+    " and not used as expected"
+)
+
 # Reasons in WatchResponse.cancel_reason.
 WATCH_RANGE_EMPTY = "mvcc: watcher range is empty"
 WATCH_DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"

@@ -11,12 +11,13 @@ import asyncio
 import base64
 import binascii
 import logging
+import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
-from kvstore.errors import CONTEXT_DEADLINE_EXCEEDED, STOPPED, Code, EtcdError, Status
+from kvstore.errors import BEFORE_3_6, CONTEXT_DEADLINE_EXCEEDED, STOPPED, Code, EtcdError, Status
 from kvstore.front.messages import PREFIX_BYTES, WINDOW_BITS
 from kvstore.histogram import Histogram, exponential
 
@@ -38,6 +39,7 @@ LOOK_S: Final = 0.05
 
 _TIMEOUT_UNITS: Final = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9), strict=True))
 _MAX_TIMEOUT_LENGTH: Final = 9
+_VERSION_BEFORE_3_6: Final = re.compile(rb"3\.[0-5](\.|$)")
 
 BEARER: Final = "Bearer "
 """May precede a token in metadata."""
@@ -174,6 +176,8 @@ class Call:
         over: whether the call has been answered, or nobody waits for the answer.
         body: the request of a unary call, as the client has sent it.
         timing: a further `Timing` that counts this call, or None.
+        identified: the caller and the auth revision when its token was last valid (`Callers`).
+        on_cancel: frees the call's place in a queue if the client leaves or the deadline passes.
     """
 
     __slots__ = (
@@ -185,6 +189,8 @@ class Call:
         "_work",
         "body",
         "deadline",
+        "identified",
+        "on_cancel",
         "over",
         "tick",
         "timing",
@@ -193,6 +199,8 @@ class Call:
     # Only set once there is such a thing:
     _work: asyncio.Future[Any]
     _end: Status
+    identified: tuple[Any, int]
+    on_cancel: Callable[[], None] | None
 
     def __init__(self, plan: Plan, caller: Any, number: int, body: bytes = b"") -> None:
         """`caller` is a `Caller`, or for a streaming call anything that has a `peer`."""
@@ -228,6 +236,11 @@ class Call:
     def backed_up(self) -> bool:
         """Whether the answer would only add to many that the client has not read."""
         return getattr(self._caller, "backed_up", False) and not self.over
+
+    @property
+    def has_one_request(self) -> bool:
+        """Whether the client sends a single request, not a stream of them."""
+        return self._plan.method.kind in ("unary", "server_stream")
 
     @property
     def stopped(self) -> bool:
@@ -314,6 +327,8 @@ class Call:
     def status_of(self, error: BaseException) -> Status:
         """Return the status for an exception of the handler. Log it if it is a bug."""
         if isinstance(error, EtcdError):
+            if error.status in BEFORE_3_6 and _VERSION_BEFORE_3_6.match(self._plan.version):
+                return BEFORE_3_6[error.status]
             return error.status
         if isinstance(error, asyncio.CancelledError):
             return CANCELED
@@ -345,6 +360,7 @@ class Call:
         """End the call from outside its handler. The first reason given is the one reported."""
         if not hasattr(self, "_end"):
             self._end = status
+            self._leave_queue()
             if hasattr(self, "_work"):
                 self._work.cancel()
             else:
@@ -358,8 +374,13 @@ class Call:
         if self.deadline is not None:
             self._plan.router.deadlines.discard(self)
         self._plan.method.handled[Code.CANCELLED] += 1
+        self._leave_queue()
         if hasattr(self, "_work"):
             self._work.cancel()
+
+    def _leave_queue(self) -> None:
+        if (on_cancel := getattr(self, "on_cancel", None)) is not None:
+            on_cancel()
 
     def is_over(self) -> bool:
         """Return `over`, for callers that take a function."""

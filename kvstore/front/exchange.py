@@ -24,6 +24,7 @@ class Exchange(ABC):
         fields: header fields of the request, names in lower case.
         secure: whether the request came over TLS.
         peer: the client's address as ``host:port``; empty if the server does not know it.
+        common_name: in the client's certificate, if that stands for a user.
         added: fields that every answer gets.
         started: whether the answer has begun.
         waits: set this if the call may last as long as its client wants. Then it also ends when
@@ -38,6 +39,7 @@ class Exchange(ABC):
     peer: str
 
     def __init__(self) -> None:
+        self.common_name = ""
         self.added: list[Field] = []
         self.started = False
         self.waits = False

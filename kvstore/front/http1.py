@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Iterable
 from email.utils import formatdate
 from http import HTTPStatus
@@ -26,7 +27,8 @@ if TYPE_CHECKING:
     from kvstore.front.site import Site
 
 MAX_BODY_BYTES: Final = 16_777_216
-"""Longest body of a request; gRPC has its own limit (GEN-17)."""
+"""Largest Content-Length, unless `Limits.body_bytes` is larger. A chunked body may be an endless
+stream of requests, so only the application limits it."""
 
 UNREAD_BYTES: Final = 1 << 20
 """Bytes of a body that are held for the application before its client must wait."""
@@ -37,6 +39,10 @@ go on. Go's server reads as many."""
 
 HEADER_S: Final = 10.0
 """Time for a header section, and for the rest of a body that nobody needs, seconds."""
+
+HALF_CLOSED_S: Final = 10.0
+"""Time for a response to begin after the client has closed its sending side, seconds. Such a client
+has usually gone, but only a write would tell."""
 
 GOODBYE_S: Final = 2.0
 """Time for a client to close a connection that has ended, seconds."""
@@ -146,7 +152,10 @@ class Http1Wire(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_LIST_BYTES)
         self._transport: asyncio.Transport
-        self._peer = ""
+        self._peer = self._common_name = ""
+        self._head = b""
+        """A response's header section that waits for the start of its body."""
+        self._half_closed_at = math.inf
         self._secure = False
         self._exchange: Http1Exchange | None = None
         self._upgrade: h11.Request | None = None
@@ -166,6 +175,7 @@ class Http1Wire(asyncio.Protocol):
         self._transport = transport
         self._peer = peer_of(transport.get_extra_info("peername"))
         self._secure = transport.get_extra_info("ssl_object") is not None
+        self._common_name = self._site.common_name(transport)
 
     def data_received(self, data: bytes) -> None:
         if self._exchange is None and self._is_between():
@@ -226,11 +236,12 @@ class Http1Wire(asyncio.Protocol):
             return
         self._received = 0
         self._expected = int(fields.get(b"content-length", b"0"))
-        if self._expected > MAX_BODY_BYTES:
+        if self._expected > max(MAX_BODY_BYTES, self._site.limits.body_bytes):
             self._bad_request(413)
             return
         self._port.asked(self)
         self._exchange = Http1Exchange(self, request, self._peer, secure=self._secure)
+        self._exchange.common_name = self._common_name
         self._exchange.task = self._site.run(self._site.serve_http(self._exchange))
         self._exchange.task.add_done_callback(self._done)
 
@@ -240,9 +251,6 @@ class Http1Wire(asyncio.Protocol):
         if exchange is None:  # answered already
             if self._received > IGNORED_BYTES and not self.closing:
                 self._say_goodbye()
-            return
-        if self._received > MAX_BODY_BYTES:
-            self._bad_request(413)
             return
         exchange.arrived(data)
         if exchange.unread > UNREAD_BYTES:
@@ -333,6 +341,7 @@ class Http1Wire(asyncio.Protocol):
         if exchange is None or exchange.waits:
             return False
         self.closing = True
+        self._half_closed_at = min(self._half_closed_at, self._loop.time())
         self._h11.receive_data(b"")
         self._advance()
         return not self._secure
@@ -346,8 +355,12 @@ class Http1Wire(asyncio.Protocol):
     # For the exchange.
 
     def send(self, event: Any) -> None:
-        """Send a part of the answer."""
-        data = self._h11.send(event)
+        """Send a part of the answer. Its head leaves with the next part: some probes read once."""
+        data = self._h11.send(event) or b""
+        if type(event) is h11.Response:
+            self._head = data
+            return
+        data, self._head = self._head + data, b""
         if data and not self._transport.is_closing():
             self._transport.write(data)
 
@@ -396,7 +409,9 @@ class Http1Wire(asyncio.Protocol):
         self._transport.abort()
 
     def tick(self, now: float) -> None:
-        """End the connection of a client that does not complete what it has begun."""
-        begun = self._exchange is None and not self._is_between()
-        if begun and now - self._begun_at > HEADER_S:
+        """End the connection of a client that has gone, or does not complete its request."""
+        if self._exchange is not None:
+            if not self._exchange.started and now - self._half_closed_at > HALF_CLOSED_S:
+                self._transport.abort()
+        elif not (self._putting_off or self._is_between()) and now - self._begun_at > HEADER_S:
             self._bad_request(408)

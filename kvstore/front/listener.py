@@ -134,9 +134,10 @@ class Listener:
             self._loop.remove_reader(self._socket)
 
     def _accept(self) -> None:
-        for _ in range(ACCEPTS):
+        for accepted in range(ACCEPTS):
             if self._max_connections and self._connections >= self._max_connections:
-                if not self._push_out():
+                # A client is known to be waiting only before the first accept.
+                if not accepted and not self._push_out():
                     self._pause()
                 return
             try:
@@ -234,8 +235,8 @@ class Listener:
     async def refuse(self) -> None:
         """Close the port, and send connected clients elsewhere (GOAWAY). Open calls continue.
 
-        The GOAWAY names the last call that this member takes. gRPC repeats later ones on another
-        connection by itself. A connection closes once its last call has ended.
+        A second GOAWAY names the last call that this member takes. gRPC repeats later ones on
+        another connection by itself. A connection closes once its last call has ended.
         """
         if self._stopping:
             return

@@ -26,9 +26,7 @@ from kvstore.http2.sending import Stream
 from kvstore.http2.unfinished import Unfinished
 
 _GRPC: Final = b"application/grpc"
-_CONTENT_TYPES: Final = frozenset((_GRPC, b"application/grpc+proto"))
 _NOT_POST: Final = Status(Code.INTERNAL, "gRPC requests must use the POST method")
-_NO_TRAILERS: Final = Status(Code.INTERNAL, "gRPC requests must carry the header te: trailers")
 
 UNFINISHED_S: Final = 60.0
 """Time after which a request without a complete body is given up, seconds."""
@@ -49,14 +47,15 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What each HTTP/2 client may do, and how it is watched over.
+    """What each client may do, and how it is watched over.
 
     Attributes:
         max_streams: open streams of one connection.
-        ping_s: least time between two pings of a client, seconds; 0 allows any number.
+        ping_s: least time between two pings of a client without TLS, seconds; 0 allows any number.
         keepalive_s: time after which a silent client is asked for a sign of life; 0: never.
         keepalive_timeout_s: time that it has for it.
         names_users: whether the common name of a client's certificate is a user's.
+        body_bytes: raises the limit on HTTP/1.1 bodies and websocket messages to this size.
     """
 
     max_streams: int = UNLIMITED
@@ -64,6 +63,7 @@ class Limits:
     keepalive_s: float = 0.0
     keepalive_timeout_s: float = 20.0
     names_users: bool = False
+    body_bytes: int = 0
 
 
 class Site:
@@ -91,16 +91,14 @@ class Site:
         if self._router is None:
             return
         metadata = dict(reversed(head.fields))  # as in Go's servers, the first value counts
-        content_type = metadata.get(b"content-type", b"")
+        content_type = metadata.get(b"content-type", b"").partition(b";")[0].strip().lower()
         path = head.path.decode("utf-8", "replace")
-        if content_type not in _CONTENT_TYPES:
-            content_type = content_type.partition(b";")[0].strip().lower()
-            if content_type not in _CONTENT_TYPES:
-                if path in self._router.methods or content_type.startswith(_GRPC):
-                    text = content_type.decode("utf-8", "replace")
-                    status = f'invalid gRPC request content-type "{text}"'
-                    head.plan = Refusal(Status(Code.INVALID_ARGUMENT, status), 415)
-                return
+        if content_type.partition(b"+")[0] != _GRPC:  # etcd reads every subtype as protobuf
+            if path in self._router.methods or content_type.startswith(_GRPC):
+                text = content_type.decode("utf-8", "replace")
+                status = f'invalid gRPC request content-type "{text}"'
+                head.plan = Refusal(Status(Code.INVALID_ARGUMENT, status), 415)
+            return
         if head.method != b"POST":
             head.plan = Refusal(_NOT_POST, 405)
             return
@@ -108,8 +106,6 @@ class Site:
         if isinstance(plan, Status):
             head.plan = Refusal(plan)
             return
-        if metadata.get(b"te") != b"trailers":
-            plan.refusal = _NO_TRAILERS
         head.plan = plan
         head.streamed = plan.method.kind != "unary"
         head.enough = self._is_refused
@@ -121,6 +117,10 @@ class Site:
             return False
         size: int = read_prefix(begin)[1]
         return size > self._router.max_recv_bytes or len(begin) > PREFIX_BYTES + size
+
+    def common_name(self, transport: asyncio.BaseTransport) -> str:
+        """Return the name in the client's certificate if it stands for a user, else ""."""
+        return (self.limits.names_users and transport.get_extra_info("peercert_cn")) or ""
 
     def failed(self, failure: ConnectionFailure, peer: str) -> None:
         """Count a connection that ended because of its client."""
@@ -185,6 +185,7 @@ class Site:
             call.task = self.run(self._serve_call(plan, call, timeout))
         else:
             exchange = Http2Exchange(stream, connection.peer, secure=secure)
+            exchange.common_name = connection.common_name
             exchange.task = self.run(self.serve_http(exchange))
 
     def run(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

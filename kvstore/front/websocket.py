@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kvstore.front.site import Site
 
 MAX_MESSAGE_BYTES: Final = 16_777_216
-"""Longest message of a client."""
+"""Longest message of a client, unless `Limits.body_bytes` is larger."""
 UNREAD_BYTES: Final = 1 << 20
 """Bytes of messages that are held for the application before the client must wait."""
 PART_BYTES: Final = 200
@@ -151,6 +151,7 @@ class WebsocketWire(asyncio.Protocol):
             transport.close()
             return
         exchange = self._exchange
+        exchange.common_name = self._site.common_name(transport)
         exchange.task = self._site.run(self._site.serve_http(exchange))
         exchange.task.add_done_callback(self._done)
 
@@ -202,7 +203,7 @@ class WebsocketWire(asyncio.Protocol):
             part = event.data.encode() if isinstance(event.data, str) else bytes(event.data)
             self._parts.append(part)
             self._size += len(part) + PART_BYTES
-            if self._size > MAX_MESSAGE_BYTES:
+            if self._size > max(MAX_MESSAGE_BYTES, self._site.limits.body_bytes):
                 self.send(events.CloseConnection(code=TOO_BIG))
                 self._transport.close()
             elif event.message_finished:

@@ -29,6 +29,10 @@ BUFFER_BYTES: Final = 1 << 20
 
 GOODBYE_S: Final = 2.0
 """Time for a client to close a connection that has ended, seconds."""
+
+DRAIN_ACK_S: Final = 0.5
+"""Time for a client to acknowledge the first GOAWAY before it gets the final one, seconds."""
+
 log = logging.getLogger(__name__)
 
 
@@ -131,8 +135,11 @@ class Http2Wire(asyncio.Protocol):
         self.connection.peer = peer_of(transport.get_extra_info("peername"))
         self.connection.on_output = self._touch
         self._secure = transport.get_extra_info("ssl_object") is not None
-        if self._secure and self._site.limits.names_users:
-            self.connection.common_name = transport.get_extra_info("peercert_cn") or ""
+        self.connection.common_name = self._site.common_name(transport)
+        if self._secure:
+            # etcd serves TLS with Go's HTTP server, which differs from grpc-go's in these two ways.
+            self.connection.calm.ping_s = 0.0
+            self.connection.announces_unlimited = True
 
     def _touch(self) -> None:
         self._turn.touch(self)
@@ -198,7 +205,7 @@ class Http2Wire(asyncio.Protocol):
         if connection.failure is not None and not self._failed:
             self._failed = True
             self._site.failed(connection.failure, connection.peer)
-        if connection.over or (self._draining and connection.idle):
+        if connection.over or (self._draining and self.idle):
             self._say_goodbye()
             return
         if connection.unfinished:
@@ -225,6 +232,7 @@ class Http2Wire(asyncio.Protocol):
         self._transport.pause_reading()
 
     def resume_writing(self) -> None:
+        self._heard_at = self._loop.time()  # the client reads; its pings could not be heard
         self._transport.resume_reading()
         self.connection.resume()
 
@@ -236,13 +244,14 @@ class Http2Wire(asyncio.Protocol):
 
     @property
     def idle(self) -> bool:
-        """Whether no request is under way."""
-        return self.connection.idle
+        """Whether no request is under way, or expected before the final GOAWAY."""
+        return self.connection.idle and not self.connection.drain_pending
 
     def drain(self) -> None:
         """Send the client elsewhere; what it has asked for already is answered."""
         self._draining = True
-        self.connection.drain()
+        self.connection.announce_drain()
+        self._loop.call_later(DRAIN_ACK_S, self.connection.drain)
 
     def abort(self) -> None:
         """End the connection at once."""

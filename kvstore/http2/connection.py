@@ -59,6 +59,7 @@ SKIPPED: Final = 100
 """Gaps in the numbers of streams that are remembered, to name the right error."""
 
 _TOO_LONG: Final = (FRAME_BYTES + 1) << 8
+_DRAIN_PING: Final = b"draining"
 
 Section = tuple[Head, bytes]
 """A header section, and the value of the field that varies (see `hpack.Decoder`)."""
@@ -85,6 +86,8 @@ class Connection(Sender):
             a `Stream` if the application has asked for one.
         busy: whether `receive` has left complete frames for the next turn.
         over: whether the connection has ended; `failure` says why. Send what is left and close it.
+        drain_pending: whether `announce_drain` waits for the client's acknowledgement.
+        announces_unlimited: whether SETTINGS names the stream limit even if there is none.
     """
 
     __slots__ = (
@@ -105,8 +108,10 @@ class Connection(Sender):
         "_skipped",
         "_unfinished",
         "_waiting",
+        "announces_unlimited",
         "busy",
         "calm",
+        "drain_pending",
         "failure",
         "over",
         "requests",
@@ -129,7 +134,7 @@ class Connection(Sender):
         """
         super().__init__()
         self.requests: dict[int, tuple[Section, bytes | Stream]] = {}
-        self.busy = self.over = False
+        self.busy = self.over = self.drain_pending = self.announces_unlimited = False
         self.failure: ConnectionFailure | None = None
         self.calm = Calm(ping_s)
         self._heads = heads
@@ -159,6 +164,7 @@ class Connection(Sender):
     def take_requests(self) -> dict[int, tuple[Section, bytes | Stream]]:
         """Return the requests that have come in."""
         taken, self.requests = self.requests, {}
+        self.calm.requested(len(taken))
         return taken
 
     @property
@@ -191,8 +197,20 @@ class Connection(Sender):
             self._unfinished.add(self, -waited.counted)
         return waited is not None
 
+    def announce_drain(self) -> None:
+        """Ask the client to open no more streams, and `drain` one round trip later.
+
+        Requests that are already on their way are still served (section 6.8).
+        """
+        if not (self._draining or self.drain_pending or self.over):
+            self.drain_pending = True
+            self.emit(
+                frames.goaway(MAX_STREAM, Error.NO_ERROR), frames.frame(PING, 0, 0, _DRAIN_PING)
+            )
+
     def drain(self) -> None:
         """Take no new streams (section 6.8). The client may ask for them elsewhere."""
+        self.drain_pending = False
         if not self._draining and not self.over:
             self._draining = True
             self._max_streams = 0
@@ -349,6 +367,8 @@ class Connection(Sender):
             self._frame(kind, flags, stream & MAX_STREAM, data[start:end])
             if kind == DATA:
                 share += end - start - (end - start) % 1024  # long ones cost little for their size
+            elif kind == frames.SETTINGS:
+                share -= len(self.streams)  # a new window size visits every stream
             whole = self._block is None
             if self._max_streams != UNLIMITED:
                 room = self._room()
@@ -376,6 +396,8 @@ class Connection(Sender):
             frames.INITIAL_WINDOW_SIZE: STREAM_WINDOW,
             frames.MAX_HEADER_LIST_SIZE: MAX_LIST_BYTES,
         }
+        if self._max_streams == UNLIMITED and not self.announces_unlimited:
+            del ours[frames.MAX_CONCURRENT_STREAMS]
         self.emit(
             frames.settings(ours),
             frames.window_update(0, CONNECTION_WINDOW - INITIAL_CREDIT),
@@ -597,8 +619,13 @@ class Connection(Sender):
             raise ConnectionFailure(Error.FRAME_SIZE_ERROR, "SETTINGS of a wrong size")
         if flags & ACK:
             return
+        window = self.stream_window
         for name, value in frames.read_settings(payload):
             self._setting(name, value)
+            if name == frames.INITIAL_WINDOW_SIZE:
+                window = value
+        if window != self.stream_window:
+            self.resize(window)
         self.emit(frames.frame(frames.SETTINGS, ACK, 0))
         self.push()
 
@@ -606,7 +633,6 @@ class Connection(Sender):
         if name == frames.INITIAL_WINDOW_SIZE:
             if value > MAX_WINDOW:
                 raise ConnectionFailure(Error.FLOW_CONTROL_ERROR, "the window is too large")
-            self.resize(value)
         elif name == frames.MAX_FRAME_SIZE:
             if not FRAME_BYTES <= value < 2**24:
                 raise ConnectionFailure(Error.PROTOCOL_ERROR, f"frames of {value} bytes")
@@ -630,6 +656,8 @@ class Connection(Sender):
         if not flags & ACK:
             self.calm.pinged(self._now, active=not self.idle)
             self.emit(frames.frame(PING, ACK, 0, payload))
+        elif self.drain_pending and payload == _DRAIN_PING:
+            self.drain()
 
     def _goaway(self, flags: int, stream: int, payload: bytes) -> None:
         """The client will close the connection when it has its answers."""

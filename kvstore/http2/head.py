@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from kvstore.http2.hpack import ENTRY_BYTES, Field
 
-MAX_FIELDS: Final = 100
+MAX_FIELDS: Final = 1000
 MAX_LIST_BYTES: Final = 65_536
 """Longest header section of a request; has room for a JWT of a few KiB."""
 
@@ -21,7 +21,8 @@ KEPT_BYTES: Final = 2048
 """Sections that are kept for later requests, and how long they may be. Clients choose the text."""
 
 _NAME: Final = re.compile(rb"[!#$%&'*+\-.^_`|~0-9a-z]+")
-_VALUE: Final = re.compile(rb"(?:[^\x00\r\n \t](?:[^\x00\r\n]*[^\x00\r\n \t])?)?")
+_VALUE: Final = re.compile(rb"(?!\t)[^\x00\r\n]*(?<!\t)")
+"""Allows spaces at either end, unlike section 8.2.1: gRPC's metadata may have them."""
 _LENGTH: Final = re.compile(rb"[0-9]{1,18}")
 _PSEUDO: Final = frozenset((b":method", b":scheme", b":path", b":authority"))
 _OF_CONNECTIONS: Final = frozenset(

@@ -23,7 +23,7 @@ from kvstore.front.listener import Listener
 from kvstore.front.router import GrpcRouter
 from kvstore.front.site import Limits, Site
 from kvstore.front.turn import Turn
-from kvstore.gateway.app import Gateway
+from kvstore.gateway.app import JSON_PER_BYTE, Gateway
 from kvstore.gateway.routes import ALIAS, PREFIX
 from kvstore.membership.urls import is_tls, is_unix, split_host_port
 from kvstore.rpc.core import Core
@@ -74,7 +74,8 @@ def build_sites(
     def page() -> str:
         raft, members = core.member.raft, core.cluster.members
         lost = [peer for peer in members if peer != raft.id and not core.member.reaches(peer)]
-        return welcome_page(raft.id, raft.leader, list(members.values()), lost)
+        alarms = core.member.applier.alarms.active()
+        return welcome_page(raft.id, raft.leader, list(members.values()), lost, alarms)
 
     http = HttpRouter({**watched, **status, **welcome_routes(page)})
     guarded = AccessControl(http, origins=config.cors, hosts=config.host_whitelist)
@@ -88,9 +89,13 @@ def build_sites(
         keepalive_s=config.grpc_keepalive_interval_s,
         keepalive_timeout_s=config.grpc_keepalive_timeout_s,
         names_users=config.client_tls.client_cert_auth,
+        body_bytes=JSON_PER_BYTE * router.max_recv_bytes,
     )
+    http_limits = Limits(names_users=limits.names_users, body_bytes=limits.body_bytes)
     shared = _not_grpc if config.listen_client_http_urls else guarded
-    return Sites(Site(shared, router, limits), Site(guarded), Site(HttpRouter(watched)))
+    return Sites(
+        Site(shared, router, limits), Site(guarded, limits=http_limits), Site(HttpRouter(watched))
+    )
 
 
 async def _not_grpc(exchange: Exchange) -> None:

@@ -679,7 +679,7 @@ RULES = [
     malformed("a line feed in a value", "8.2.1", (b"x", b"a\nb")),
     malformed("a carriage return in a value", "8.2.1", (b"x", b"a\rb")),
     malformed("a zero byte in a value", "8.2.1", (b"x", b"a\0b")),
-    malformed("a value that begins with a space", "8.2.1", (b"x", b" a")),
+    malformed("a value that begins with a tab", "8.2.1", (b"x", b"\ta")),
     malformed("a value that ends with a tab", "8.2.1", (b"x", b"a\t")),
     malformed("a field of the connection", "8.2.2", (b"connection", b"keep-alive")),
     malformed("transfer-encoding", "8.2.2", (b"transfer-encoding", b"chunked")),

@@ -268,7 +268,7 @@ def test_pings_may_come_as_often_as_the_flag_says() -> None:
     for at in (0.0, 5.0, 10.0, 11.0, 12.0):
         patient.pinged(at, active=True)
     patient.answered()
-    for at in (13.0, 14.0):
+    for at in (12.5, 13.0, 14.0):  # the first one after an answer is free
         patient.pinged(at, active=True)
     with pytest.raises(Exception, match="too_many_pings"):
         patient.pinged(15.0, active=True)

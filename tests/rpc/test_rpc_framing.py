@@ -145,14 +145,14 @@ def test_a_damaged_compressed_message_is_refused(client: RawClient, damage: obje
 @pytest.mark.parametrize(
     "content_type",
     ["application/grpc", "application/grpc+proto", "application/grpc; charset=utf-8",
-     "Application/GRPC"],
+     "Application/GRPC", "application/grpc+x"],
 )  # fmt: skip
 def test_grpc_content_types_are_served(client: RawClient, content_type: str) -> None:
     answer = client.call("echo", frame(put(b"x")), content_type=content_type)
     assert answer.messages == [b"x"]
 
 
-@pytest.mark.parametrize("content_type", ["application/json", "application/grpc+json", None])
+@pytest.mark.parametrize("content_type", ["application/json", "application/grpc-web", None])
 def test_another_content_type_on_a_grpc_path_gets_415(
     client: RawClient, content_type: str | None
 ) -> None:
@@ -164,10 +164,15 @@ def test_a_method_other_than_post_gets_405(client: RawClient) -> None:
     assert client.call("echo", frame(put(b"x")), method="PUT").http_status == 405
 
 
-def test_a_client_that_cannot_take_trailers_is_told_so(client: RawClient) -> None:
+def test_a_call_without_te_is_served(client: RawClient) -> None:
     answer = client.call("echo", frame(put(b"x")), te=None)
-    expected = "gRPC requests must carry the header te: trailers"
-    assert answer.status == (Code.INTERNAL, expected)
+    assert (answer.code, answer.messages) == (Code.OK, [b"x"])
+
+
+@pytest.mark.parametrize("value", ["a ", " a", " "])
+def test_metadata_may_have_spaces_at_its_ends(client: RawClient, value: str) -> None:
+    client.h2.config.normalize_outbound_headers = False
+    assert client.call("echo", frame(put(b"x")), ("note", value)).messages == [b"x"]
 
 
 @settings(max_examples=60, deadline=None)

@@ -56,3 +56,21 @@ def test_streams_are_refused_and_nothing_is_once_it_votes(
     assert refused(caught.value)
     learner.router.learner = False
     assert call(channel, "later", put(b"allowed")) == b"allowed"
+
+
+@pytest.mark.usefixtures("learner")
+@pytest.mark.parametrize("name", ["later", "stream_count"])
+@pytest.mark.parametrize(
+    ("version", "code"),
+    [
+        *((old, grpc.StatusCode.UNAVAILABLE) for old in ("3.4", "3.5", "3.5.30")),
+        *((new, grpc.StatusCode.FAILED_PRECONDITION) for new in ("3.6", "3.10", "4.0", "x")),
+    ],
+)
+def test_a_go_client_gets_the_code_on_which_its_version_tries_another_member(
+    channel: grpc.Channel, name: str, version: str, code: grpc.StatusCode
+) -> None:
+    metadata = (("client-api-version", version),)
+    with pytest.raises(grpc.RpcError, match=NOT_SUPPORTED_FOR_LEARNER.message) as caught:
+        channel.unary_unary(SERVICE + name)(put(), timeout=WAIT_S, metadata=metadata)
+    assert caught.value.code() is code
