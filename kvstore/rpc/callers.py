@@ -2,7 +2,8 @@
 
 A client shows a token from Authenticate, or a certificate whose common name is the user's
 (AUT-11, AUT-18). A call is checked when it arrives, and a read again once it is up to date: a
-permission that was taken away elsewhere may not be gone here yet.
+permission that was taken away elsewhere may not be gone here yet. A token that merely expires
+between the two checks does not fail the call.
 
 The trade-off: a token that a lagging member does not know yet is worth one read index, after which
 the member has applied all logins that have succeeded. etcd waits for the token's index, even if it
@@ -55,11 +56,26 @@ class Callers:
     def identify(self, call: Call) -> Identity | None:
         """Return the caller, None if it shows nothing. Raises EtcdError: INVALID_AUTH_TOKEN."""
         users, token = self._users, call.credentials
-        if token is not None:
-            now = users.token_time()
-            return users.store.tokens.identify(token, users.store.revision, now)
-        name = call.common_name
-        return Identity(name, users.store.revision) if name else None
+        revision = users.store.revision
+        if token is None:
+            name = call.common_name
+            return Identity(name, revision) if name else None
+        try:
+            identity = users.store.tokens.identify(token, revision, users.token_time())
+        except EtcdError:
+            if (admitted := self._admitted(call)) is None:
+                raise
+            return admitted
+        call.identified = identity, revision
+        return identity
+
+    def _admitted(self, call: Call) -> Identity | None:
+        """Return the caller if its token was valid for this request and cannot have been revoked.
+
+        Whatever revokes a token raises the auth revision.
+        """
+        identity, revision = getattr(call, "identified", (None, 0))
+        return identity if revision == self.revision and call.has_one_request else None
 
     def check(self, call: Call, request: Any) -> None:
         """Return if the caller may send this request now.
@@ -105,7 +121,10 @@ class Callers:
                 return self.identify(call)
             identity = store.tokens.identify(token, store.revision, users.token_time())
         except EtcdError:
-            return None
+            admitted = self._admitted(call)
+            if admitted is None:
+                return None
+            identity = admitted
         return identity if identity[1] == store.revision else None
 
     async def check_watch(self, call: Call, request: rpc_pb2.WatchRequest) -> None:
