@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
@@ -19,12 +19,11 @@ class Lanes(Generic[Item]):
     """Items leave one from each lane in turn, and within a lane in the order of their arrival.
 
     Attributes:
-        clients: the lanes that are not empty: (item, bytes), by `Call.client`.
+        clients: the lanes that are not empty: item -> bytes, by `Call.client`, the next one first.
     """
 
     def __init__(self) -> None:
-        self.clients: dict[str, deque[tuple[Item, int]]] = {}
-        self._order: deque[str] = deque()
+        self.clients: OrderedDict[str, OrderedDict[Item, int]] = OrderedDict()
         self._bytes = 0
 
     def has_room(self, client: str, request_bytes: int) -> bool:
@@ -38,27 +37,33 @@ class Lanes(Generic[Item]):
         size = request_bytes + CALL_BYTES
         lane = self.clients.get(client)
         if lane is None:
-            lane = self.clients[client] = deque()
-            self._order.append(client)
-        lane.append((item, size))
+            lane = self.clients[client] = OrderedDict()
+        lane[item] = size
         self._bytes += size
+
+    def discard(self, client: str, item: Item) -> None:
+        """Remove an item if it is queued."""
+        lane = self.clients.get(client)
+        if lane is not None:
+            self._bytes -= lane.pop(item, 0)
+            if not lane:
+                del self.clients[client]
 
     def advance(self, ready: Callable[[Item], bool]) -> bool:
         """Give the turn to the next lane whose first item is ready. Returns False if none is."""
-        for _ in self.clients:
-            if ready(self.clients[self._order[0]][0][0]):
+        clients = self.clients
+        for _ in range(len(clients)):
+            client = next(iter(clients))
+            if ready(next(iter(clients[client]))):
                 return True
-            self._order.rotate(-1)
+            clients.move_to_end(client)
         return False
 
     def pop(self) -> Item:
         """Remove and return the item whose turn it is. There must be one."""
-        client = self._order.popleft()
-        lane = self.clients[client]
-        item, size = lane.popleft()
+        client, lane = self.clients.popitem(last=False)
+        item, size = lane.popitem(last=False)
         self._bytes -= size
         if lane:
-            self._order.append(client)
-        else:
-            del self.clients[client]
+            self.clients[client] = lane
         return item

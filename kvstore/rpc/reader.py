@@ -43,7 +43,7 @@ OWN: Final = "this member"
 """Stands for the client of reads without a call. They are never refused."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Read:
     """One read. Either `done` or `failed` is called, once, unless it is given up before."""
 
@@ -109,7 +109,10 @@ class Reader:
         if a snapshot is installed meanwhile.
         """
         end: asyncio.Future[Result] = self._loop.create_future()
-        self.start(Read(call, begin, end.set_result, end.set_exception, end.done, parsed_bytes))
+        read = Read(call, begin, end.set_result, end.set_exception, end.done, parsed_bytes)
+        self.start(read)
+        if not end.done():
+            end.add_done_callback(lambda _: self._dequeue(read))
         return end
 
     async def search(self, call: Call | None, begin: Callable[[], Steps[Result]]) -> Result:
@@ -122,16 +125,29 @@ class Reader:
                     raise
 
     def _queue(self, lanes: Lanes[Read], read: Read) -> None:
+        if read.is_given_up():
+            return
         size = 0 if read.call is None else len(read.call.body) + read.parsed_bytes
         if read.call is None or lanes.has_room(read.client, size):
             lanes.add(read.client, read, size)
+            if read.call is not None:
+                read.call.on_cancel = partial(self._dequeue, read)
             self._go_on_soon()
         else:
             self.refused += 1
             read.failed(EtcdError(REQUEST_TOO_MANY_REQUESTS))
 
+    def _dequeue(self, read: Read) -> None:
+        """Free the room of a read that was given up while it waited."""
+        self._new.discard(read.client, read)
+        self._unplaced.discard(read.client, read)
+        if read.call is not None:
+            read.call.on_cancel = None
+
     def _begin(self, read: Read, *, waited: bool = False) -> None:
         """Run a first slice. `waited`: for a place, so that nobody is before it."""
+        if read.call is not None:
+            read.call.on_cancel = None
         steps = read.begin()
         if not self._slice(read, steps):
             return

@@ -8,13 +8,25 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, cast
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from kvstore.errors import LEADER_CHANGED
-from kvstore.front.calls import Call
+from kvstore.errors import CONTEXT_DEADLINE_EXCEEDED, LEADER_CHANGED
+from kvstore.front.calls import Call, Method, Plan
+from kvstore.front.connection import GrpcConnection
+from kvstore.front.router import GrpcRouter
+from kvstore.http2.head import Heads
 from kvstore.mvcc.steps import Steps
-from kvstore.rpc.reader import LONGEST_READING_S, PLACES, PLACES_OF_A_CLIENT, READING_S, Reader
+from kvstore.rpc import lanes
+from kvstore.rpc.reader import (
+    LONGEST_READING_S,
+    PLACES,
+    PLACES_OF_A_CLIENT,
+    READING_S,
+    Read,
+    Reader,
+)
 
 ENDLESS = 10**9
 WAIT_S = 30.0
@@ -131,5 +143,47 @@ def test_reads_get_more_time_when_other_events_take_long() -> None:
         await asyncio.sleep(0)
         assert 0 <= desk.slices - 1 - round(LONGEST_READING_S / (2 * READING_S)) <= 1
         await asyncio.gather(*reads)
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("how", ["reset", "deadline", "task"])
+def test_a_cancelled_read_frees_its_room_while_others_wait_ahead_of_it(
+    monkeypatch: pytest.MonkeyPatch, how: str
+) -> None:
+    monkeypatch.setattr(lanes, "QUEUED_BYTES", 2 * lanes.CALL_BYTES)
+    plan = Plan(GrpcRouter(), "/s/m", Method("s", "m", "unary", bytes, bytes), {})
+    connection = GrpcConnection(Heads(lambda head: None), "client")
+
+    async def story() -> None:
+        desk = Desk()
+        endless = partial(desk._steps, "client", ENDLESS)
+
+        async def start() -> tuple[Call, asyncio.Future[int] | None]:
+            call, future = Call(plan, connection, 1), None
+            if how == "task":
+                future = desk.reader.run(call, endless)
+            else:
+                desk.reader.start(Read(call, endless, call.reply, call.fail, call.is_over))
+            for _ in range(3):
+                await desk.turn()
+            return call, future
+
+        for _ in range(PLACES_OF_A_CLIENT + 1):
+            await start()
+        for _ in range(5):
+            call, future = await start()
+            if future is not None:
+                future.cancel()
+            elif how == "reset":
+                call.leave()
+            else:
+                call.end(CONTEXT_DEADLINE_EXCEEDED)
+            await desk.turn()
+        await start()
+        assert desk.reader.refused == 0
+        call, future = await start()
+        assert call.over if future is None else future.exception()
+        assert desk.reader.refused == 1
 
     asyncio.run(story())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -19,7 +20,6 @@ from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
 from kvstore.pb.auth_pb2 import Permission
-from kvstore.rpc.auth import MAX_WAITING
 from kvstore.rpcs import find_rpc
 from tests.sim.test_requests import Story
 
@@ -159,28 +159,32 @@ def test_the_judge_knows_what_a_request_needs(
     assert set(needs(request_)) == expected
 
 
-def test_only_so_many_passwords_wait_to_be_hashed() -> None:
-    """The others are refused, and their clients may ask again."""
+def test_connections_take_turns_to_hash_passwords(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only the connection with too many is refused, and cancelled calls free their places."""
+    limit = 20
+    monkeypatch.setattr("kvstore.rpc.auth.MAX_WAITING", limit)
     story = Story(1)
     ends: list[str] = []
 
-    async def add(number: int) -> None:
-        user = rpc_pb2.AuthUserAddRequest(name=f"user{number}", password="secret")
+    async def add(peer: str, number: int) -> None:
+        user = rpc_pb2.AuthUserAddRequest(name=f"{peer}{number}", password="secret")
         try:
-            await story.leader.parts.router.invoke(USER_ADD, {}, user.SerializeToString())
+            await story.leader.parts.router.invoke(USER_ADD, {}, user.SerializeToString(), peer)
         except EtcdError as error:
             assert error.status == REQUEST_TOO_MANY_REQUESTS
             ends.append("refused")
         else:
-            ends.append("added")
+            ends.append(peer)
 
-    def begin(numbers: range) -> None:
-        for number in numbers:
-            story.leader.aio.create_task(add(number))
+    async def clients() -> None:
+        cancelled = [asyncio.create_task(add("busy", -1 - number)) for number in range(limit)]
+        for _ in range(3):
+            await asyncio.sleep(0)
+        for task in cancelled:
+            task.cancel()
+        await asyncio.wait(cancelled)
+        await asyncio.gather(*(add("busy", n) for n in range(limit + 11)), add("quiet", 0))
 
-    story.leader.aio.call_soon(begin, range(MAX_WAITING + 10))
-    story.until(lambda: len(ends) == MAX_WAITING + 10)
-    assert ends == ["refused"] * 10 + ["added"] * MAX_WAITING
-    story.leader.aio.call_soon(begin, range(1000, 1001))
-    story.until(lambda: len(ends) == MAX_WAITING + 11)
-    assert ends[-1] == "added"
+    story.leader.aio.call_soon(story.leader.aio.create_task, clients())
+    story.until(lambda: len(ends) == limit + 12)
+    assert ends == ["refused"] * 10 + ["busy", "busy", "quiet"] + ["busy"] * (limit - 1)
