@@ -22,7 +22,7 @@ class TlsCluster(Cluster):
 
     def __init__(self, size: int, directory: Path, program: Sequence[str]) -> None:
         folder = Folder(directory / "certificates")
-        make_certificates(folder, ["127.0.0.1"], [], datetime.now(UTC), force=False)
+        make_certificates(folder, ["127.0.0.1", "localhost"], [], datetime.now(UTC), force=False)
         flags = [f for f in folder.server_flags() if not f.startswith(_ASK_FOR_CERTIFICATES)]
         super().__init__(size, directory, program, flags)
         self._urls = [f"https://127.0.0.1:{port}" for port in free_ports(size)]
