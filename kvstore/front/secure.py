@@ -12,30 +12,30 @@ and those who only make requests come first.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import ssl
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from kvstore.front.turn import HANDSHAKE_BYTES, Turn
 from kvstore.problems import Problems
 from kvstore.sockets import end_sending, peer_of
 from kvstore.tls.contexts import ServerTls, Session, shown_by
-from kvstore.tls.verify import Refused, failure, identify
+from kvstore.tls.stream import RECORD_BYTES, SecureTransport
+from kvstore.tls.trust import describe
+from kvstore.tls.verify import Refused
 
 if TYPE_CHECKING:
     from kvstore.front.listener import Listener
     from kvstore.front.wire import Greeting
 
+__all__ = ["CLIENT_HELLO", "HANDSHAKE_S", "RECORD_BYTES", "Door", "SecureTransport"]
+
 HANDSHAKE_S: Final = 10.0
-"""Time for a client to complete the handshake, seconds."""
+"""Time for a client to complete the handshake, seconds. Waiting for this server does not count."""
 
 CLIENT_HELLO: Final = 0x16
 """The first byte of a TLS connection. No plain request begins with it."""
-
-RECORD_BYTES: Final = 16_384
-"""Longest piece that OpenSSL decrypts at once."""
 
 _NOT_TLS: Final = "tls: first record does not look like a TLS handshake"
 
@@ -68,6 +68,7 @@ class Door(asyncio.Protocol):
         self._greet = greet
         self._plain = plain
         self._since = asyncio.get_running_loop().time()
+        self._queued_at: float | None = None
         self._raw: asyncio.Transport
         self._refused = False
         self._inside: SecureTransport | None = None
@@ -96,6 +97,7 @@ class Door(asyncio.Protocol):
         self._incoming.write(data)
         if self._turn.is_full:
             self._raw.pause_reading()
+            self._queued_at = asyncio.get_running_loop().time()
             self._turn.put_off_handshake(self)
         else:
             self._shake_hands()
@@ -120,7 +122,7 @@ class Door(asyncio.Protocol):
             self._raw.write(self._outgoing.read())
             return
         except ssl.SSLError as error:
-            self._refuse(failure(error.reason, getattr(error, "verify_code", 0)))
+            self._refuse(describe(error))
             return
         try:
             address = self._raw.get_extra_info("peername")
@@ -175,6 +177,9 @@ class Door(asyncio.Protocol):
 
     def go_on(self) -> None:
         """Do the part of the handshake that was put off."""
+        if self._queued_at is not None:
+            self._since += asyncio.get_running_loop().time() - self._queued_at
+            self._queued_at = None
         if not (self._refused or self._raw.is_closing()):
             self._raw.resume_reading()
             self._shake_hands()
@@ -201,134 +206,5 @@ class Door(asyncio.Protocol):
         """Hang up on a refused client, or one that does not go on with its handshake."""
         if self._refused:
             self._raw.abort()
-        elif now - self._since > HANDSHAKE_S:
+        elif self._queued_at is None and now - self._since > HANDSHAKE_S:
             self._refuse("handshake timed out")
-
-
-class SecureTransport(asyncio.Transport):
-    """An encrypted connection that looks like a plain one.
-
-    Attributes:
-        protocol: receives what is decrypted.
-    """
-
-    def __init__(
-        self,
-        raw: asyncio.Transport,
-        session: ssl.SSLObject,
-        incoming: ssl.MemoryBIO,
-        outgoing: ssl.MemoryBIO,
-        protocol: asyncio.Protocol,
-    ) -> None:
-        super().__init__()
-        self.protocol = protocol
-        self._raw = raw
-        self._session = session
-        self._incoming = incoming
-        self._outgoing = outgoing
-        self._ended = False
-        """Whether the sending side is closed."""
-
-    def received(self, data: bytes) -> None:
-        """Decrypt what has come, and pass it on in one piece."""
-        if self._ended:
-            return  # nobody reads on; see `write_eof`
-        incoming, session = self._incoming, self._session
-        incoming.write(data)
-        pieces = []
-        over = False
-        try:
-            while incoming.pending or session.pending():
-                piece = session.read(RECORD_BYTES)
-                if not piece:
-                    over = True
-                    break
-                pieces.append(piece)
-        except ssl.SSLWantReadError:
-            pass
-        except ssl.SSLError as error:
-            log.debug("lost an encrypted connection: %s", error.reason)
-            self._raw.abort()
-            return
-        if self._outgoing.pending:  # an answer to a change of keys
-            self.flush()
-        if pieces:
-            self.protocol.data_received(pieces[0] if len(pieces) == 1 else b"".join(pieces))
-        if over and not self._raw.is_closing() and not self.protocol.eof_received():
-            self.close()
-
-    def flush(self) -> None:
-        """Send what OpenSSL has written."""
-        self._raw.write(self._outgoing.read())
-
-    def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
-        if self._ended or not data:
-            return
-        written = self._session.write(data)
-        if written < len(data):  # one record at a time
-            rest = memoryview(data)[written:]
-            while rest:
-                rest = rest[self._session.write(rest) :]
-        self.flush()
-
-    def can_write_eof(self) -> bool:
-        return True
-
-    def write_eof(self) -> None:
-        """Say that nothing follows. What the client still sends is read and dropped."""
-        self._say_end()
-        end_sending(self._raw)
-
-    def _say_end(self) -> None:
-        if self._ended:
-            return
-        self._ended = True
-        with contextlib.suppress(ssl.SSLError):  # the client has not said so, too
-            self._session.unwrap()
-        if self._outgoing.pending:
-            self.flush()
-
-    def close(self) -> None:
-        if not self._raw.is_closing():
-            self._say_end()
-            self._raw.close()
-
-    def abort(self) -> None:
-        self._raw.abort()
-
-    def is_closing(self) -> bool:
-        return self._raw.is_closing()
-
-    def pause_reading(self) -> None:
-        self._raw.pause_reading()
-
-    def resume_reading(self) -> None:
-        self._raw.resume_reading()
-
-    def is_reading(self) -> bool:
-        return self._raw.is_reading()
-
-    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        self._raw.set_write_buffer_limits(high, low)
-
-    def get_write_buffer_size(self) -> int:
-        return self._raw.get_write_buffer_size()
-
-    def get_write_buffer_limits(self) -> tuple[int, int]:
-        return self._raw.get_write_buffer_limits()
-
-    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        assert isinstance(protocol, asyncio.Protocol)
-        self.protocol = protocol
-
-    def get_protocol(self) -> asyncio.BaseProtocol:
-        return self.protocol
-
-    def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """As asyncio's; ``peercert_cn`` is the common name in the client's certificate, if any."""
-        if name == "ssl_object":
-            return self._session
-        if name == "peercert_cn":
-            certificate = self._session.getpeercert(binary_form=True)
-            return identify(certificate).common_name if certificate else default
-        return self._raw.get_extra_info(name, default)

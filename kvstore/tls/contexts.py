@@ -8,6 +8,7 @@ looks again. Only at start is that an error.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import ssl
@@ -18,7 +19,9 @@ from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
 from kvstore.tls.certificates import own_certificate
+from kvstore.tls.reasons import FAILURES
 from kvstore.tls.settings import CIPHERS, TlsSettings
+from kvstore.tls.trust import Trust, Verifying
 from kvstore.tls.verify import (
     Refused,
     check_names,
@@ -43,14 +46,18 @@ class TlsError(OSError):
     """The settings cannot be used. The text names the flag and the file."""
 
 
-class Session(ssl.SSLObject):
-    """A connection that somebody has opened to this server.
+class Session(Verifying, ssl.SSLObject):
+    """One end of a connection.
 
     Attributes:
         asked_for: the name that the client has called; empty for an IP address.
     """
 
     asked_for: str = ""
+
+
+class _Socket(Verifying, ssl.SSLSocket):
+    """A blocking connection to another member."""
 
 
 def shown_by(session: ssl.SSLObject) -> list[bytes]:
@@ -111,7 +118,7 @@ class ServerTls:
         """Return the context for the next handshake."""
         return self._context.get()
 
-    def check(self, shown: Sequence[bytes], address: str) -> None:
+    def check(self, shown: Sequence[bytes], address: str | None) -> None:
         """Decide about a client after the handshake.
 
         A member's certificate must also be valid for the address it calls from. If that takes a
@@ -119,27 +126,30 @@ class ServerTls:
 
         Args:
             shown: the client's certificate, and those of its authorities (`shown_by`).
-            address: the client's IP address.
+            address: the client's IP address; None to skip the comparison.
 
         Raises:
             Refused: it must not be served. The text is etcd's.
         """
         settings, revoked = self._settings, self._revoked.get()
         checks_address = settings.peer and not settings.skip_client_san
-        names = settings.allowed_cns or settings.allowed_hostnames
         if not shown and settings.asks_clients:  # OpenSSL should have refused it
             raise Refused("tls: client didn't provide a certificate")
-        if not shown or not (revoked or names or checks_address):
+        if not shown:
             return
         identity = identify(shown[0])
         check_names(
             identity, common_names=settings.allowed_cns, hostnames=settings.allowed_hostnames
         )
-        if checks_address:
+        if checks_address and address is not None:
             names_to_look_up(identity, address)
         check_revoked(shown, revoked)
 
     def _make(self) -> ssl.SSLContext:
+        settings = self._settings
+        return _trusting(self._blank, settings) if settings.asks_clients else self._blank()
+
+    def _blank(self) -> ssl.SSLContext:
         settings = self._settings
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         _limit(context, settings)
@@ -154,7 +164,6 @@ class ServerTls:
             context.set_alpn_protocols(self._alpn)
         if settings.asks_clients:
             context.verify_mode = ssl.CERT_REQUIRED
-            _trust(context, settings)
         return context
 
     def _read_revoked(self) -> frozenset[int]:
@@ -184,17 +193,19 @@ class ClientTls:
         return self._context.get()
 
     def _make(self) -> ssl.SSLContext:
+        return self._blank() if self._settings.auto else _trusting(self._blank, self._settings)
+
+    def _blank(self) -> ssl.SSLContext:
         settings = self._settings
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         _limit(context, settings)
-        context.hostname_checks_common_name = False
+        context.sslobject_class, context.sslsocket_class = Session, _Socket
+        context.check_hostname = False  # these two classes check it
+        context.options |= ssl.OP_NO_RENEGOTIATION
         if getattr(settings, self._pair[0]):
             _load_pair(context, settings, *self._pair)
         if settings.auto:  # each has made its own certificate, which nobody has signed
-            context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
-        else:
-            _trust(context, settings)
         return context
 
 
@@ -271,27 +282,33 @@ def _load_pair(context: ssl.SSLContext, settings: TlsSettings, cert: str, key: s
         # Without a password OpenSSL would ask for one on the terminal.
         context.load_cert_chain(cert_file, key_file, password="")
     except (ssl.SSLError, ValueError) as error:
-        reason = getattr(error, "reason", None)
-        if reason == "KEY_VALUES_MISMATCH":
-            text = "tls: private key does not match public key"
-        else:
-            text = "not a certificate and its key in PEM form, without a password"
+        other = "not a certificate and its key in PEM form, without a password"
+        text = FAILURES.get(getattr(error, "reason", ""), other)
         raise TlsError(
             f"{settings.flag(cert)} {cert_file}, {settings.flag(key)} {key_file}: {text}"
         ) from None
 
 
-def _trust(context: ssl.SSLContext, settings: TlsSettings) -> None:
-    """Trust the given authority, or else those of the machine."""
+def _trusting(blank: Callable[[], ssl.SSLContext], settings: TlsSettings) -> ssl.SSLContext:
+    """Return a context that trusts the given authorities, or else those of the machine."""
+    context = blank()
     # As in Go, any certificate in the file is an anchor, not only self-signed ones.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    if not settings.trusted_ca_file:
+    # A common name is not a host name, so a CA's DNS constraints do not apply to it.
+    context.hostname_checks_common_name = False
+    trusted = b""
+    if settings.trusted_ca_file:
+        try:
+            context.load_verify_locations(settings.trusted_ca_file)
+            trusted = Path(settings.trusted_ca_file).read_bytes()
+        except (OSError, ValueError) as error:
+            raise _unusable(settings, "trusted_ca_file", error) from None
+    else:
         context.load_default_certs()
-        return
-    try:
-        context.load_verify_locations(settings.trusted_ca_file)
-    except (OSError, ValueError) as error:
-        raise _unusable(settings, "trusted_ca_file", error) from None
+        with contextlib.suppress(OSError):
+            trusted = Path(ssl.get_default_verify_paths().cafile or os.devnull).read_bytes()
+    Trust(trusted, blank).attach(context)
+    return context
 
 
 def _unusable(settings: TlsSettings, field: str, error: Exception) -> TlsError:

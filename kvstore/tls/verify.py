@@ -7,12 +7,13 @@ client's own certificate. Nothing here looks up names: callers do that if they m
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from cryptography import x509
-from cryptography.x509.oid import NameOID
+
+from kvstore.tls import der, reasons
 
 _PEM: Final = b"-----BEGIN"
 
@@ -45,29 +46,22 @@ def identify(certificate: bytes) -> Identity:
         Refused: it is not a certificate that can be read.
     """
     try:
-        found = x509.load_der_x509_certificate(certificate)
-        names = found.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-        common_name = str(names[-1].value) if names else ""  # as Go: the last one counts
-        serial = found.serial_number
-        try:
-            extension = found.extensions.get_extension_for_class(x509.SubjectAlternativeName)
-        except x509.ExtensionNotFound:
-            return Identity(serial, common_name)
-    except (
-        ValueError,
-        x509.DuplicateExtension,
-        x509.InvalidVersion,
-        x509.UnsupportedGeneralNameType,
-    ) as error:
+        found = der.parse(certificate)
+        names = found.extension(der.ALT_NAMES)
+        return Identity(
+            found.serial,
+            found.common_name,
+            tuple(name.decode("ascii", "replace") for form, name in names if form == der.DNS),
+            tuple(_address(name) for form, name in names if form == der.IP),
+        )
+    except ValueError as error:
         raise Refused(f"tls: failed to parse certificate from client: {error}") from None
-    others = extension.value
-    addresses = others.get_values_for_type(x509.IPAddress)
-    return Identity(
-        serial,
-        common_name,
-        tuple(others.get_values_for_type(x509.DNSName)),
-        tuple(str(address) for address in addresses),
-    )
+
+
+def _address(address: str | bytes) -> str:
+    """Return the canonical form of an IP address. Raises ValueError."""
+    found = ipaddress.ip_address(address)
+    return str(getattr(found, "ipv4_mapped", None) or found)
 
 
 def read_revoked(data: bytes) -> frozenset[int]:
@@ -82,7 +76,7 @@ def check_revoked(shown: Sequence[bytes], revoked: frozenset[int]) -> None:
     for certificate in shown if revoked else ():
         number = identify(certificate).serial
         if number in revoked:
-            serial = number.to_bytes(max(1, (number.bit_length() + 7) // 8), "big").hex()
+            serial = abs(number).to_bytes(max(1, (number.bit_length() + 7) // 8), "big").hex()
             raise Refused(f"transport: certificate serial {serial} revoked")
 
 
@@ -120,10 +114,22 @@ def names_to_look_up(identity: Identity, host: str) -> tuple[str, ...]:
     raise Refused(f"x509: certificate is valid for {addresses}, not {host}")
 
 
+def check_host(identity: Identity, host: str) -> None:
+    """Raise `Refused` unless a server's certificate is valid for the host that was dialed."""
+    if not is_for(identity, host):
+        names = ", ".join((*identity.dns_names, *identity.addresses))
+        if not names:
+            raise Refused(
+                f"x509: certificate is not valid for any names, but wanted to match {host};"
+                " reissue it with a subjectAltName"
+            )
+        raise Refused(f"x509: certificate is valid for {names}, not {host}")
+
+
 def is_for(identity: Identity, host: str) -> bool:
     """Return whether a certificate is valid for a DNS name or an IP address, by Go's rules."""
     try:
-        address = str(ipaddress.ip_address(host.strip("[]")))
+        address = _address(host.strip("[]"))
     except ValueError:
         return any(_matches(pattern, host) for pattern in identity.dns_names)
     return address in identity.addresses
@@ -131,40 +137,13 @@ def is_for(identity: Identity, host: str) -> bool:
 
 def _matches(pattern: str, host: str) -> bool:
     """Whether a name is the one in a certificate, whose first label may be ``*``."""
-    wanted = pattern.lower().removesuffix(".").split(".")
+    if pattern == "*" or pattern.endswith("."):
+        return pattern.lower() == host.lower()
+    wanted = pattern.lower().split(".")
     given = host.lower().removesuffix(".").split(".")
     if not all(given) or len(wanted) != len(given):
         return False
     return wanted[1:] == given[1:] and wanted[0] in ("*", given[0])
-
-
-_ISSUER_UNKNOWN: Final = "x509: certificate signed by unknown authority"
-_REASONS: Final[Mapping[int, str]] = {
-    7: _ISSUER_UNKNOWN,
-    9: "x509: certificate has expired or is not yet valid",
-    10: "x509: certificate has expired or is not yet valid",
-    18: _ISSUER_UNKNOWN,
-    19: _ISSUER_UNKNOWN,
-    20: _ISSUER_UNKNOWN,
-    21: _ISSUER_UNKNOWN,
-    26: "x509: certificate specifies an incompatible key usage",
-    34: "x509: unhandled critical extension",
-    66: "x509: key of the certificate is too short",  # Go accepts it
-}
-"""OpenSSL's codes of refused certificates (X509_V_ERR_...), in Go's words."""
-
-_FAILURES: Final[Mapping[str, str]] = {
-    "HTTP_REQUEST": "tls: first record does not look like a TLS handshake",
-    "NO_SHARED_CIPHER": "tls: no cipher suite supported by both client and server",
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "tls: client didn't provide a certificate",
-    "SSLV3_ALERT_BAD_CERTIFICATE": "remote error: tls: bad certificate",
-    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "remote error: tls: expired certificate",
-    "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "remote error: tls: unknown certificate",
-    "TLSV1_ALERT_UNKNOWN_CA": "remote error: tls: unknown certificate authority",
-    "UNSUPPORTED_PROTOCOL": "tls: client offered only unsupported versions",
-    "WRONG_VERSION_NUMBER": "tls: first record does not look like a TLS handshake",
-}
-"""OpenSSL's names of failed handshakes, in Go's words."""
 
 
 def failure(reason: str | None, verify_code: int = 0) -> str:
@@ -175,6 +154,6 @@ def failure(reason: str | None, verify_code: int = 0) -> str:
         verify_code: OpenSSL's code if it has refused a certificate.
     """
     if verify_code:
-        text = _REASONS.get(verify_code, f"x509: certificate not accepted (OpenSSL {verify_code})")
-        return f"tls: failed to verify certificate: {text}"
-    return _FAILURES.get(reason or "", f"tls: {(reason or 'handshake failed').lower()}")
+        other = f"x509: certificate not accepted (OpenSSL {verify_code})"
+        return reasons.NOT_VERIFIED + reasons.VERIFY_CODES.get(verify_code, other)
+    return reasons.FAILURES.get(reason or "", f"tls: {(reason or 'handshake failed').lower()}")

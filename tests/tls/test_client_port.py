@@ -19,7 +19,7 @@ import pytest
 from kvstore.descriptors import raise_limit
 from kvstore.front.exchange import Exchange
 from kvstore.front.listener import Listener
-from kvstore.front.secure import HANDSHAKE_S
+from kvstore.front.secure import HANDSHAKE_S, Door
 from kvstore.front.site import Site
 from kvstore.front.turn import HANDSHAKE_BYTES, SHARE_BYTES, Turn
 from kvstore.pb import rpc_pb2
@@ -185,6 +185,26 @@ def test_a_handshake_that_never_ends_is_given_up(certificates: Certificates) -> 
             door.tick(loop.time() + HANDSHAKE_S + 1)
             async with asyncio.timeout(WAIT_S):
                 assert await reader.read() == b""
+            writer.close()
+
+    asyncio.run(run())
+
+
+def test_a_handshake_does_not_time_out_while_it_waits_for_the_server(
+    certificates: Certificates,
+) -> None:
+    async def run() -> None:
+        async with serving(ServerTls(certificates.settings())) as (port, turn):
+            reader, writer = await asyncio.open_connection("127.0.0.1", port.port)
+            while not port.wires:
+                await asyncio.sleep(0)
+            (door,) = port.wires
+            assert isinstance(door, Door)
+            turn.handled = turn.share
+            door.data_received(client_hello(certificates))
+            door.tick(asyncio.get_running_loop().time() + HANDSHAKE_S + 1)
+            async with asyncio.timeout(WAIT_S):
+                assert await reader.read(1) == b"\x16"  # the server's hello
             writer.close()
 
     asyncio.run(run())

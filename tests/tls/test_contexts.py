@@ -253,7 +253,7 @@ def test_a_caller_checks_whom_it_reaches(certificates: Certificates) -> None:
     client, server = ClientTls(trusting), ServerTls(trusting)
     assert verdict(server, client.context()) == ""
     assert shake(server, client.context(), "127.0.0.1")[0].version()
-    with pytest.raises(ssl.SSLCertVerificationError, match="Hostname mismatch"):
+    with pytest.raises(ssl.SSLCertVerificationError, match=r"valid for .*, not example\.com"):
         shake(server, client.context(), "example.com")
 
 

@@ -1,0 +1,187 @@
+"""Read the fields of an X.509 certificate (RFC 5280, section 4.1).
+
+`cryptography` rejects a whole subject, or all extensions, for one oddity that etcd tolerates: a
+Latin-1 locality, a path length in a leaf. Here a field is decoded only when it is needed.
+Malformed data raises ValueError. Object identifiers are the hex of their encoded form.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+from functools import cached_property, lru_cache
+from typing import Final
+
+KEY_ID: Final = "551d0e"
+KEY_USAGE: Final = "551d0f"
+ALT_NAMES: Final = "551d11"
+BASIC_CONSTRAINTS: Final = "551d13"
+NAME_CONSTRAINTS: Final = "551d1e"
+CRL_POINTS: Final = "551d1f"
+POLICIES: Final = "551d20"
+AUTHORITY_KEY_ID: Final = "551d23"
+POLICY_CONSTRAINTS: Final = "551d24"
+EXTENDED_KEY_USAGE: Final = "551d25"
+NETSCAPE_TYPE: Final = "6086480186f8420101"
+
+ANY_USAGE: Final = "551d2500"
+SERVER_AUTH: Final = "2b06010505070301"
+CLIENT_AUTH: Final = "2b06010505070302"
+
+DIGITAL_SIGNATURE: Final = 0x80
+CERT_SIGN: Final = 0x04
+"""Bits of the key usage."""
+
+EMAIL: Final = 0x81
+DNS: Final = 0x82
+URI: Final = 0x86
+IP: Final = 0x87
+"""Tags of alternative names."""
+
+OID: Final = 0x06
+SEQUENCE: Final = 0x30
+
+_BOOLEAN, _INTEGER, _BITS, _OCTETS, _T61, _UTC_TIME = 0x01, 0x02, 0x03, 0x04, 0x14, 0x17
+_VERSION, _EXTENSIONS = 0xA0, 0xA3
+_COMMON_NAME: Final = "550403"
+_WIDE_STRINGS: Final = {0x1C: "utf-32-be", 0x1E: "utf-16-be"}
+
+
+def elements(data: bytes) -> list[tuple[int, bytes]]:
+    """Split consecutive DER elements into (tag, content)."""
+    found, at = [], 0
+    while at < len(data):
+        tag, length = data[at : at + 2]
+        at += 2
+        if tag & 0x1F == 0x1F or length == 0x80:
+            raise ValueError("not DER")
+        if length > 0x80:
+            start, at = at, at + length - 0x80
+            length = int.from_bytes(data[start:at])
+        if at + length > len(data):
+            raise ValueError("truncated element")
+        found.append((tag, data[at : at + length]))
+        at += length
+    return found
+
+
+def content(data: bytes, tag: int = SEQUENCE) -> bytes:
+    """Return the content of the only element in `data`."""
+    [(found, inside)] = elements(data)
+    if found != tag:
+        raise ValueError(f"tag {found:#x} instead of {tag:#x}")
+    return inside
+
+
+def encode(tag: int, inside: bytes) -> bytes:
+    """Return one DER element."""
+    if len(inside) < 0x80:
+        return bytes((tag, len(inside))) + inside
+    length = len(inside).to_bytes((len(inside).bit_length() + 7) // 8)
+    return bytes((tag, 0x80 + len(length))) + length + inside
+
+
+class Certificate:
+    """A certificate, neither verified nor trusted.
+
+    Attributes:
+        signed: the part that `signature` covers.
+        algorithm: the signature's object identifier and parameters, encoded.
+        issuer, subject, public_key: encoded.
+        extensions: object identifier -> encoded value.
+        critical: identifiers of the critical extensions.
+    """
+
+    def __init__(self, der: bytes) -> None:
+        self.der = der
+        signed, algorithm, (tag, signature) = elements(content(der))
+        fields = elements(signed[1])
+        self.version = 1
+        if fields and fields[0][0] == _VERSION:
+            self.version += int.from_bytes(content(fields.pop(0)[1], _INTEGER))
+        serial, signed_algorithm, issuer, validity, subject, key, *optional = fields
+        if algorithm != signed_algorithm or tag != _BITS or signature[:1] != b"\0":
+            raise ValueError("malformed signature")
+        self.signed, self.algorithm, self.signature = encode(*signed), algorithm[1], signature[1:]
+        self.serial = int.from_bytes(serial[1], signed=True)
+        self.issuer, self.subject, self.public_key = encode(*issuer), encode(*subject), encode(*key)
+        self._validity = validity[1]
+        self.extensions: dict[str, bytes] = {}
+        self.critical: set[str] = set()
+        listed = dict(optional).get(_EXTENSIONS)
+        for _, extension in elements(content(listed)) if listed else ():
+            (_, oid), *flags, (_, value) = elements(extension)
+            if oid.hex() in self.extensions:
+                raise ValueError("duplicate extension")
+            self.extensions[oid.hex()] = value
+            if any(any(flag) for _, flag in flags):
+                self.critical.add(oid.hex())
+
+    def extension(self, oid: str) -> list[tuple[int, bytes]]:
+        """Return the elements of an extension that is a sequence; none if it is absent."""
+        return elements(content(self.extensions[oid])) if oid in self.extensions else []
+
+    @cached_property
+    def common_name(self) -> str:
+        """The last common name of the subject, as in Go; empty if there is none."""
+        name = ""
+        for _, attributes in elements(content(self.subject)):
+            for _, attribute in elements(attributes):
+                (_, oid), value = elements(attribute)
+                if oid.hex() == _COMMON_NAME:
+                    name = _text(*value)
+        return name
+
+    @cached_property
+    def validity(self) -> tuple[datetime, datetime]:
+        """The first and the last moment at which it is valid."""
+        start, end = elements(self._validity)
+        return _time(*start), _time(*end)
+
+    @property
+    def is_ca(self) -> bool:
+        """Whether its basic constraints say ``CA:TRUE``."""
+        return dict(self.extension(BASIC_CONSTRAINTS)).get(_BOOLEAN) == b"\xff"
+
+    @property
+    def path_length(self) -> int | None:
+        """The most intermediate CAs that may be below it; None for any number."""
+        found = dict(self.extension(BASIC_CONSTRAINTS)).get(_INTEGER)
+        return None if found is None else int.from_bytes(found, signed=True)
+
+    @property
+    def key_id(self) -> bytes | None:
+        """Its subject key identifier."""
+        return content(self.extensions[KEY_ID], _OCTETS) if KEY_ID in self.extensions else None
+
+    @property
+    def extended_usages(self) -> set[str]:
+        """Its extended key usages."""
+        return {oid.hex() for _, oid in self.extension(EXTENDED_KEY_USAGE)}
+
+    def allows(self, usage: int) -> bool:
+        """Return whether its key usage has this bit, or is absent."""
+        if KEY_USAGE not in self.extensions:
+            return True
+        return bool(int.from_bytes(content(self.extensions[KEY_USAGE], _BITS)[1:2]) & usage)
+
+
+@lru_cache(maxsize=128)
+def parse(der: bytes) -> Certificate:
+    """Read a certificate. Cached, because each handshake needs it several times."""
+    return Certificate(der)
+
+
+def _text(tag: int, data: bytes) -> str:
+    try:
+        return data.decode(_WIDE_STRINGS.get(tag, "utf-8"))
+    except UnicodeDecodeError:
+        if tag != _T61:
+            raise
+        return data.decode("latin-1")
+
+
+def _time(tag: int, data: bytes) -> datetime:
+    text = data.decode("ascii")
+    if tag == _UTC_TIME:
+        text = ("19" if text >= "50" else "20") + text
+    return datetime.strptime(text, "%Y%m%d%H%M%S%z")

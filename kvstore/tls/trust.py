@@ -1,0 +1,214 @@
+"""Make OpenSSL accept the valid certificates that only its own conventions exclude.
+
+OpenSSL enforces fields that etcd ignores, such as a leaf's key usage, and tries only one issuer.
+Python has no verify callback, but its message callback sees the other end's certificates just
+before OpenSSL verifies them. A standard chain is left to OpenSSL. A nonstandard one is verified by
+`tls.chain`; if it is valid, this one handshake continues in a context that explicitly trusts it.
+
+OpenSSL's verification is never turned off, and it still demands proof of the private key. The
+callback is a private attribute of `ssl`: if it is ever not called, nonstandard chains are refused.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import os
+import re
+import ssl
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from functools import cached_property, lru_cache
+from typing import Any, Final
+
+from kvstore.tls import der, reasons
+from kvstore.tls.chain import Anchors, issuers_of, verify_chain
+from kvstore.tls.der import Certificate
+from kvstore.tls.verify import Refused, check_host, failure, identify
+
+MAX_CHAIN_BYTES: Final = 32 * 1024
+MAX_CHAIN_LENGTH: Final = 16
+"""Larger chains are left to OpenSSL, because anyone can send one."""
+
+_HANDSHAKE, _CERTIFICATE, _FINISHED = 22, 11, 20
+_NO_COMPRESSED_CERTIFICATES: Final = 1 << 34
+"""``SSL_OP_NO_RX_CERTIFICATE_COMPRESSION`` of OpenSSL 3.2."""
+_KEY_ID, _ISSUER, _SERIAL, _DIRECTORY_NAME = 0x80, 0xA1, 0x82, 0xA4
+"""Tags in an authority key identifier."""
+_PEM: Final = re.compile(rb"^-----BEGIN CERTIFICATE-----([^-]*)-----END", re.MULTILINE)
+
+
+class Verifying:
+    """Mixin for `ssl.SSLObject` and `ssl.SSLSocket` that matches the server's name by Go's rules.
+
+    OpenSSL's own rules exclude ``*.etcd`` and host names that end in a dot.
+
+    Attributes:
+        problem: what to report if OpenSSL refuses the certificate; it may blame a harmless field.
+    """
+
+    problem = ""
+
+    def do_handshake(self: Any, *args: Any) -> None:
+        """Continue the handshake. Raises as `ssl` does."""
+        try:
+            super().do_handshake(*args)  # type: ignore[misc]
+            if not self.server_side and self.context.verify_mode == ssl.CERT_REQUIRED:
+                check_host(identify(self.getpeercert(True)), self.server_hostname or "")
+        except Refused as error:
+            raise _NotVerified(str(error)) from None
+        except ssl.SSLCertVerificationError as error:
+            if self.problem:
+                raise _NotVerified(self.problem, error.verify_code) from None
+            raise
+
+
+class _NotVerified(ssl.SSLCertVerificationError):
+    """A refused certificate, with etcd's text."""
+
+    def __init__(self, problem: str, code: int = 1) -> None:
+        super().__init__(ssl.SSL_ERROR_SSL, reasons.NOT_VERIFIED + problem)
+        self.reason = "CERTIFICATE_VERIFY_FAILED"
+        self.verify_code, self.verify_message = code, problem
+
+
+def describe(error: Exception) -> str:
+    """Return why a connection failed, for the log. TLS errors get etcd's words."""
+    if not isinstance(error, ssl.SSLError) or isinstance(error, _NotVerified):
+        return str(error) or type(error).__name__
+    code = getattr(error, "verify_code", 0)
+    text = failure(getattr(error, "reason", None), code)
+    if isinstance(error, ssl.SSLCertVerificationError) and code not in reasons.VERIFY_CODES:
+        text += f": {error.verify_message}; reissue the certificate"
+    return text
+
+
+class Trust:
+    """Inspects the certificates that the handshakes of one context receive."""
+
+    def __init__(self, trusted: bytes, blank: Callable[[], ssl.SSLContext]) -> None:
+        """Args:
+        trusted: the context's trusted certificates, PEM.
+        blank: makes a context with the same settings that trusts nothing.
+        """
+        self._trusted = trusted
+        self._blank = blank
+        self._trusting = lru_cache(maxsize=256)(self._make_trusting)
+
+    def attach(self, context: Any) -> None:
+        """Inspect the handshakes of an `ssl.SSLContext`."""
+        if ssl.OPENSSL_VERSION_INFO >= (3, 2):
+            context.options |= _NO_COMPRESSED_CERTIFICATES
+        context._msg_callback = self._on_message
+
+    @cached_property
+    def _anchors(self) -> Anchors:
+        anchors: dict[bytes, list[Certificate]] = {}
+        for block in _PEM.findall(self._trusted):
+            with contextlib.suppress(ValueError):
+                anchor = Certificate(base64.b64decode(block))
+                anchors.setdefault(anchor.subject, []).append(anchor)
+        return anchors
+
+    def _on_message(
+        self, session: Any, direction: str, version: int, record: int, kind: int, data: bytes
+    ) -> None:
+        if record != _HANDSHAKE or direction != "read" or kind not in (_CERTIFICATE, _FINISHED):
+            return
+        own = chosen = session.context
+        if kind == _CERTIFICATE and len(data) <= MAX_CHAIN_BYTES:
+            try:
+                chosen = self._choose(session, _certificates(data, version)) or own
+            except (Refused, OSError) as error:
+                session.problem = str(error)
+            except ValueError as error:
+                session.problem = f"x509: malformed certificate: {error}"
+        # The callback would run for every record. A session drops it when it is assigned a context
+        # that has none.
+        own._msg_callback = None
+        session.context = chosen
+        own._msg_callback = self._on_message
+
+    def _choose(self, session: Any, chain: Sequence[bytes]) -> ssl.SSLContext | None:
+        """Return the context in which OpenSSL should verify a chain; None for the usual one."""
+        if not 0 < len(chain) <= MAX_CHAIN_LENGTH:
+            return None
+        if not session.server_side:
+            try:
+                check_host(identify(chain[0]), session.server_hostname or "")
+            except Refused as error:  # fail now, so that the server gets an alert
+                session.problem = str(error)
+                return self._trusting(b"", "")
+        shown = [der.parse(each) for each in chain]
+        if _is_standard(shown, self._anchors):
+            return None
+        usage = der.CLIENT_AUTH if session.server_side else der.SERVER_AUTH
+        leaf, *issuers = verify_chain(shown, self._anchors, usage, datetime.now(UTC))
+        session.problem = reasons.NONSTANDARD  # in case OpenSSL refuses it even so
+        # Prefer the issuer: above a trusted leaf, OpenSSL still checks the CAs that were sent.
+        if issuers and _is_standard_leaf(leaf) and _points_to(leaf, issuers[0]):
+            return self._trusting(issuers[0].der, usage)
+        return self._trusting(leaf.der, usage)
+
+    def _make_trusting(self, certificate: bytes, usage: str) -> ssl.SSLContext:
+        """Return a context that trusts at most one certificate, as ``openssl x509 -addtrust``."""
+        context = self._blank()
+        if certificate:
+            usages = der.encode(der.SEQUENCE, der.encode(der.OID, bytes.fromhex(usage)))
+            body = base64.encodebytes(certificate + der.encode(der.SEQUENCE, usages))
+            # OpenSSL reads trust settings only from a file.
+            with open(os.memfd_create("trusted"), "wb") as file:
+                file.write(b"-----BEGIN TRUSTED CERTIFICATE-----\n" + body)
+                file.write(b"-----END TRUSTED CERTIFICATE-----\n")
+                file.flush()
+                context.load_verify_locations(f"/proc/self/fd/{file.fileno()}")
+        return context
+
+
+def _certificates(message: bytes, version: int) -> list[bytes]:
+    """Split a Certificate message (RFC 5246, 7.4.2; RFC 8446, 4.4.2)."""
+    modern = version >= ssl.TLSVersion.TLSv1_3
+    at = 8 + int.from_bytes(message[4:5]) if modern else 7
+    found: list[bytes] = []
+    while at < len(message) and len(found) <= MAX_CHAIN_LENGTH:
+        start, at = at + 3, at + 3 + int.from_bytes(message[at : at + 3])
+        found.append(message[start:at])
+        if modern:  # skip its extensions
+            at += 2 + int.from_bytes(message[at : at + 2])
+    return found
+
+
+def _is_standard(shown: Sequence[Certificate], anchors: Anchors) -> bool:
+    """Return whether OpenSSL accepts a chain whenever it is valid."""
+    if not _is_standard_leaf(shown[0]):
+        return False
+    for certificate in shown:
+        issuers = issuers_of(certificate, shown, anchors)
+        if len(issuers) > 1:
+            return False
+        if not all(_has_standard_usage(each) and _points_to(certificate, each) for each in issuers):
+            return False
+    return True
+
+
+def _is_standard_leaf(leaf: Certificate) -> bool:
+    looks_self_signed = leaf.subject == leaf.issuer
+    return (
+        leaf.allows(der.DIGITAL_SIGNATURE) and _has_standard_usage(leaf) and not looks_self_signed
+    )
+
+
+def _has_standard_usage(certificate: Certificate) -> bool:
+    return not (
+        der.NETSCAPE_TYPE in certificate.extensions or der.ANY_USAGE in certificate.extended_usages
+    )
+
+
+def _points_to(certificate: Certificate, issuer: Certificate) -> bool:
+    """Return whether the authority key identifier fits an issuer, which may have been renewed."""
+    named = dict(certificate.extension(der.AUTHORITY_KEY_ID))
+    return (
+        (_KEY_ID not in named or issuer.key_id in (None, named[_KEY_ID]))
+        and (_SERIAL not in named or int.from_bytes(named[_SERIAL], signed=True) == issuer.serial)
+        and (_ISSUER not in named or named[_ISSUER] == der.encode(_DIRECTORY_NAME, issuer.issuer))
+    )
