@@ -33,12 +33,16 @@ _REJECT, _SNAPSHOT, _ENTRIES = 1, 2, 4
 
 PING = 0
 """The call that the transport answers itself, without content, to measure the round trip."""
+CANCEL = 255
+"""Cancels the call with the same id. Older versions answer with an error, which is ignored."""
 
 
 class FrameType(IntEnum):
     MESSAGE = 1
     CALL = 2
     REPLY = 3
+    DIAL_BACK = 4
+    """Sent in the direction of replies, without a body: see `peer.dialback`."""
 
 
 def encode_message(message: Message) -> bytes:

@@ -12,6 +12,7 @@ from kvstore.membership.urls import is_tls, is_unix, split_host_port
 from kvstore.peer.resolver import Resolver
 from kvstore.sockets import unix_path
 from kvstore.tls.contexts import ClientTls
+from kvstore.tls.stream import TlsProtocol
 
 DIAL_TIMEOUT_S = 2.0
 """Time allowed for a connection and its handshake."""
@@ -79,12 +80,13 @@ async def _secure(
     """Go on with TLS if there is a context for it. Raises OSError."""
     if context is None:
         return plain, protocol
-    loop = asyncio.get_running_loop()
-    secured = await loop.start_tls(plain, protocol, context, server_hostname=host)
-    if secured is None:
-        raise ConnectionResetError("closed in the TLS handshake")
-    protocol.connection_made(secured)
-    return secured, protocol
+    try:
+        tls = TlsProtocol(plain, context, host)
+        await tls.handshake()
+        return tls.open(protocol), protocol
+    except BaseException:
+        plain.abort()
+        raise
 
 
 def _is_address(host: str) -> bool:

@@ -1,6 +1,5 @@
 """TLS between members: who may connect, and with which files.
 
-asyncio's own TLS does the work: a member has few connections, so its larger buffers do not matter.
 A connection on an https URL first meets the `Entrance`. Only when its certificate has been checked
 does `streams.Incoming` hear of it, so a stranger learns nothing, not even the member list.
 
@@ -16,15 +15,18 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import cached_property
 from ipaddress import IPv6Address, ip_address
-from ssl import SSLError
 from typing import TYPE_CHECKING, cast
 
+from kvstore.peer.handshake import MAGIC, Verdict, encode_answer
 from kvstore.peer.resolver import Resolver
 from kvstore.peer.streams import HANDSHAKE_S, Incoming
-from kvstore.sockets import peer_of
+from kvstore.sockets import end_sending, peer_of
 from kvstore.tls.contexts import ClientTls, ServerTls, shown_by
+from kvstore.tls.reasons import BAD_CERTIFICATE
 from kvstore.tls.settings import TlsSettings
-from kvstore.tls.verify import Identity, Refused, failure, identify, is_for, names_to_look_up
+from kvstore.tls.stream import TlsProtocol
+from kvstore.tls.trust import describe
+from kvstore.tls.verify import Identity, Refused, identify, is_for, names_to_look_up
 
 if TYPE_CHECKING:
     from kvstore.peer.transport import PeerTransport
@@ -76,6 +78,16 @@ class PeerTls:
             listed = " ".join(f'"{name}"' for name in names)
             raise Refused(f'tls: "{host}" does not match any of DNSNames [{listed}]')
 
+    def check_dialed(self, transport: asyncio.Transport) -> None:
+        """Apply the rules for callers to a dialed member that wants to send. Raises Refused.
+
+        Otherwise a revoked or disallowed certificate would get in by asking to be dialed back.
+        """
+        session = transport.get_extra_info("ssl_object")
+        if session is not None and self._settings.cert_file:
+            verified = [] if self._settings.auto else shown_by(session)
+            self.server.check(verified, None)
+
     async def _belongs(self, identity: Identity, names: Iterable[str], host: str) -> bool:
         """Return whether a name in a certificate is one of an address.
 
@@ -113,71 +125,54 @@ class Entrance(asyncio.Protocol):
     def __init__(self, owner: PeerTransport, tls: PeerTls) -> None:
         self._owner = owner
         self._tls = tls
-        self._early = b""
-        """What arrives over TLS before the certificate has been checked."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         plain = cast(asyncio.Transport, transport)
         if self._owner.guard.admit(plain):
-            self._owner.keep(asyncio.ensure_future(self._open(plain)))
+            tls = TlsProtocol(plain, self._tls.server.context())
+            self._owner.keep(asyncio.ensure_future(self._open(plain, tls)))
         else:
             plain.abort()
 
-    def data_received(self, data: bytes) -> None:
-        self._early += data
-
-    async def _open(self, plain: asyncio.Transport) -> None:
+    async def _open(self, plain: asyncio.Transport, tls: TlsProtocol) -> None:
         address = plain.get_extra_info("peername")
         try:
             async with asyncio.timeout(HANDSHAKE_S):
-                secured = await self._shake_hands(plain)
-                try:
-                    secured.pause_reading()
-                    session = secured.get_extra_info("ssl_object")
-                    await self._tls.check(shown_by(session), _host(address))
-                except BaseException:
-                    secured.abort()
-                    raise
+                await tls.handshake()
+                await self._tls.check(shown_by(tls.session), _host(address))
+            self._owner.guard.incoming.pop(plain, None)  # from here on, the secured one counts
+            tls.open(Incoming(self._owner))
         except (OSError, Refused) as error:
             self._report(address, error)
-        else:
-            if not secured.is_closing():
-                self._owner.guard.incoming.pop(plain, None)  # from here on, the secured one counts
-                self._hand_over(secured)
+            # Closing at once could reset the connection before the other end has read why.
+            with contextlib.suppress(OSError):
+                if isinstance(error, Refused):
+                    tls.open(_Rejected())
+                else:
+                    end_sending(plain)
+                async with asyncio.timeout(CLOSE_S):
+                    await tls.closed.wait()
         finally:
-            self._owner.guard.incoming.pop(plain, None)
-
-    async def _shake_hands(self, plain: asyncio.Transport) -> asyncio.Transport:
-        """Return the connection inside of TLS. Raises OSError."""
-        if not plain.is_closing():
-            secured = await asyncio.get_running_loop().start_tls(
-                plain,
-                self,
-                self._tls.server.context(),
-                server_side=True,
-                ssl_handshake_timeout=HANDSHAKE_S,
-                ssl_shutdown_timeout=CLOSE_S,
-            )
-            if secured is not None:
-                return secured
-        raise ConnectionResetError("closed in the TLS handshake")
-
-    def _hand_over(self, secured: asyncio.Transport) -> None:
-        """Let the other end speak to this member."""
-        incoming = Incoming(self._owner)
-        secured.set_protocol(incoming)
-        incoming.connection_made(secured)
-        if self._early:
-            incoming.data_received(self._early)
-        secured.resume_reading()
+            if self._owner.guard.incoming.pop(plain, None) is not None:
+                plain.abort()
 
     def _report(self, address: object, error: Exception) -> None:
-        text = str(error) or type(error).__name__
-        if isinstance(error, SSLError):
-            text = failure(error.reason, getattr(error, "verify_code", 0))
+        text = describe(error)
         if self._owner.guard.problems.is_due("rejected", _host(address), text):
             fields = {"remote-addr": peer_of(address), "error": text}
             log.warning("rejected connection on peer endpoint", extra=fields)
+
+
+class _Rejected(asyncio.Protocol):
+    """Tells a member that its certificate is not allowed. It is too late for a TLS alert."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+
+    def data_received(self, data: bytes) -> None:
+        if data.startswith(MAGIC):
+            self._transport.write(encode_answer(Verdict.REFUSED, BAD_CERTIFICATE))
+        self._transport.close()
 
 
 def _host(address: object) -> str:

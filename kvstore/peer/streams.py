@@ -1,8 +1,8 @@
 """The two ends of a connection between members, as asyncio protocols.
 
 `Incoming` serves connections dialed by another member (or a browser), `Outgoing` those dialed by
-this one. They handle bytes and handshakes. The transport decides which members may connect and what
-their messages mean.
+this one; `peer.dialback` swaps them. They handle bytes and handshakes. The transport decides which
+members may connect and what their messages mean.
 """
 
 from __future__ import annotations
@@ -37,6 +37,12 @@ HANDSHAKE_S = 10.0
 """Time allowed for the handshake before a connection is closed."""
 MAX_CALLS = 4096
 """Most calls in flight on one connection; further ones are refused."""
+CALL_WINDOW = 1000
+"""Most calls of one method that a member has in flight to another. The rest wait at the caller, so
+they never reach `MAX_CALLS`, and a flood of one method does not delay lease renewals."""
+KEEPALIVE_S = 2.0
+"""Time without a probe after which the receiver of a backlog reports that it is still reading. On a
+slow link, the sender's probe waits behind that backlog."""
 
 CALLS_A_TURN = 100
 """Most calls that one connection begins in a turn of the event loop. A member that sends thousands
@@ -53,10 +59,7 @@ def _tune(transport: asyncio.Transport, options: SocketOptions) -> None:
 
 
 def close(transport: asyncio.Transport) -> None:
-    """Close a connection once what waits has been sent.
-
-    asyncio's transports over TLS are unusable after a second `close`, so use this one instead.
-    """
+    """Close a connection once what waits has been sent."""
     if not transport.is_closing():
         transport.close()
 
@@ -74,6 +77,9 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         _tune(self._transport, self._owner.options)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.reader = codec.FrameReader()  # an unfinished frame must not count against others
 
     def feed(self, data: bytes) -> list[tuple[int, memoryview]]:
         """Return the frames that `data` completes. Raises CodecError."""
@@ -93,11 +99,14 @@ class Connection(asyncio.Protocol):
 class Incoming(Connection):
     """A connection dialed by the other side: a handshake, then frames; or one HTTP request."""
 
-    def __init__(self, owner: PeerTransport) -> None:
+    def __init__(self, owner: PeerTransport, dialed: int = 0) -> None:
+        """Args: dialed: the member that was dialed back; only it may use the connection."""
         super().__init__(owner, 0)
+        self.dialed = dialed
+        self._probed_at = 0.0
         self._head = b""
         self._timer: asyncio.TimerHandle | None = None
-        self._calls = 0
+        self._calls: dict[int, asyncio.Future[None]] = {}
         self._frames: deque[tuple[int, memoryview]] = deque()
         """What waits for its turn."""
         self._blocked = False
@@ -112,7 +121,10 @@ class Incoming(Connection):
         self._timer = asyncio.get_running_loop().call_later(HANDSHAKE_S, self._transport.abort)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
         self._begun()
+        while self._calls:
+            self._calls.popitem()[1].cancel()
         if self._transport is not None:
             self._owner.incoming_lost(self._transport)
 
@@ -135,10 +147,19 @@ class Incoming(Connection):
             self.give_up(error)
             return
         self._owner.stats.received[self._peer] += len(data)
+        if self.reader.held:
+            self._keep_alive()
         waited = bool(self._frames)
         self._frames += arrived
         if not waited:
             self._handle_frames()
+
+    def _keep_alive(self) -> None:
+        assert self._transport is not None
+        now = asyncio.get_running_loop().time()
+        if now > self._probed_at + KEEPALIVE_S:
+            self._probed_at = now
+            self._transport.write(codec.encode_reply(0, 0, b""))  # no call has this id
 
     def _handle_frames(self) -> None:
         """Handle what has arrived, up to a turn's share of calls."""
@@ -186,7 +207,7 @@ class Incoming(Connection):
         try:
             taken = take_handshake(head)
         except CodecError as error:
-            if not http.may_begin(head):
+            if self.dialed or not http.may_begin(head):
                 self._refuse(Verdict.REFUSED, str(error))
             elif (request := http.take_request(head)) is not None:
                 self._begun()
@@ -196,17 +217,23 @@ class Incoming(Connection):
             return b""
         shake, end = taken
         status, problem = self._owner.check_handshake(shake)
+        if self.dialed not in (0, shake.from_id):
+            status, problem = Verdict.REFUSED, f"member {self.dialed:x} was dialed at this address"
         if status is not Verdict.ACCEPTED:
             self._refuse(status, problem, shake.from_id)
             return b""
         self._begun()
         self._head = b""
+        if shake.purpose == Purpose.DIAL_BACK:
+            self._owner.dial_back.arrived(self._transport, shake.from_id)
+            return b""
         self._owner.accepted(self._transport, shake)
         self._transport.write(encode_answer(Verdict.ACCEPTED))
         if shake.purpose == Purpose.SNAPSHOT:
             self._owner.take_over_for_snapshot(self._transport, shake.from_id, head[end:])
             return b""
         self._peer = shake.from_id
+        self._probed_at = asyncio.get_running_loop().time()
         return head[end:]
 
     def _refuse(self, status: Verdict, problem: str, peer: int = 0) -> None:
@@ -241,19 +268,28 @@ class Incoming(Connection):
                 raise CodecError("a snapshot needs a connection of its own")
             self._owner.handler.receive(message)
         elif frame_type == codec.FrameType.CALL:
-            call_id, method, payload = codec.decode_call(body)
-            assert self._transport is not None
-            if method == codec.PING:
-                self._transport.write(codec.encode_reply(call_id, 0, b""))
-            elif self._calls >= MAX_CALLS:
-                self._transport.write(_refusal(call_id, REQUEST_TOO_MANY_REQUESTS))
-            else:
-                self._calls += 1
-                self._owner.keep(asyncio.ensure_future(self._answer(call_id, method, payload)))
+            self._take_call(*codec.decode_call(body))
         else:
             raise CodecError(f"unknown frame type {frame_type}")
 
+    def _take_call(self, call_id: int, method: int, payload: bytes) -> None:
+        assert self._transport is not None
+        if self._transport.is_closing():
+            return
+        if method == codec.PING:
+            self._probed_at = asyncio.get_running_loop().time()
+            self._transport.write(codec.encode_reply(call_id, 0, b""))
+        elif method == codec.CANCEL:
+            if call_id in self._calls:
+                self._calls.pop(call_id).cancel()
+        elif len(self._calls) >= MAX_CALLS or call_id in self._calls:
+            self._transport.write(_refusal(call_id, REQUEST_TOO_MANY_REQUESTS))
+        else:
+            self._calls[call_id] = asyncio.ensure_future(self._answer(call_id, method, payload))
+            self._owner.keep(self._calls[call_id])
+
     async def _answer(self, call_id: int, method: int, payload: bytes) -> None:
+        task = asyncio.current_task()
         try:
             frame = codec.encode_reply(
                 call_id, 0, await self._owner.handler.handle_call(method, payload)
@@ -266,7 +302,8 @@ class Incoming(Connection):
                 log.exception("a peer call failed", extra={"method": method})
             frame = _refusal(call_id, Status(Code.INTERNAL, f"peer call failed: {kind}"))
         finally:
-            self._calls -= 1
+            if self._calls.get(call_id) is task:
+                del self._calls[call_id]
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(frame)
 
@@ -284,26 +321,32 @@ class Outgoing(Connection):
         closed: done once the connection has ended.
         support: the versions that the other end supports, once it has accepted.
         received: number of bytes received.
+        url: where the member was dialed; empty if it dialed back.
     """
 
     def __init__(self, owner: PeerTransport, peer: int) -> None:
         super().__init__(owner, peer)
         self._head: bytes | None = b""
-        self._layers: list[asyncio.Transport] = []
-        """The connection, and with TLS also the encrypted one inside of it."""
+        self.url = ""
         self.support = OWN
         self.received = 0
         self.accepted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        super().connection_made(transport)
-        self._layers.append(cast(asyncio.Transport, transport))
+    async def begin(self, handshake: bytes) -> None:
+        """Send the handshake and wait until it is accepted. Close the connection otherwise."""
+        assert self._transport is not None
+        self._transport.write(handshake)
+        try:
+            await self.accepted
+        except BaseException:
+            self._transport.abort()
+            raise
 
     @property
     def waiting(self) -> int:
-        """Number of bytes that wait to be sent. With TLS, they wait in two places."""
-        return sum(layer.get_write_buffer_size() for layer in self._layers)
+        """Number of bytes that wait to be sent."""
+        return self._transport.get_write_buffer_size() if self._transport else 0
 
     def data_received(self, data: bytes) -> None:
         self.received += len(data)
@@ -318,6 +361,8 @@ class Outgoing(Connection):
             for frame_type, body in self.feed(data):
                 if frame_type == codec.FrameType.REPLY:
                     self._owner.take_reply(self._peer, *codec.decode_reply(body))
+                elif frame_type == codec.FrameType.DIAL_BACK and self.url:
+                    self._owner.dial_back.serve(self._peer, self.url)
         except CodecError as error:
             self.give_up(error)
 
@@ -335,6 +380,7 @@ class Outgoing(Connection):
             self.accepted.set_result(None)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
         if not self.accepted.done():
             reason = "closed in the handshake; the log of the other member may say why"
             self.accepted.set_exception(exc or ConnectionResetError(reason))

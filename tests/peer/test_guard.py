@@ -19,6 +19,7 @@ from kvstore.errors import REQUEST_TOO_MANY_REQUESTS, Code
 from kvstore.peer import codec, guard, streams
 from kvstore.peer.handshake import PROTOCOL_VERSION, Handshake, Purpose, Verdict, encode_answer
 from kvstore.peer.transport import PeerTransport
+from kvstore.rpc.peer_calls import PeerMethod
 from raft import Message, MessageKind, SnapshotMeta
 from tests.peer.test_transport import CLUSTER, Peer, two_peers, until
 
@@ -317,5 +318,78 @@ def test_a_call_is_answered_by_the_member_that_was_asked_alone() -> None:
             assert not call.done()
             first.transport.take_reply(2, number, 0, b"true")
             assert await call == b"true"
+
+    asyncio.run(scenario())
+
+
+class SlowCalls:
+    """Answers calls of method 2 once `go` is set, and others at once."""
+
+    def __init__(self, peer: Peer) -> None:
+        self.go = asyncio.Event()
+        self.running = 0
+        peer.handler.handle_call = self.handle  # type: ignore[method-assign]
+
+    async def handle(self, method: int, payload: bytes) -> bytes:
+        self.running += 1
+        try:
+            if method == 2:
+                await self.go.wait()
+            return payload
+        finally:
+            self.running -= 1
+
+
+def test_a_busy_member_never_meets_the_limit_of_calls() -> None:
+    """CALL_WINDOW."""
+    assert len(PeerMethod) * streams.CALL_WINDOW <= streams.MAX_CALLS
+
+    async def scenario() -> None:
+        async with pair() as (first, second):
+            slow, sent = SlowCalls(second), [b"%d" % n for n in range(streams.MAX_CALLS + 500)]
+            calls = asyncio.gather(*(first.transport.call(2, 2, each, 60) for each in sent))
+            await until(lambda: slow.running >= streams.CALL_WINDOW)
+            assert await first.transport.call(2, 1, b"renewal", 60) == b"renewal"
+            slow.go.set()
+            assert await calls == sent
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("cancelled", [True, False], ids=["cancelled", "disconnected"])
+def test_an_abandoned_call_holds_nothing_on_either_side(cancelled: bool) -> None:
+    async def scenario() -> None:
+        async with pair() as (first, second):
+            slow, count = SlowCalls(second), streams.CALL_WINDOW + 10
+            calls = asyncio.gather(
+                *(first.transport.call(2, 2, b"", 60) for _ in range(count)), return_exceptions=True
+            )
+            await until(lambda: slow.running == streams.CALL_WINDOW)
+            if cancelled:
+                calls.cancel()
+            else:
+                second.transport.guard.streams_from(1)[0].abort()
+            with suppress(asyncio.CancelledError):
+                assert {type(error) for error in await calls} == {ConnectionResetError}
+            await until(lambda: not slow.running and not first.transport._calls)
+            await until(lambda: first.transport.reaches(2))
+            slow.go.set()
+            assert await first.transport.call(2, 2, b"next", 60) == b"next"
+
+    asyncio.run(scenario())
+
+
+def test_a_member_behind_a_slow_link_reports_that_it_is_reading(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """KEEPALIVE_S. The sender would take its unanswered probes for a dead connection."""
+    monkeypatch.setattr(streams, "KEEPALIVE_S", -1)
+
+    async def scenario() -> None:
+        async with pair() as (_, second):
+            sender = await Attacker.open(second, LONG[:1000])
+            assert await sender.reply() == (0, 0, b"")
+            sender.writer.close()
+            await until(lambda: not held(second.transport))
 
     asyncio.run(scenario())

@@ -107,4 +107,4 @@ def test_members_work_together_if_they_share_a_version_and_the_level(
 
 def test_another_major_version_is_refused_with_what_to_do() -> None:
     assert "upgrade this member" in other_major(PROTOCOL_VERSION + 1)
-    assert "docs/operating.md" in other_major(PROTOCOL_VERSION - 1)
+    assert "docs/upgrading.md" in other_major(PROTOCOL_VERSION - 1)

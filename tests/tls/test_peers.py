@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import shutil
 import socket
 import ssl
@@ -19,14 +20,17 @@ from kvstore.peer.handshake import Verdict, encode_answer
 from kvstore.peer.resolver import Resolver
 from kvstore.peer.secure import PeerTls
 from kvstore.peer.transport import MAX_BUFFERED_BYTES, PeerTransport
-from kvstore.testing.processes import START_S, wait_until
+from kvstore.testing.processes import START_S, free_ports, wait_until
 from kvstore.tls.certificates import BOTH, Authority, Pair
 from kvstore.tls.contexts import ServerTls
 from kvstore.tls.settings import TlsSettings
 from kvstore.tls.verify import Refused
 from raft import NORMAL, Message, MessageKind
 from tests.e2e.cluster import Cluster
+from tests.e2e.etcdctl import ok
 from tests.peer.test_transport import Recorder, until
+from tests.tls.conftest import Certificates
+from tests.tls.kinds import RECIPE, Maker
 
 HERE = ("localhost", "127.0.0.1")
 REQUEST = b"GET /members HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -203,7 +207,7 @@ def test_members_with_certificates_of_their_own_making_connect(tmp_path: Path) -
 
 
 def test_what_a_slow_member_has_not_read_is_counted_over_tls(tmp_path: Path) -> None:
-    """MAX_BUFFERED_BYTES. asyncio counts what waits inside of TLS, but not below it."""
+    """MAX_BUFFERED_BYTES."""
     tls = settings(make(tmp_path / "certs"))
 
     async def scenario() -> None:
@@ -233,3 +237,83 @@ def test_what_a_slow_member_has_not_read_is_counted_over_tls(tmp_path: Path) -> 
         await busy.wait_closed()
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("problem", "reason"),
+    [
+        ("name", "client certificate authentication failed"),
+        ("revoked", "revoked"),
+        ("authority", "x509: certificate signed by unknown authority"),
+    ],
+)
+def test_a_refused_member_learns_why_and_is_not_dialed_back(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, problem: str, reason: str
+) -> None:
+    made = Certificates(tmp_path, Authority.create("ca", datetime.now(UTC)))
+    made.authority.pair.write(*map(Path, made.pair("ca")))
+    made.issue("server", HERE, BOTH)
+    cert, key = made.issue("other", HERE, BOTH)
+    tls = made.settings(trusted_ca_file=made.ca, peer=True)
+    strict = {
+        "name": replace(tls, allowed_cns=("server",)),
+        "revoked": replace(tls, crl_file=made.revoke("other")),
+        "authority": replace(tls, trusted_ca_file=tls.cert_file),
+    }[problem]
+
+    def has_logged(start: str, text: str) -> bool:
+        lines = (f"{line.getMessage()} {vars(line).get('error')}" for line in caplog.records)
+        return any(line.startswith(start) and text in line for line in lines)
+
+    async def scenario() -> None:
+        urls = {n: (f"https://127.0.0.1:{port}",) for n, port in enumerate(free_ports(2), 1)}
+        first = PeerTransport(0xC1, 1, tls=strict)
+        second = PeerTransport(0xC1, 2, tls=replace(tls, cert_file=cert, key_file=key))
+        for number, member in enumerate((first, second), 1):
+            member.handler = Recorder()
+            await member.listen(urls[number])
+            member.set_peers(urls)
+        await until(lambda: has_logged("rejected connection on peer endpoint", reason))
+        await until(lambda: has_logged("cannot reach peer", "remote error: tls: bad certificate"))
+        if problem == "authority":
+            await until(lambda: has_logged("rejected conn", "remote error: tls: bad certificate"))
+        else:
+            await until(lambda: has_logged("cannot dial peer back", reason))
+        assert not second.reaches(1)
+        await first.close()
+        await second.close()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not shutil.which("openssl"), reason="there is no openssl")
+@pytest.mark.parametrize("auto", [False, True], ids=["kubernetes.io", "auto"])
+def test_peer_tls_is_turned_on_and_off_member_by_member(tmp_path: Path, auto: bool) -> None:
+    """Each member also moves to a new port, and some need a snapshot."""
+    maker = Maker(tmp_path)
+    cert, key = maker.pair(RECIPE)
+    files = [f"--peer-cert-file={cert}", f"--peer-key-file={key}"]
+    trust = [f"--peer-trusted-ca-file={maker.trusted(RECIPE)}", "--peer-client-cert-auth"]
+    steps = {"https": ["--peer-auto-tls"] if auto else files + trust, "http": []}
+    flags = ["--snapshot-count=100", "--snapshot-catchup-entries=10"]
+    with Cluster(3, tmp_path / "cluster", flags=flags) as cluster:
+        cluster.start()
+        lease = ok(cluster.etcdctl("lease", "grant", "3600")).split()[1]
+        for scheme, number in itertools.product(steps, range(3)):
+            status, url = cluster.status(number), f"{scheme}://127.0.0.1:{free_ports(1)[0]}"
+            member = f"{status.header.member_id:x}"
+            ok(cluster.etcdctl("member", "update", member, f"--peer-urls={url}"))
+            cluster.stop(number)
+            cluster.client(cluster.leader()).put(b"moved", url.encode())
+            if number == 0:
+                cluster.lose_log(cluster.leader(), status.raftIndex + 10)
+            moved = f"--listen-peer-urls={url}", f"--initial-advertise-peer-urls={url}"
+            cluster.launch(number, *moved, *steps[scheme])
+            cluster.wait_ready(0, 1, 2)
+            for each, endpoint in enumerate(cluster.endpoints):
+                assert cluster.client(each).get(b"moved").kvs[0].value == url.encode()
+                left = cluster.etcdctl("lease", "timetolive", lease, endpoints=[endpoint])
+                assert "remaining" in ok(left)
+        cluster.wait_equal_hashes()
+        assert not any(logged(cluster, number, "Traceback") for number in range(3))
