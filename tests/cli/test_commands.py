@@ -141,3 +141,16 @@ def test_all_problems_of_a_config_file_are_reported_once(tmp_path: Path) -> None
         '--config-file c: key "pre-vote" must be true or false (line 3)',
         '--cipher-suites: unexpected TLS cipher suite "A"',
     ]
+
+
+def test_a_link_named_etcd_is_the_server(tmp_path: Path) -> None:
+    """envtest runs one program without a subcommand, and looks for this flag in its help."""
+    link = tmp_path / "etcd"
+    link.symlink_to(Path(sys.executable).with_name("kvstore"))
+    shown = subprocess.check_output([link, "--help"], text=True, timeout=60)
+    assert re.search(r"(?m)^\s*--unsafe-no-fsync\b", shown)
+
+
+def test_a_server_flag_needs_no_subcommand(tmp_path: Path) -> None:
+    done = kvstore("--name", "get", "--heartbeat-interval=0", cwd=tmp_path)
+    assert json.loads(done.stderr)["error"] == "--heartbeat-interval must be >0 (set to 0ms)"
