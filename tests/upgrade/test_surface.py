@@ -1,0 +1,79 @@
+"""Programs written against a release keep working: its names, flags and routes stay."""
+
+from __future__ import annotations
+
+import ast
+import sys
+import tomllib
+from importlib import metadata
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+from tests.test_imports import imported
+from tests.upgrade.exports import PACKAGES
+from tests.upgrade.surface import broken, measure, recorded
+from tests.upgrade.versions import PRESENT, RELEASES, ROOT
+
+CHANGED_SIGNATURES = {
+    "0.1.0": {
+        # These show the signature of 0.2.0 and accept both: see test_old_calls.py.
+        "kvstore.peer.transport: PeerTransport",
+        "kvstore.peer.transport.PeerTransport: send_snapshot",
+        "kvstore.peer.transport.PeerTransport: take_reply",
+        "kvstore.testing: Member",
+        "kvstore.testing.processes: Member",
+        # The fifth argument is a different boolean in 0.2.0, which wins.
+        "raft: Progress",
+    }
+}
+
+
+def test_everything_that_a_release_offered_is_still_offered(tmp_path: Path) -> None:
+    releases, present = recorded(), measure(PRESENT, tmp_path)
+    assert list(releases) == list(RELEASES), "run `python -m tests.upgrade.surface`"
+    for release, offered in releases.items():
+        assert broken(offered, present) == CHANGED_SIGNATURES.get(release, set()), release
+
+
+@pytest.mark.parametrize(
+    ("now", "works"),
+    [
+        ("f(a,b=,*,c)", True),
+        ("f(a=,b=,d=,*,e=,c=)", True),
+        ("f(a,b=,c=,**more)", True),
+        ("g(a,b=,*,c)", False),
+        ("f", False),
+        ("f(x,b=,*,c)", False),
+        ("f(a,d=,b=,*,c)", False),
+        ("f(a,b,*,c)", False),
+        ("f(a,*,b=,c)", False),
+        ("f(a,b=)", False),
+        ("f(a,b=,*,c,d)", False),
+    ],
+)
+def test_only_changes_that_break_a_call_are_reported(now: str, works: bool) -> None:
+    assert broken({("m", "f(a,b=,*,c)")}, {("m", now)}) == (set() if works else {"m: f"})
+
+
+def test_a_plain_install_has_every_package_that_the_code_imports() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    declared = {canonicalize_name(Requirement(text).name) for text in project["dependencies"]}
+    available = {*PACKAGES, *sys.stdlib_module_names, "open()"} | {
+        module
+        for module, distributions in metadata.packages_distributions().items()
+        if declared.intersection(map(canonicalize_name, distributions))
+    }
+    undeclared = {
+        (path.relative_to(ROOT).as_posix(), top)
+        for package in PACKAGES
+        for path in (ROOT / package).rglob("*.py")
+        for name in imported(ast.parse(path.read_text()))
+        if (top := name.partition(".")[0]) not in available
+    }
+    assert undeclared == {
+        ("kvstore/testing/plugin.py", "pytest"),  # only pytest loads it
+        ("jepsen/fuzz/process.py", "atheris"),  # the extra "fuzz"
+    }
