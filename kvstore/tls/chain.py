@@ -38,6 +38,7 @@ _MAY_BE_CRITICAL: Final = {
     der.NAME_CONSTRAINTS,
     der.CRL_POINTS,
     der.POLICIES,
+    der.INHIBIT_ANY_POLICY,  # policies have no effect without policy constraints
     der.EXTENDED_KEY_USAGE,
 }
 _SHA2: Final = (hashes.SHA256(), hashes.SHA384(), hashes.SHA512())

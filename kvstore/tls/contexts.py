@@ -18,6 +18,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
+from kvstore.tls import der
 from kvstore.tls.certificates import own_certificate
 from kvstore.tls.reasons import FAILURES
 from kvstore.tls.settings import CIPHERS, TlsSettings
@@ -113,6 +114,8 @@ class ServerTls:
         files = (settings.cert_file, settings.key_file, settings.trusted_ca_file)
         self._context = _Latest(files, self._make)
         self._revoked = _Latest((settings.crl_file,), self._read_revoked)
+        if not settings.peer or settings.max_version == "TLS1.2":
+            _warn_of_key_usage(settings)
 
     def context(self) -> ssl.SSLContext:
         """Return the context for the next handshake."""
@@ -147,7 +150,9 @@ class ServerTls:
 
     def _make(self) -> ssl.SSLContext:
         settings = self._settings
-        return _trusting(self._blank, settings) if settings.asks_clients else self._blank()
+        if not settings.asks_clients:
+            return self._blank()
+        return _trusting(self._blank, settings, settings.cert_file)
 
     def _blank(self) -> ssl.SSLContext:
         settings = self._settings
@@ -193,7 +198,9 @@ class ClientTls:
         return self._context.get()
 
     def _make(self) -> ssl.SSLContext:
-        return self._blank() if self._settings.auto else _trusting(self._blank, self._settings)
+        if self._settings.auto:
+            return self._blank()
+        return _trusting(self._blank, self._settings, getattr(self._settings, self._pair[0]))
 
     def _blank(self) -> ssl.SSLContext:
         settings = self._settings
@@ -289,26 +296,41 @@ def _load_pair(context: ssl.SSLContext, settings: TlsSettings, cert: str, key: s
         ) from None
 
 
-def _trusting(blank: Callable[[], ssl.SSLContext], settings: TlsSettings) -> ssl.SSLContext:
+def _trusting(
+    blank: Callable[[], ssl.SSLContext], settings: TlsSettings, cert_file: str
+) -> ssl.SSLContext:
     """Return a context that trusts the given authorities, or else those of the machine."""
     context = blank()
-    # As in Go, any certificate in the file is an anchor, not only self-signed ones.
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    # A common name is not a host name, so a CA's DNS constraints do not apply to it.
-    context.hostname_checks_common_name = False
-    trusted = b""
     if settings.trusted_ca_file:
         try:
             context.load_verify_locations(settings.trusted_ca_file)
-            trusted = Path(settings.trusted_ca_file).read_bytes()
         except (OSError, ValueError) as error:
             raise _unusable(settings, "trusted_ca_file", error) from None
     else:
         context.load_default_certs()
-        with contextlib.suppress(OSError):
-            trusted = Path(ssl.get_default_verify_paths().cafile or os.devnull).read_bytes()
-    Trust(trusted, blank).attach(context)
-    return context
+    trusted = _read(settings.trusted_ca_file or ssl.get_default_verify_paths().cafile)
+    return Trust(context, trusted, blank).context(_read(cert_file))
+
+
+def _read(path: str | None) -> bytes:
+    """Return the content of an optional file that OpenSSL has just loaded."""
+    try:
+        return Path(path).read_bytes() if path else b""
+    except OSError:
+        return b""
+
+
+def _warn_of_key_usage(settings: TlsSettings) -> None:
+    """Warn of a server certificate that some clients refuse without telling the server why."""
+    own = der.read_pem(_read(settings.cert_file))
+    with contextlib.suppress(ValueError):
+        if own and not own[0].allows(der.DIGITAL_SIGNATURE):
+            log.warning(
+                "%s lacks the key usage digitalSignature: clients built on BoringSSL, such as"
+                " grpcio, may refuse it, and TLS 1.2 works only if its key is RSA; if that affects"
+                " you, reissue it with that usage",
+                settings.flag("cert_file"),
+            )
 
 
 def _unusable(settings: TlsSettings, field: str, error: Exception) -> TlsError:

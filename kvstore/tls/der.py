@@ -7,6 +7,9 @@ Malformed data raises ValueError. Object identifiers are the hex of their encode
 
 from __future__ import annotations
 
+import base64
+import contextlib
+import re
 from datetime import datetime
 from functools import cached_property, lru_cache
 from typing import Final
@@ -21,6 +24,7 @@ POLICIES: Final = "551d20"
 AUTHORITY_KEY_ID: Final = "551d23"
 POLICY_CONSTRAINTS: Final = "551d24"
 EXTENDED_KEY_USAGE: Final = "551d25"
+INHIBIT_ANY_POLICY: Final = "551d36"
 NETSCAPE_TYPE: Final = "6086480186f8420101"
 
 ANY_USAGE: Final = "551d2500"
@@ -43,6 +47,7 @@ SEQUENCE: Final = 0x30
 _BOOLEAN, _INTEGER, _BITS, _OCTETS, _T61, _UTC_TIME = 0x01, 0x02, 0x03, 0x04, 0x14, 0x17
 _VERSION, _EXTENSIONS = 0xA0, 0xA3
 _COMMON_NAME: Final = "550403"
+_PEM: Final = re.compile(rb"^-----BEGIN CERTIFICATE-----([^-]*)-----END", re.MULTILINE)
 _WIDE_STRINGS: Final = {0x1C: "utf-32-be", 0x1E: "utf-16-be"}
 
 
@@ -169,6 +174,15 @@ class Certificate:
 def parse(der: bytes) -> Certificate:
     """Read a certificate. Cached, because each handshake needs it several times."""
     return Certificate(der)
+
+
+def read_pem(pem: bytes) -> list[Certificate]:
+    """Return the certificates of a PEM file, without the malformed ones."""
+    found = []
+    for block in _PEM.findall(pem):
+        with contextlib.suppress(ValueError):
+            found.append(Certificate(base64.b64decode(block)))
+    return found
 
 
 def _text(tag: int, data: bytes) -> str:

@@ -14,7 +14,8 @@ CRITICAL_EXTENSION: Final = "x509: unhandled critical extension"
 NOT_A_CA: Final = "x509: certificate is not authorized to sign other certificates"
 PATH_TOO_LONG: Final = "x509: too many intermediates for path length constraint"
 NAME_NOT_PERMITTED: Final = (
-    "x509: a root or intermediate certificate is not authorized to sign for this name"
+    "x509: a root or intermediate certificate is not authorized to sign for this name; reissue the"
+    " certificate with names that the CA's nameConstraints permit"
 )
 WRONG_USAGE: Final = (
     "x509: certificate specifies an incompatible key usage; the extendedKeyUsage of the certificate"
@@ -57,6 +58,7 @@ FAILURES: Final[Mapping[str, str]] = {
     "CA_KEY_TOO_SMALL": SHORT_KEY,
     "CA_MD_TOO_WEAK": WEAK_SIGNATURE,
     "EE_KEY_TOO_SMALL": SHORT_KEY,
+    "INVALID_CERTIFICATE": "x509: certificate has a malformed extension; reissue it",
     "HTTP_REQUEST": "tls: first record does not look like a TLS handshake",
     "KEY_VALUES_MISMATCH": "tls: private key does not match public key",
     "NO_SHARED_CIPHER": "tls: no cipher suite supported by both client and server",

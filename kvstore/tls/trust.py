@@ -6,7 +6,7 @@ before OpenSSL verifies them. A standard chain is left to OpenSSL. A nonstandard
 `tls.chain`; if it is valid, this one handshake continues in a context that explicitly trusts it.
 
 OpenSSL's verification is never turned off, and it still demands proof of the private key. The
-callback is a private attribute of `ssl`: if it is ever not called, nonstandard chains are refused.
+callback is a private attribute of `ssl`: on a Python without it, nonstandard chains are refused.
 """
 
 from __future__ import annotations
@@ -14,11 +14,10 @@ from __future__ import annotations
 import base64
 import contextlib
 import os
-import re
 import ssl
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from functools import cached_property, lru_cache
+from functools import lru_cache
 from typing import Any, Final
 
 from kvstore.tls import der, reasons
@@ -35,7 +34,8 @@ _NO_COMPRESSED_CERTIFICATES: Final = 1 << 34
 """``SSL_OP_NO_RX_CERTIFICATE_COMPRESSION`` of OpenSSL 3.2."""
 _KEY_ID, _ISSUER, _SERIAL, _DIRECTORY_NAME = 0x80, 0xA1, 0x82, 0xA4
 """Tags in an authority key identifier."""
-_PEM: Final = re.compile(rb"^-----BEGIN CERTIFICATE-----([^-]*)-----END", re.MULTILINE)
+_CALLBACK: Final[Any] = getattr(ssl.SSLContext.__base__, "_msg_callback", None)
+"""The attribute itself. `ssl.SSLContext` wraps it in slow conversions to enums."""
 
 
 class Verifying:
@@ -86,48 +86,68 @@ def describe(error: Exception) -> str:
 class Trust:
     """Inspects the certificates that the handshakes of one context receive."""
 
-    def __init__(self, trusted: bytes, blank: Callable[[], ssl.SSLContext]) -> None:
-        """Args:
-        trusted: the context's trusted certificates, PEM.
-        blank: makes a context with the same settings that trusts nothing.
+    def __init__(
+        self, usual: ssl.SSLContext, trusted: bytes, blank: Callable[[], ssl.SSLContext]
+    ) -> None:
+        """Prepare to verify.
+
+        Args:
+            usual: the context that verifies standard chains.
+            trusted: the certificates that it trusts, PEM.
+            blank: makes a context with the same settings that trusts nothing.
         """
-        self._trusted = trusted
+        self._usual = usual
         self._blank = blank
         self._trusting = lru_cache(maxsize=256)(self._make_trusting)
+        self._anchors: dict[bytes, list[Certificate]] = {}
+        for anchor in der.read_pem(trusted):
+            self._anchors.setdefault(anchor.subject, []).append(anchor)
 
-    def attach(self, context: Any) -> None:
-        """Inspect the handshakes of an `ssl.SSLContext`."""
+    def context(self, own: bytes) -> ssl.SSLContext:
+        """Return the context in which handshakes begin. `own` is this end's certificate, PEM."""
+        context = self._usual
+        if _CALLBACK and self._must_omit_root(der.read_pem(own)):
+            context = self._blank()
+        # As in Go, any trusted certificate is an anchor, not only self-signed ones.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        # A common name is not a host name, so a CA's DNS constraints do not apply to it.
+        context.hostname_checks_common_name = False
         if ssl.OPENSSL_VERSION_INFO >= (3, 2):
             context.options |= _NO_COMPRESSED_CERTIFICATES
-        context._msg_callback = self._on_message
+        if _CALLBACK:
+            _CALLBACK.__set__(context, self._on_message)
+        return context
 
-    @cached_property
-    def _anchors(self) -> Anchors:
-        anchors: dict[bytes, list[Certificate]] = {}
-        for block in _PEM.findall(self._trusted):
-            with contextlib.suppress(ValueError):
-                anchor = Certificate(base64.b64decode(block))
-                anchors.setdefault(anchor.subject, []).append(anchor)
-        return anchors
+    def _must_omit_root(self, own: Sequence[Certificate]) -> bool:
+        """Return whether OpenSSL would send a root that could make a peer refuse this end.
+
+        It completes a lone certificate from the trusted ones, even with an expired root.
+        """
+        with contextlib.suppress(ValueError):
+            if len(own) == 1 and not _is_standard(own, self._anchors):
+                issuers = issuers_of(own[0], own, self._anchors)
+                return all(issuer.subject == issuer.issuer for issuer in issuers)
+        return False
 
     def _on_message(
         self, session: Any, direction: str, version: int, record: int, kind: int, data: bytes
     ) -> None:
         if record != _HANDSHAKE or direction != "read" or kind not in (_CERTIFICATE, _FINISHED):
             return
-        own = chosen = session.context
+        first = session.context
+        chosen = self._usual if kind == _CERTIFICATE else first
         if kind == _CERTIFICATE and len(data) <= MAX_CHAIN_BYTES:
             try:
-                chosen = self._choose(session, _certificates(data, version)) or own
+                chosen = self._choose(session, _certificates(data, version)) or chosen
             except (Refused, OSError) as error:
                 session.problem = str(error)
             except ValueError as error:
                 session.problem = f"x509: malformed certificate: {error}"
         # The callback would run for every record. A session drops it when it is assigned a context
         # that has none.
-        own._msg_callback = None
+        _CALLBACK.__set__(first, None)
         session.context = chosen
-        own._msg_callback = self._on_message
+        _CALLBACK.__set__(first, self._on_message)
 
     def _choose(self, session: Any, chain: Sequence[bytes]) -> ssl.SSLContext | None:
         """Return the context in which OpenSSL should verify a chain; None for the usual one."""
@@ -156,12 +176,13 @@ class Trust:
         if certificate:
             usages = der.encode(der.SEQUENCE, der.encode(der.OID, bytes.fromhex(usage)))
             body = base64.encodebytes(certificate + der.encode(der.SEQUENCE, usages))
-            # OpenSSL reads trust settings only from a file.
-            with open(os.memfd_create("trusted"), "wb") as file:
-                file.write(b"-----BEGIN TRUSTED CERTIFICATE-----\n" + body)
-                file.write(b"-----END TRUSTED CERTIFICATE-----\n")
-                file.flush()
-                context.load_verify_locations(f"/proc/self/fd/{file.fileno()}")
+            # OpenSSL reads trust settings only from a path. A pipe needs no writable directory.
+            source, sink = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+            with open(source, "rb"):
+                with open(sink, "wb") as pipe:
+                    pipe.write(b"-----BEGIN TRUSTED CERTIFICATE-----\n" + body)
+                    pipe.write(b"-----END TRUSTED CERTIFICATE-----\n")
+                context.load_verify_locations(f"/proc/self/fd/{source}")
         return context
 
 

@@ -175,6 +175,10 @@ ACCEPTED = {
     "kubernetes.io, CA renewed": leaf(
         KUBERNETES, ca("renewed", options=EXPIRED), ca("renewed"), key=RSA
     ),
+    "kubernetes.io, expired CA still trusted": leaf(
+        KUBERNETES, old := ca("both", options=EXPIRED), old, ca("both"), key=RSA
+    ),
+    "kubernetes.io, any usage in the CA": leaf(KUBERNETES, ca("any", ANY), key=RSA),
     "trusted leaf": Kind(pinned := leaf(KUBERNETES, ca("absent"), key=RSA).leaf, (pinned,)),
     "the CA itself": Kind(ca("itself", HERE, key=RSA)),
     "subject of its CA": leaf(NO_IDS, subject=ROOT.subject, key=OTHER_KEY),

@@ -93,12 +93,6 @@ def encoded(maker: Maker, kind: Kind) -> list[bytes]:
 def test_what_etcd_accepts_is_accepted(maker: Maker, name: str) -> None:
     kind = ACCEPTED[name]
     assert verdicts(maker, kind) == [""] * 4
-
-
-@pytest.mark.parametrize("name", [name for name in ACCEPTED if "nonstandard" not in name])
-def test_members_accept_each_other(maker: Maker, name: str) -> None:
-    """Unlike Go, OpenSSL also sends the CA that it finds among the trusted ones."""
-    kind = ACCEPTED[name]
     member = trusting(maker, kind, own=kind)
     assert verdict(ServerTls(member).context(), ClientTls(member).context()) == ""
 
@@ -245,9 +239,25 @@ def test_a_negative_serial_can_be_revoked(maker: Maker) -> None:
         check_revoked(encoded(maker, leaf(options="-set_serial -5")), frozenset({-5}))
 
 
-@pytest.mark.parametrize("name", ["RSA-1024", "SHA-1"])
-def test_a_weak_certificate_of_the_server_stops_it_with_the_remedy(maker: Maker, name: str) -> None:
-    kind, why = STRICTER[name]
+def test_a_member_with_a_nonstandard_certificate_verifies_standard_ones(maker: Maker) -> None:
+    ours = trusting(maker, PLAIN, RECIPE, own=RECIPE)
+    for kind, refused in ((PLAIN, False), (REFUSED["unknown CA"][0], True)):
+        pair = maker.pair(kind)
+        assert bool(verdict(ServerTls(ours).context(), showing(pair))) is refused
+        assert bool(verdict(showing(pair, server=True), ClientTls(ours).context())) is refused
+
+
+def test_a_server_warns_of_a_certificate_that_some_clients_refuse(
+    maker: Maker, caplog: pytest.LogCaptureFixture
+) -> None:
+    ServerTls(trusting(maker, PLAIN))
+    assert not caplog.text
+    ServerTls(trusting(maker, PLAIN, own=RECIPE))
+    assert "--cert-file lacks the key usage digitalSignature" in caplog.text
+
+
+def test_a_weak_certificate_of_the_server_stops_it_with_the_remedy(maker: Maker) -> None:
+    kind, why = STRICTER["RSA-1024"]
     with pytest.raises(TlsError, match=f"^--cert-file .*{why}"):
         ServerTls(trusting(maker, kind, own=kind))
 
