@@ -88,7 +88,7 @@ def _is_installed(dependency: str) -> bool:
 
 
 def unpack(release: str, folder: Path) -> Version:
-    """Unpack a release or commit into a folder. Skips the test, and says why, without its history."""
+    """Unpack a release or commit into a folder. Skips the test if the history lacks it."""
     commit = RELEASES.get(release, release)
     if shutil.which("git") is None:
         pytest.skip(f"commit {commit:.12} is needed, and there is no git")
