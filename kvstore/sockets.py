@@ -15,6 +15,7 @@ import socket
 import stat
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary
 
 if TYPE_CHECKING:
     from asyncio import WriteTransport
@@ -25,6 +26,13 @@ PEER_TIMEOUT_S: Final = 5.0
 not acknowledge data."""
 KEEPALIVE_PROBES: Final = 3
 """Number of unanswered probes after which a connection ends."""
+
+_MAX_PROBE_S: Final = 32_767
+_MAX_USER_TIMEOUT_MS: Final = 2**31 - 1
+"""The largest values that Linux accepts."""
+
+_socket_files: WeakKeyDictionary[socket.socket, os.stat_result] = WeakKeyDictionary()
+"""The file that each listening Unix socket has created."""
 
 _EVERYWHERE: Final = frozenset(("", "0.0.0.0", "::"))
 
@@ -92,11 +100,13 @@ def tune(sock: socket.socket, options: SocketOptions) -> None:
         return
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, int(options.keepalive_s > 0))
     interval_s = options.keepalive_timeout_s / KEEPALIVE_PROBES
-    wanted = {"TCP_USER_TIMEOUT": math.ceil(options.unacknowledged_s * 1000)}
+    wanted = {
+        "TCP_USER_TIMEOUT": math.ceil(min(options.unacknowledged_s * 1000, _MAX_USER_TIMEOUT_MS))
+    }
     if options.keepalive_s > 0:
         wanted |= {
-            "TCP_KEEPIDLE": math.ceil(options.keepalive_s),
-            "TCP_KEEPINTVL": max(1, math.ceil(interval_s)),
+            "TCP_KEEPIDLE": math.ceil(min(options.keepalive_s, _MAX_PROBE_S)),
+            "TCP_KEEPINTVL": max(1, math.ceil(min(interval_s, _MAX_PROBE_S))),
             "TCP_KEEPCNT": KEEPALIVE_PROBES,
         }
     for name, value in wanted.items():
@@ -150,6 +160,7 @@ def listen_unix(path: str) -> socket.socket:
     try:
         _remove_stale(path)
         bound.bind(path)
+        _socket_files[bound] = os.lstat(path)
         bound.listen(BACKLOG)
         bound.setblocking(False)
     except OSError as error:
@@ -175,11 +186,13 @@ def _remove_stale(path: str) -> None:
 
 
 def close_unix(bound: socket.socket) -> None:
-    """Remove the socket file of a listening Unix socket. Does nothing for TCP."""
-    if bound.family == socket.AF_UNIX:
+    """Remove the file that `listen_unix` created, unless it was replaced. Does nothing for TCP."""
+    created = _socket_files.pop(bound, None)
+    if created is not None:
         path = bound.getsockname()
-        if os.path.exists(path):
-            os.unlink(path)
+        with contextlib.suppress(FileNotFoundError):
+            if os.path.samestat(created, os.lstat(path)):
+                os.unlink(path)
 
 
 def shown(bound: socket.socket) -> str:

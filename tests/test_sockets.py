@@ -120,3 +120,21 @@ def test_all_interfaces_means_both_versions_of_ip(host: str) -> None:
         port = bound.getsockname()[1]
         for address in ("127.0.0.1", "::1"):
             socket.create_connection((address, port), timeout=5).close()
+
+
+def test_times_beyond_the_kernels_range_become_its_largest() -> None:
+    with listen_tcp("127.0.0.1", 0, peer_sockets(3.6e6, 3.6e6)) as bound:
+        assert option(bound, "TCP_KEEPIDLE") == option(bound, "TCP_KEEPINTVL") == 32_767
+        assert option(bound, "TCP_USER_TIMEOUT") == 2**31 - 1
+
+
+def test_a_file_that_has_replaced_the_socket_is_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    path = Path("socket")
+    with listen_unix(str(path)) as bound:
+        path.unlink()
+        path.write_text("the user's")
+        close_unix(bound)
+    assert path.read_text() == "the user's"
