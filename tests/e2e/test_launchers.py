@@ -106,3 +106,14 @@ def test_the_log_follows_a_database_that_fills_up_and_is_emptied(tmp_path):
         assert logged(member, "closed etcd server")
         cluster.start(0)
         assert len(logged(member, "alarm raised")) == 3, "a start repeats a standing alarm"
+
+
+def test_the_request_limit_does_not_keep_a_member_from_announcing_itself(tmp_path):
+    with Cluster(1, tmp_path, flags=["--max-request-bytes=30"]) as cluster:
+        for _ in range(2):  # the second start finds a higher cluster level
+            cluster.start()
+            assert cluster.client(0).put(b"k", b"v").header.revision
+            with pytest.raises(grpc.RpcError, match="request is too large"):
+                cluster.client(0).put(b"k", bytes(30))
+            wait_logged(cluster.members[0], "cluster level")
+            cluster.stop(0)
