@@ -378,9 +378,9 @@ def test_checks_are_counted(port: int) -> None:
     ask(port, "/readyz/non_learner")
     ask(port, "/health")
     metrics = ask(port, "/metrics").body
-    labels = 'type="readyz",name="non_learner"'
+    labels = 'name="non_learner",type="readyz"'
     assert re.search(rf"^etcd_server_healthcheck{{{labels}}} 1", metrics, re.M)
-    labels += ',status="success"'
+    labels = 'name="non_learner",status="success",type="readyz"'
     assert re.search(rf"^etcd_server_healthchecks_total{{{labels}}} [1-9]", metrics, re.M)
     assert re.search(r"^etcd_server_health_success [1-9]", metrics, re.M)
 
