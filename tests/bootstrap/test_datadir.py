@@ -314,3 +314,13 @@ def test_the_lock_of_an_older_release_is_respected(tmp_path: Path) -> None:
         fcntl.flock(file, fcntl.LOCK_EX)
         with pytest.raises(datadir.DataDirError, match="in use by another process"):
             datadir.lock(tmp_path)
+
+
+def test_the_log_may_lie_in_the_locked_directory_itself(tmp_path: Path) -> None:
+    held = datadir.lock(tmp_path, str(tmp_path))
+    try:
+        started(replace(config_for(tmp_path), wal_dir=str(tmp_path)))
+        with pytest.raises(datadir.DataDirError, match="in use by another process"):
+            datadir.lock(tmp_path)
+    finally:
+        os.close(held)
