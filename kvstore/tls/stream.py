@@ -16,6 +16,8 @@ from kvstore.tls.verify import identify
 
 RECORD_BYTES: Final = 16_384
 """Longest piece that OpenSSL decrypts at once."""
+READ_BYTES: Final = 256 * 1024
+"""Size of the read buffer of a `TlsProtocol`, which serves the few connections between members."""
 
 log = logging.getLogger(__name__)
 
@@ -46,7 +48,7 @@ class SecureTransport(asyncio.Transport):
         self._ended = False
         """Whether the sending side is closed."""
 
-    def received(self, data: bytes) -> None:
+    def received(self, data: bytes | memoryview) -> None:
         """Decrypt what has come, and pass it on in one piece."""
         if self._ended:
             return  # nobody reads on; see `write_eof`
@@ -153,7 +155,7 @@ class SecureTransport(asyncio.Transport):
         return self._raw.get_extra_info(name, default)
 
 
-class TlsProtocol(asyncio.Protocol):
+class TlsProtocol(asyncio.BufferedProtocol):
     """Takes over a plain connection: first `handshake`, then `open`.
 
     Attributes:
@@ -170,6 +172,7 @@ class TlsProtocol(asyncio.Protocol):
         self.closed = asyncio.Event()
         self._changed = asyncio.Event()
         self._failed = False
+        self._buffer = memoryview(bytearray(READ_BYTES))
         self._inside: SecureTransport | None = None
         raw.set_protocol(self)
 
@@ -204,7 +207,11 @@ class TlsProtocol(asyncio.Protocol):
         if self._raw.is_closing():
             raise ConnectionResetError("EOF")
 
-    def data_received(self, data: bytes) -> None:
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        data = self._buffer[:nbytes]
         if self._inside is not None:
             self._inside.received(data)
         elif not self._failed:
