@@ -27,6 +27,12 @@ ACCEPTED = encode_answer(Verdict.ACCEPTED)
 LONG = codec.encode_call(1, 4, bytes(1_000_000))
 
 
+@pytest.fixture(autouse=True)
+def no_keepalives(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a slow machine, they would come between the replies that the tests expect."""
+    monkeypatch.setattr(streams, "KEEPALIVE_S", 3600)
+
+
 @asynccontextmanager
 async def pair() -> AsyncIterator[tuple[Peer, Peer]]:
     """Members 1 and 2, connected both ways."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import ssl
 from collections.abc import Sequence
@@ -217,7 +216,7 @@ def test_a_certificate_stands_for_its_user_unless_a_token_names_another(
             urlopen(f"{url}/v3/kv/range", b'{"key": "aW4vYQ=="}', context=context)
         assert refused.value.code == 400
         with refused.value as answer:
-            assert json.load(answer)["message"] == errors.USER_EMPTY.message
+            assert answer.read().decode() == errors.GATEWAY_COMMON_NAME + "\n"
 
 
 def test_passwords_cost_and_unused_tokens_last_as_much_as_asked(tmp_path: Path) -> None:
