@@ -17,8 +17,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from jepsen.sim.cli import Ran
 
-FIRST_GOAL_DAYS: Final = 100
-GOAL_YEARS: Final = 5
 _KINDS: Final = {"faults": "Half a minute of faults", "days": "Days, mostly calm"}
 
 

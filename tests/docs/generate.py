@@ -6,12 +6,14 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from tests.conformance import report as conformance
-from tests.docs import faults, metrics, results
+from tests.docs import faults, flags, limits, metrics, results
 
 ROOT = Path(__file__).parents[2]
 PAGES: Mapping[str, Callable[[], str]] = {
     "docs/reference/conformance.md": conformance.render,
     "docs/reference/faults.md": faults.render,
+    "docs/reference/flags.md": flags.render,
+    "docs/reference/limits.md": limits.render,
     "docs/reference/metrics.md": metrics.render,
     "jepsen/results/README.md": results.render,
 }
