@@ -107,7 +107,9 @@ def etcdctl(run: Run) -> Counter[str]:
         "parallel": ["check", "perf", "--load=xl"],
     }[run.load]
     program = Path(programs("etcd")["etcd"][0]).with_name("etcdctl")
-    command = [str(program), f"--endpoints={run.url}", f"--cacert={run.ca or ''}", *words]
+    command = [str(program), f"--endpoints={run.url}", *words]
+    if run.ca:
+        command.append(f"--cacert={run.ca}")
     try:
         log = subprocess.run(command, capture_output=True, timeout=run.seconds, check=False).stderr
     except subprocess.TimeoutExpired as stopped:
