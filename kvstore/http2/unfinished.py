@@ -3,7 +3,7 @@
 A client may have any number of them, and a window of its own for each. Nobody can tell which will
 ever end. So all connections of a port share one budget. If it is used up, the connection that holds
 most gives up its newest request. The client hears that nobody has looked at it (REFUSED_STREAM, RFC
-9113, section 8.7), and gRPC clients then repeat it by themselves.
+9113, section 8.7), so it is safe to retry. gRPC libraries do not always do that by themselves.
 """
 
 from __future__ import annotations
