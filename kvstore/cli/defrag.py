@@ -10,7 +10,9 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 from kvstore.bootstrap.datadir import DataDirError, check_versions, lock
+from kvstore.node.member import load_applied
 from kvstore.snapshot.file import is_etcd_database
+from kvstore.storage.backend.contract import load_format
 from kvstore.storage.backend.lmdb import PACKED_SUFFIX, LmdbBackend
 from kvstore.storage.backend.pages import check_pages
 from kvstore.storage.backend.readonly import LmdbFile
@@ -46,6 +48,10 @@ def defragment(data_dir: Path) -> tuple[int, int]:
         held.callback(os.close, lock(data_dir))
         check_pages(str(path))
         with closing(LmdbFile(str(path))) as tables:
+            if load_format(tables) is None and load_applied(tables):
+                raise DataDirError(
+                    f"{path} was written by kvstore 0.1.0: start the member once to migrate it"
+                )
             check_versions(tables, str(path))
         Path(f"{path}{PACKED_SUFFIX}").unlink(missing_ok=True)
         held.callback(Path(f"{path}-lock").unlink, missing_ok=True)

@@ -21,6 +21,7 @@ from jepsen.client import Client
 from kvstore.bootstrap import migration
 from kvstore.bootstrap.datadir import DataDirError
 from kvstore.bootstrap.format1 import convert_entry
+from kvstore.cli.defrag import defragment
 from kvstore.config.config import Config
 from kvstore.node.request import HEADER_SIZE
 from kvstore.pb.rpc_pb2 import LeaseGrantRequest
@@ -285,3 +286,10 @@ def test_a_rolling_attempt_says_what_to_do_and_loses_nothing(
         cluster.wait_ready()
         assert [contents(endpoint) for endpoint in cluster.endpoints] == [written] * 3
         wait_for_equal_hashes(cluster)
+
+
+def test_offline_defragmentation_asks_for_the_migration_first(data):
+    before = files(data)
+    with pytest.raises(DataDirError, match="start the member once"):
+        defragment(data)
+    assert files(data) == before
