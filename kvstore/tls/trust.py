@@ -177,12 +177,13 @@ class Trust:
             usages = der.encode(der.SEQUENCE, der.encode(der.OID, bytes.fromhex(usage)))
             body = base64.encodebytes(certificate + der.encode(der.SEQUENCE, usages))
             # OpenSSL reads trust settings only from a path. A pipe needs no writable directory.
-            source, sink = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+            source, sink = os.pipe()
+            os.set_blocking(sink, False)
             with open(source, "rb"):
                 with open(sink, "wb") as pipe:
                     pipe.write(b"-----BEGIN TRUSTED CERTIFICATE-----\n" + body)
                     pipe.write(b"-----END TRUSTED CERTIFICATE-----\n")
-                context.load_verify_locations(f"/proc/self/fd/{source}")
+                context.load_verify_locations(f"/dev/fd/{source}")
         return context
 
 
