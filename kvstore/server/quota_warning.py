@@ -28,9 +28,10 @@ class QuotaWarning:
         above = 100 * size >= WARNING_PERCENT * limit
         if above and not self._above:
             log.warning(
-                "the database has reached %d%% of its quota; at 100%% the cluster refuses writes."
-                " Compact and defragment it, or raise --quota-backend-bytes",
+                "the database has reached %d%% of its quota and is at %d%%; at 100%% the cluster"
+                " refuses writes. Compact and defragment it, or raise --quota-backend-bytes",
                 WARNING_PERCENT,
+                100 * size // limit,
                 extra={"db-size-bytes": size, "quota-size-bytes": limit},
             )
         self._above = above
