@@ -11,6 +11,7 @@ from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Outcome, run
 from kvstore.node.member import Member
 from kvstore.node.reads import ReadDone
+from kvstore.server.corruption import CorruptionChecker
 
 
 def simulate(seed: int, workload: str, clients: int) -> Outcome:
@@ -41,6 +42,8 @@ def test_checkers_of_a_workload_end_a_run_by_themselves(monkeypatch: pytest.Monk
         done(None)
 
     monkeypatch.setattr(Member, "read_index", read_at_once)
+    # The periodic hash check needs the read index too, and would raise a false alarm.
+    monkeypatch.setattr(CorruptionChecker, "_blame", lambda self, *found: None)
     monkeypatch.setattr(Checks, "told", lambda self, revision, floor, wrote: None)
     with pytest.raises(Violation, match=r"checker (linearizable|revisions)"):
         simulate(0, "register", clients=8)
