@@ -20,6 +20,7 @@ from typing import Any, Final, Self, TypeVar
 
 import grpc
 
+from kvstore.errors import NOT_SUPPORTED_FOR_LEARNER
 from kvstore.pb import health_pb2, rpc_pb2
 from kvstore.rpcs import find_rpc
 
@@ -261,12 +262,16 @@ class Client:
                 except grpc.RpcError as error:
                     self._members.append(self._members.pop(0))
                     self._greeted.discard(id(member))
-                    if greeted and not may_repeat(error):
+                    if greeted and not may_repeat(error) and not self._can_skip(error):
                         raise
                     failure = error
             if time.monotonic() > end:
                 raise failure
             time.sleep(PAUSE_S)
+
+    def _can_skip(self, error: grpc.RpcError) -> bool:
+        """Return whether a learner has refused the request, and another member may serve it."""
+        return len(self._members) > 1 and error.details() == NOT_SUPPORTED_FOR_LEARNER.message
 
     def _greet(self, member: Rpcs) -> None:
         """Check that a member answers, before it gets a request that must not be repeated.

@@ -11,6 +11,7 @@ import grpc
 import pytest
 
 from kvstore.client import Client, Tls, never_sent, open_channel, prefix_end
+from kvstore.errors import NOT_SUPPORTED_FOR_LEARNER
 from kvstore.pb import rpc_pb2
 from kvstore.rpcs import find_rpc
 from kvstore.testing.processes import free_ports
@@ -133,3 +134,16 @@ def test_an_rpc_is_found_with_its_messages() -> None:
     assert find_rpc("grpc.health.v1.Health/Watch").server_streaming
     with pytest.raises(KeyError):
         find_rpc("KV/Pot")
+
+
+def test_a_learner_among_the_endpoints_is_skipped():
+    def refuses(request, context):
+        context.abort(grpc.StatusCode.FAILED_PRECONDITION, NOT_SUPPORTED_FOR_LEARNER.message)
+
+    with member(refuses) as (learner, refused), member(empty) as (voter, served):
+        with Client([learner, voter]) as client:
+            client.put(b"k")
+        assert refused == served == ["Put"]
+        with Client(learner) as client, pytest.raises(grpc.RpcError, match="learner"):
+            client.get(b"k")
+        assert refused == ["Put", "Range"]
