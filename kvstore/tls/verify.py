@@ -15,7 +15,7 @@ from cryptography import x509
 
 from kvstore.tls import der, reasons
 
-_PEM: Final = b"-----BEGIN"
+_PEM: Final = b"-----BEGIN X509 CRL-----"
 
 
 class Refused(Exception):
@@ -65,10 +65,10 @@ def _address(address: str | bytes) -> str:
 
 
 def read_revoked(data: bytes) -> frozenset[int]:
-    """Return the serial numbers in a revocation list, PEM or DER. Raises ValueError."""
-    pem = data.lstrip().startswith(_PEM)
-    read = x509.load_pem_x509_crl if pem else x509.load_der_x509_crl
-    return frozenset(entry.serial_number for entry in read(data))
+    """Return the serials in all revocation lists of a PEM or DER file. Raises ValueError."""
+    lists = [x509.load_pem_x509_crl(_PEM + block) for block in data.split(_PEM)[1:]]
+    lists = lists or [x509.load_der_x509_crl(data)]
+    return frozenset(entry.serial_number for revoked in lists for entry in revoked)
 
 
 def check_revoked(shown: Sequence[bytes], revoked: frozenset[int]) -> None:

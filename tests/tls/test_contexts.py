@@ -308,3 +308,14 @@ def test_a_member_must_call_from_where_its_certificate_is_for() -> None:
 def test_bytes_that_are_no_certificate_are_refused(data: bytes) -> None:
     with pytest.raises(Refused, match="failed to parse certificate"):
         identify(data)
+
+
+def test_every_revocation_list_in_a_file_counts(certificates, tmp_path):
+    revoked, text = ("mallory", "eve"), ""
+    for name in revoked:
+        certificates.issue(name)
+        text += f"Revokes {name}:\n{Path(certificates.revoke(name)).read_text()}"
+    (crl := tmp_path / "all.crl").write_text(text)
+    server = ServerTls(certificates.settings(trusted_ca_file=certificates.ca, crl_file=str(crl)))
+    assert all(verdict(server, caller(certificates, name)).endswith("revoked") for name in revoked)
+    assert verdict(server, caller(certificates, "alice")) == ""
