@@ -232,6 +232,10 @@ def main(arguments: Sequence[str]) -> int:
         sys.stderr.write(f"kvstore certs: {error}\n")
         return 1
     sys.stdout.write(_report(folder, entries, hosts[0], options.clients, now))
+    # Renewing them unasked could give a revoked user a valid certificate again.
+    users = {path.stem.removeprefix("client-") for path in folder.path.glob("client-*.crt")}
+    if options.force and (left := sorted(users - set(options.clients))):
+        sys.stderr.write(f"kvstore certs: not in --clients, so not renewed: {', '.join(left)}\n")
     return 0
 
 

@@ -166,3 +166,10 @@ def test_the_certificate_of_auto_tls_is_etcds_and_is_used_again(tmp_path: Path) 
     before = contents(folder)
     assert own_certificate(folder, ["10.0.0.1"], 1) == files
     assert contents(folder) == before
+
+
+def test_force_names_the_clients_that_it_does_not_renew(tmp_path, capsys):
+    main([f"--dir={tmp_path}", "--clients=root,shop", "--force"])
+    assert capsys.readouterr().err == ""
+    main([f"--dir={tmp_path}", "--force"])
+    assert capsys.readouterr().err.endswith("not renewed: shop\n")
