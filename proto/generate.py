@@ -7,10 +7,15 @@ The generated code registers its messages in a descriptor pool of our own, not i
 process-wide default one: other etcd clients (aetcd, etcd3) register the same message names there,
 and protobuf refuses the second of two equal names. With a pool of our own, an application can
 import this package and any other etcd client.
+
+protoc's check of the runtime version is removed. It refuses every protobuf older than protoc, and
+with an older protoc some newer ones warn. The rest of a module only passes a serialized proto3
+descriptor to functions that all supported versions have; ``tests/package`` runs each major version.
 """
 
 from __future__ import annotations
 
+import re
 import sys
 import tempfile
 from pathlib import Path
@@ -20,19 +25,24 @@ from grpc_tools import protoc
 SOURCES = Path(__file__).resolve().parent
 TARGET = SOURCES.parent / "kvstore" / "pb"
 
-_DEFAULT_POOL = "_descriptor_pool.Default()"
-_POOL_IMPORT = "from google.protobuf import descriptor_pool as _descriptor_pool"
+_EDITS = {
+    r"from google.protobuf import descriptor_pool .*": "from kvstore.pb._pool import POOL as _POOL",
+    r"_descriptor_pool\.Default\(\)": "_POOL",
+    r"from google.protobuf import runtime_version .*\n": "",
+    r"_runtime_version\.ValidateProtobufRuntimeVersion\([^)]*\)\n": "",
+}
 
 
 def _render(path: Path) -> str:
-    """Return generated Python, changed to use the package's own descriptor pool."""
+    """Return generated Python with our own descriptor pool and without the version check."""
     text = path.read_text()
     if path.suffix == ".pyi":
         return text
-    if text.count(_DEFAULT_POOL) != 1 or text.count(_POOL_IMPORT) != 1:
-        raise SystemExit(f"{path.name}: protoc's output has a new shape; adapt {__file__}")
-    text = text.replace(_POOL_IMPORT, "from kvstore.pb._pool import POOL as _POOL")
-    return text.replace(_DEFAULT_POOL, "_POOL")
+    for pattern, replacement in _EDITS.items():
+        text, count = re.subn(pattern, replacement, text)
+        if count != 1:
+            raise SystemExit(f"{path.name}: protoc's output has a new shape; adapt {__file__}")
+    return text
 
 
 def generate() -> dict[str, str]:

@@ -12,6 +12,8 @@ from typing import Any, Final
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
+from kvstore.pb.fields import is_repeated
+
 MAX_DESCRIPTION: Final = 1000
 """Maximum length of a description in characters. Longer ones are cut."""
 
@@ -43,7 +45,7 @@ def _fields(message: Message) -> Iterator[str]:
     for field, value in message.ListFields():
         if field.type in _TEXTS and field.name not in SHOWN | SIZED:
             continue
-        for one in value if field.is_repeated else (value,):
+        for one in value if is_repeated(field) else (value,):
             if field.message_type is not None:
                 yield f"{separator}{field.name}:<"
                 yield from _fields(one)

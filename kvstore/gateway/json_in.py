@@ -23,6 +23,8 @@ from google.protobuf import message_factory
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
+from kvstore.pb.fields import is_repeated
+
 MAX_NESTING: Final = 100
 """Deepest nesting of messages; protobuf's own decoder has the same limit."""
 
@@ -180,7 +182,7 @@ def _field_read(field: FieldDescriptor) -> Read:
         read: Read = _reader(field.message_type).read
     else:
         read = _scalar_read(field)
-    if not field.is_repeated:
+    if not is_repeated(field):
         return read
 
     def read_list(value: Any, depth: int) -> list[Any]:

@@ -19,6 +19,8 @@ from typing import Any, Final
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
+from kvstore.pb.fields import is_repeated
+
 Write = Callable[[Any], str]
 
 _WRITERS: Final[dict[str, Write]] = {}
@@ -53,7 +55,7 @@ def _writer(descriptor: Any) -> Write:
 def _field_writer(field: FieldDescriptor) -> Write:
     name = f'"{field.name}":'
     write = _value_writer(field)
-    if field.is_repeated:
+    if is_repeated(field):
         return lambda values: f"{name}[{','.join(map(write, values))}]"
     return lambda value: name + write(value)
 

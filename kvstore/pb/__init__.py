@@ -1,1 +1,1 @@
-"""Generated protobuf messages of etcd's v3 API. Made by ``proto/generate.py``; never edited."""
+"""Protobuf messages of etcd's v3 API. ``proto/generate.py`` writes the ``*_pb2`` modules."""

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from kvstore.apply.describe import MAX_DESCRIPTION, SHOWN, SIZED, describe
 from kvstore.pb import election_pb2, health_pb2, lock_pb2, rpc_pb2
+from kvstore.pb.fields import is_repeated
 
 TEXTS = {
     "shown": """
@@ -102,7 +103,7 @@ def test_no_text_but_names_and_keys_is_told() -> None:
     """The classes hold for what is written, not only for the table."""
     for field in texts_of_requests():
         text = "hunter2" if field.type == FieldDescriptor.TYPE_STRING else b"hunter2"
-        value = [text] if field.is_repeated else text
+        value = [text] if is_repeated(field) else text
         request = GetMessageClass(field.containing_type)(**{field.name: value})
         assert ("hunter2" in describe(request)) == (field.name in SHOWN), field.full_name
 

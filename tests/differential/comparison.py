@@ -11,6 +11,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from kvstore.pb import rpc_pb2
+from kvstore.pb.fields import is_repeated
 from tests.differential.generator import LEASES
 from tests.differential.sides import Failure
 
@@ -42,7 +43,7 @@ def _scrub_headers(message: Message) -> None:
     for field, value in message.ListFields():
         if field.message_type is None:
             continue
-        for inner in value if field.is_repeated else (value,):
+        for inner in value if is_repeated(field) else (value,):
             if isinstance(inner, rpc_pb2.ResponseHeader):
                 inner.cluster_id = int(inner.cluster_id > 0)
                 inner.member_id = int(inner.member_id > 0)

@@ -17,6 +17,7 @@ from google.protobuf import text_format
 from google.protobuf.descriptor import FieldDescriptor
 
 from kvstore.pb import rpc_pb2
+from kvstore.pb.fields import is_repeated
 
 HEAD = 3 << 60
 COMPACTED = 5 << 59
@@ -89,7 +90,7 @@ def messages_in(message: Any) -> Iterator[Any]:
     yield message
     for field, value in message.ListFields():
         if field.type == FieldDescriptor.TYPE_MESSAGE:
-            for inner in value if field.is_repeated else (value,):
+            for inner in value if is_repeated(field) else (value,):
                 yield from messages_in(inner)
 
 

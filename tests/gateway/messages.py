@@ -10,6 +10,7 @@ from google.protobuf.message import Message
 from hypothesis import strategies as st
 
 from kvstore.gateway.routes import ROUTES
+from kvstore.pb.fields import is_repeated
 
 MESSAGES = sorted(
     {m for route in ROUTES.values() for m in (route.request, route.response)},
@@ -55,7 +56,7 @@ def messages(descriptor: Any, depth: int = 0) -> st.SearchStrategy[Message]:
             if oneof:
                 oneofs.add(oneof)
             one = _value(field, depth)
-            values[field.name] = draw(st.lists(one, max_size=3) if field.is_repeated else one)
+            values[field.name] = draw(st.lists(one, max_size=3) if is_repeated(field) else one)
         return message_factory.GetMessageClass(descriptor)(**values)
 
     return build()
