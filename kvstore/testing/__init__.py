@@ -7,6 +7,7 @@ same without pytest.
 from kvstore.testing.cluster import Cluster
 from kvstore.testing.links import CLIENTS, Link, Links
 from kvstore.testing.processes import Member, MemberEnded, NotInTime, wait_until
+from kvstore.testing.security import User
 
 __all__ = [
     "CLIENTS",
@@ -16,5 +17,6 @@ __all__ = [
     "Member",
     "MemberEnded",
     "NotInTime",
+    "User",
     "wait_until",
 ]

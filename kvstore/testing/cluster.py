@@ -20,49 +20,35 @@ from __future__ import annotations
 
 import contextlib
 import signal
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import permutations
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Literal, Self
+from typing import Any, Literal, Self
 
 import grpc
 
-from kvstore.client import Rpcs, open_channel
+from kvstore.client import Client, open_channel
 from kvstore.pb import rpc_pb2
-from kvstore.testing import membership
-from kvstore.testing.links import CLIENTS, Link, Links
-from kvstore.testing.namespaces import Namespaces
+from kvstore.testing import membership, probes
+from kvstore.testing.admin import Admin, retry
+from kvstore.testing.layout import Layout
+from kvstore.testing.links import Link
 from kvstore.testing.network import Network
-from kvstore.testing.processes import (
-    PROGRAM,
-    START_S,
-    STOP_S,
-    Member,
-    MemberEnded,
-    Place,
-    free_ports,
-    wait_until,
-)
-
-ASK_S = 1.0
-"""Timeout of one question, seconds; waits repeat it until their own deadline."""
-
-_PEER_TLS: Final = ("--peer-cert-file", "--peer-auto-tls")
-"""Flags that let members listen for each other with TLS."""
-
-
-class _SecureMember(Member):
-    """A member that the others dial over TLS."""
-
-    @property
-    def peer_url(self) -> str:
-        return f"https://{self.place.host}:{self.place.advertised_port}"
+from kvstore.testing.probes import ASK_S
+from kvstore.testing.processes import PROGRAM, START_S, STOP_S, Member, NotInTime, wait_until
+from kvstore.testing.security import ROOT, User, enable_auth, parse_users
 
 
 class Cluster:
-    """Members on this machine. Leaving the context kills them; their data stays in `directory`."""
+    """Members on this machine. Leaving the context kills them; their data stays in `directory`.
+
+    Attributes:
+        tls: the files that a client needs, or None without TLS.
+        root_password: for `client`, `status` and membership changes. Set it if the test enables
+            authentication itself; the other methods need no password.
+    """
 
     def __init__(
         self,
@@ -74,6 +60,8 @@ class Cluster:
         links: bool = True,
         client_links: bool = False,
         network: Literal["proxies", "namespaces"] = "proxies",
+        tls: bool | Literal["mutual"] = False,
+        users: Mapping[str, str | User] | None = None,
     ) -> None:
         """Args:
         size: number of members, 1 to 9.
@@ -87,26 +75,28 @@ class Cluster:
         network: "namespaces" gives each member its own address in a kernel network, which includes
             all links; this class then uses the links to clients, too. Needs root and
             `unshare.enter`; raises NamespaceError (see `kvstore.testing.namespaces`).
+        tls: serve clients over TLS; "mutual" also demands a client certificate.
+        users: enable authentication with these users. A password alone gives access to all keys, a
+            `User` to some. Root is always added, by default with the password "root".
         """
         if not 1 <= size <= 9:
             raise ValueError(f"size: {size} is not in 1..9")
+        for option, words in (("program", program), ("flags", flags)):
+            if isinstance(words, str | Path) and words:
+                raise ValueError(f"{option}: expected a list, such as [{str(words)!r}]")
         self.program = tuple(program)
         self.flags = tuple(flags)
         self._channels: dict[int, grpc.Channel] = {}
         self.directory = directory
-        directory.mkdir(parents=True, exist_ok=True)
-        if used := next(directory.glob("m*.etcd"), None):
-            raise ValueError(
-                f"directory: {directory} holds the data of an earlier cluster ({used.name}), whose"
-                " members had other addresses; use an empty one"
-            )
-        self.links: Links | Namespaces | None = None
-        self._between_members, self.to_clients = links, client_links
-        if network == "namespaces":
-            self.links = Namespaces()
-            self.to_clients = True
-        elif links or client_links:
-            self.links = Links()
+        self._accounts = parse_users(users or {})
+        self._auth_pending = bool(users)
+        self.root_password = self._accounts[ROOT].password if users else ""
+        self._admin = Admin(self)
+        self._open_clients = contextlib.ExitStack()
+        self._layout = layout = Layout(directory, links, client_links, network, tls)
+        self.tls = layout.certificates.client if layout.certificates else None
+        self.links = layout.links
+        self.to_clients = client_links or network == "namespaces"
         try:
             self.members = [self._member(i) for i in range(size)]
         except BaseException:
@@ -115,25 +105,7 @@ class Cluster:
             raise
 
     def _member(self, number: int) -> Member:
-        secure = any(flag.startswith(_PEER_TLS) for flag in self.flags)
-        return (_SecureMember if secure else Member)(
-            f"m{number}",
-            self._place(number),
-            self.directory / f"m{number}.etcd",
-            self.directory / f"m{number}.log",
-        )
-
-    def _place(self, number: int) -> Place:
-        if isinstance(self.links, Namespaces):
-            return self.links.place(number)
-        client, peer = free_ports(2)
-        advertised, dialed = peer, client
-        if self.links is not None and self._between_members:
-            advertised = self.links.listen(("127.0.0.1", 0), ("127.0.0.1", peer), number)
-        if self.links is not None and self.to_clients:
-            target = ("127.0.0.1", client)
-            dialed = self.links.listen(("127.0.0.1", 0), target, number, dialer=CLIENTS)
-        return Place("127.0.0.1", client, peer, advertised, dialed)
+        return self._layout.member(number, self.flags)
 
     def _require(self, *numbers: int) -> None:
         """Raise ValueError for a number that no member has."""
@@ -154,31 +126,46 @@ class Cluster:
         """``host:port`` of every member's client port, running or not."""
         return [self.members[i].endpoint for i in self.numbers]
 
+    @property
+    def client_urls(self) -> list[str]:
+        """`endpoints` with ``http://`` or ``https://``."""
+        return [f"{self._layout.scheme}://{endpoint}" for endpoint in self.endpoints]
+
+    def client(self, *numbers: int, **options: Any) -> Client:
+        """Return a new client of members (by default all), which is closed with the cluster.
+
+        `options` go to `Client`. With users it logs in as root; ``user="app"`` selects another
+        one, whose password is filled in, and ``user=""`` none.
+        """
+        return self._open_clients.enter_context(Client(**self._client_options(numbers, options)))
+
+    def _client_options(self, numbers: Sequence[int], options: dict[str, Any]) -> dict[str, Any]:
+        self._require(*numbers)
+        endpoints = [self.members[i].endpoint for i in numbers or self.numbers]
+        user = options.get("user", ROOT if self.root_password else "")
+        known = {name: account.password for name, account in self._accounts.items()}
+        password = self.root_password if user == ROOT else known.get(user, "")
+        if user and not password and "password" not in options:
+            raise ValueError(f"user: {user!r} is not among the cluster's users; give its password")
+        urls = [f"{self._layout.scheme}://{endpoint}" for endpoint in endpoints]
+        return {"endpoints": urls, "tls": self.tls, "user": user, "password": password, **options}
+
     def channel(self, number: int) -> grpc.Channel:
         """Return a reusable gRPC channel to one member, which bypasses any proxy for clients."""
         self._require(number)
         if number not in self._channels:
             endpoint = self.members[number].own_endpoint
-            self._channels[number] = open_channel(endpoint)
+            self._channels[number] = open_channel(endpoint, self.tls)
         return self._channels[number]
 
     def command(self, number: int) -> list[str]:
         """Return the full command line of a member."""
         member = self.members[number]
-        host, peer_port = member.place.host, member.place.peer_port
-        together = [self.members[i] for i in self.numbers]
-        initial = member.joins or ",".join(f"{m.name}={m.peer_url}" for m in together)
         return [
             *member.place.inside,
             *(member.program or self.program),
-            f"--name={member.name}",
-            f"--data-dir={member.data_dir}",
-            f"--listen-client-urls=http://{member.own_endpoint}",
-            f"--advertise-client-urls=http://{member.endpoint}",
-            f"--listen-peer-urls={member.peer_url.partition(':')[0]}://{host}:{peer_port}",
-            f"--initial-advertise-peer-urls={member.peer_url}",
-            f"--initial-cluster={initial}",
-            f"--initial-cluster-state={'existing' if member.joins else 'new'}",
+            *self._layout.flags(member, [self.members[i] for i in self.numbers]),
+            *(["--bcrypt-cost=4"] if self._accounts else []),  # the cheapest logins
             *self.flags,
         ]
 
@@ -338,28 +325,30 @@ class Cluster:
 
     def status(self, number: int, timeout_s: float = ASK_S) -> Any:
         """Return a member's StatusResponse. Raises grpc.RpcError."""
-        call = Rpcs(self.channel(number))["Maintenance/Status"]
-        return call(rpc_pb2.StatusRequest(), timeout=timeout_s)
+        return self._admin.call(number, "Maintenance/Status", rpc_pb2.StatusRequest(), timeout_s)
 
     def leader(self, timeout_s: float = START_S) -> int:
-        """Return the leader's number. If several members claim to lead, the newest term wins."""
-        return wait_until(self.leader_now, timeout_s, "a member leads")
+        """Wait for a leader that a majority confirms, and return its number. Raises NotInTime."""
+        return probes.find_leader(self, timeout_s)
 
     def leader_now(self) -> int | None:
-        """Return the leader's number, or None if no running member claims to lead."""
-        claims = []
-        for number, member in enumerate(self.members):
-            if member.running:
-                with contextlib.suppress(grpc.RpcError):
-                    status = self.status(number)
-                    if status.leader and status.leader == status.header.member_id:
-                        claims.append((status.raftTerm, number))
-        return max(claims)[1] if claims else None
+        """Like `leader`, but return None instead of waiting for an election."""
+        try:
+            return probes.find_leader(self, 0)
+        except NotInTime:
+            return None
 
     def followers(self) -> list[int]:
-        """Return the numbers of the members that are not the leader."""
+        """Return the leader's peers, except those that are down, paused or cut off from it."""
         leader = self.leader()
-        return [i for i in range(len(self.members)) if i != leader]
+
+        def connected(i: int) -> bool:
+            links: list[Link] = []
+            if self.links is not None:
+                self.links.change([(i, leader), (leader, i)], links.append)
+            return not any(link.cut for link in links)
+
+        return [i for i in self.numbers if i != leader and self.members[i].active and connected(i)]
 
     def wait_ready(self, *numbers: int, timeout_s: float = START_S) -> None:
         """Wait until members (by default all running ones) answer a linearizable read.
@@ -374,31 +363,30 @@ class Cluster:
         for number in chosen:
             what = f"{self.members[number].name} serves"
             wait_until(partial(self._serves, number), timeout_s, what)
+        if self._auth_pending and chosen:
+            call = partial(self._admin.call, chosen[0])
+            retry(partial(enable_auth, call, self._accounts), timeout_s, "the users are added")
+            retry(partial(self._admin.log_in, chosen[0]), timeout_s, "root logs in")
+            self._auth_pending = False
+            self.wait_ready(*chosen, timeout_s=timeout_s)  # until all have applied that
 
     def _serves(self, number: int) -> bool:
-        member = self.members[number]
-        if not member.running:
-            code = member.process.returncode if member.process is not None else None
-            raise MemberEnded(f"{member.name} ended with {code}:\n{member.log_tail()}")
-        call = Rpcs(self.channel(number))["KV/Range"]
-        request = rpc_pb2.RangeRequest(key=b"health", serializable=member.learner)
-        try:
-            call(request, timeout=ASK_S)
-        except grpc.RpcError:
-            return False
-        return True
+        return probes.serves(self, number)
 
     # The end.
 
     def close(self) -> None:
         """Kill all running members and close everything."""
-        for channel in self._channels.values():
-            channel.close()
-        self._channels.clear()
-        self.kill()
-        if self.links is not None:
-            self.links.close()
-            self.links = None
+        try:
+            self._open_clients.close()
+        finally:
+            for channel in self._channels.values():
+                channel.close()
+            self._channels.clear()
+            self.kill()
+            if self.links is not None:
+                self.links.close()
+                self.links = None
 
     def __enter__(self) -> Self:
         return self

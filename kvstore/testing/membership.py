@@ -8,28 +8,20 @@ from __future__ import annotations
 
 import contextlib
 import shutil
-from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import grpc
 
-from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
-from kvstore.testing.processes import NotInTime, wait_until
+from kvstore.testing.admin import retry
+from kvstore.testing.processes import NotInTime
 
 if TYPE_CHECKING:
     from kvstore.testing.cluster import Cluster
 
 CHANGE_S: Final = 60.0
 """Longest wait for one membership change, seconds."""
-_ASK_S: Final = 5.0
-_REFUSED: Final = (
-    grpc.StatusCode.INVALID_ARGUMENT,
-    grpc.StatusCode.UNIMPLEMENTED,
-    grpc.StatusCode.PERMISSION_DENIED,
-)
-"""Errors after which a retry would not help."""
 
 
 def add(cluster: Cluster, number: int, learner: bool, timeout_s: float) -> None:
@@ -42,12 +34,12 @@ def add(cluster: Cluster, number: int, learner: bool, timeout_s: float) -> None:
             _ask(cluster, number, "MemberAdd", request)
         return True
 
-    _again(added, timeout_s, f"{member.name} is added")
+    retry(added, timeout_s, f"{member.name} is added")
     # A joining etcd asks any member, and exits if that one does not know it yet.
     for other in cluster.numbers:
         if cluster.members[other].running:
             heard = partial(_knows, cluster, other, member.peer_url)
-            _again(heard, timeout_s, f"{cluster.members[other].name} knows {member.name}")
+            retry(heard, timeout_s, f"{cluster.members[other].name} knows {member.name}")
     member.removed, member.learner = False, learner
     together = [cluster.members[i] for i in cluster.numbers]
     member.joins = ",".join(f"{m.name}={m.peer_url}" for m in together)
@@ -65,7 +57,7 @@ def promote(cluster: Cluster, number: int, timeout_s: float) -> None:
         _ask(cluster, number, "MemberPromote", request)
         return True
 
-    _again(promoted, timeout_s, f"{member.name} is promoted")
+    retry(promoted, timeout_s, f"{member.name} is promoted")
     member.learner = False
 
 
@@ -80,7 +72,7 @@ def remove(cluster: Cluster, number: int, timeout_s: float) -> None:
             _ask(cluster, number, "MemberRemove", request)
         return True
 
-    _again(removed, timeout_s, f"{member.name} is removed")
+    retry(removed, timeout_s, f"{member.name} is removed")
     member.removed = True
     with contextlib.suppress(NotInTime):
         if member.process is not None:
@@ -97,28 +89,9 @@ def wipe(cluster: Cluster, number: int) -> None:
 
 
 def _knows(cluster: Cluster, other: int, url: str) -> bool:
-    call = Rpcs(cluster.channel(other))["Cluster/MemberList"]
-    answer = call(rpc_pb2.MemberListRequest(linearizable=False), timeout=_ASK_S)
+    request = rpc_pb2.MemberListRequest(linearizable=False)
+    answer = cluster._admin.call(other, "Cluster/MemberList", request)
     return any(url in member.peerURLs for member in answer.members)
-
-
-def _again(step: Callable[[], bool], timeout_s: float, what: str) -> None:
-    last = ""
-
-    def done() -> bool:
-        nonlocal last
-        try:
-            return step()
-        except grpc.RpcError as error:
-            last = f"{error.code().name}: {error.details()}"
-            if error.code() in _REFUSED:
-                raise
-            return False
-
-    try:
-        wait_until(done, timeout_s, what, poll_s=0.2)
-    except NotInTime as error:
-        raise NotInTime(f"{error} ({last})") from None
 
 
 def _ask(cluster: Cluster, about: int, method: str, request: Any) -> Any:
@@ -128,9 +101,8 @@ def _ask(cluster: Cluster, about: int, method: str, request: Any) -> Any:
     for number in others:
         if cluster.members[number].learner:
             continue
-        call = Rpcs(cluster.channel(number))[f"Cluster/{method}"]
         try:
-            return call(request, timeout=_ASK_S)
+            return cluster._admin.call(number, f"Cluster/{method}", request)
         except grpc.RpcError as error:
             failure = error
             if error.code() not in (

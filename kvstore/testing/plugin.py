@@ -15,7 +15,7 @@ import pytest
 
 from kvstore.testing.cluster import Cluster
 
-OPTIONS: Final = ("size", "flags", "program", "links", "client_links")
+OPTIONS: Final = ("size", "flags", "program", "links", "client_links", "tls", "users")
 """Options of the marker; see `Cluster`."""
 
 

@@ -146,6 +146,7 @@ class Member:
     learner: bool = False
     removed: bool = False
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
+    _paused: bool = field(default=False, init=False, repr=False)
 
     @property
     def endpoint(self) -> str:
@@ -167,6 +168,11 @@ class Member:
         """Whether the process was started and has not ended; a paused one counts as running."""
         return self.process is not None and self.process.poll() is None
 
+    @property
+    def active(self) -> bool:
+        """Whether the process is running and not paused."""
+        return self.running and not self._paused
+
     def log_tail(self) -> str:
         """Return the last lines that this member printed."""
         if not self.log_path.exists():
@@ -186,6 +192,7 @@ class Member:
                 stderr=subprocess.STDOUT,
                 env={**os.environ, **self.environment},
             )
+        self._paused = False
         return self.process.pid
 
     def signal(self, number: int) -> None:
@@ -193,6 +200,8 @@ class Member:
         if self.process is None or self.process.poll() is not None:
             raise RuntimeError(f"{self.name} is not running")
         self.process.send_signal(number)
+        if number in (signal.SIGSTOP, signal.SIGCONT):
+            self._paused = number == signal.SIGSTOP
 
     def wait_exit(self, timeout_s: float = STOP_S) -> int:
         """Wait until the process ends and return its exit code. Raises NotInTime."""

@@ -1,0 +1,90 @@
+"""The addresses, files and command lines of a test cluster's members."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from kvstore.testing.links import CLIENTS, Links
+from kvstore.testing.namespaces import Namespaces
+from kvstore.testing.processes import Member, Place, free_ports
+from kvstore.testing.security import Certificates
+
+_PEER_TLS: Final = ("--peer-cert-file", "--peer-auto-tls")
+"""Flags that let members listen for each other with TLS."""
+
+
+class _SecureMember(Member):
+    """A member that the others dial over TLS."""
+
+    @property
+    def peer_url(self) -> str:
+        return f"https://{self.place.host}:{self.place.advertised_port}"
+
+
+class Layout:
+    """Creates members in a directory and a network. The arguments are those of `Cluster`.
+
+    Attributes:
+        scheme: of the members' client URLs.
+        links: the network, if there is one. The caller closes it.
+    """
+
+    def __init__(
+        self, directory: Path, links: bool, client_links: bool, network: str, tls: bool | str
+    ) -> None:
+        if tls not in (False, True, "mutual"):
+            raise ValueError(f"tls: expected False, True or 'mutual', not {tls!r}")
+        directory.mkdir(parents=True, exist_ok=True)
+        if used := next(directory.glob("m*.etcd"), None):
+            raise ValueError(
+                f"directory: {directory} holds the data of an earlier cluster ({used.name}), whose"
+                " members had other addresses; use an empty one"
+            )
+        self._directory = directory
+        self._between_members, self._to_clients = links, client_links
+        self._tls_flags: dict[str, list[str]] = {}
+        self.scheme = "https" if tls else "http"
+        self.certificates = Certificates(directory / "tls", mutual=tls == "mutual") if tls else None
+        self.links: Links | Namespaces | None = None
+        if network == "namespaces":
+            self.links = Namespaces()
+        elif links or client_links:
+            self.links = Links()
+
+    def member(self, number: int, flags: Sequence[str]) -> Member:
+        """Return a new member that will run with `flags`."""
+        name, place = f"m{number}", self._place(number)
+        if self.certificates is not None:
+            self._tls_flags[name] = self.certificates.issue_to_member(name, place.host)
+        kind = _SecureMember if any(flag.startswith(_PEER_TLS) for flag in flags) else Member
+        return kind(name, place, self._directory / f"{name}.etcd", self._directory / f"{name}.log")
+
+    def flags(self, member: Member, cluster: Sequence[Member]) -> list[str]:
+        """Return the flags that make a process this member of the cluster."""
+        host, peer_port = member.place.host, member.place.peer_port
+        initial = member.joins or ",".join(f"{m.name}={m.peer_url}" for m in cluster)
+        return [
+            f"--name={member.name}",
+            f"--data-dir={member.data_dir}",
+            f"--listen-client-urls={self.scheme}://{member.own_endpoint}",
+            f"--advertise-client-urls={self.scheme}://{member.endpoint}",
+            f"--listen-peer-urls={member.peer_url.partition(':')[0]}://{host}:{peer_port}",
+            f"--initial-advertise-peer-urls={member.peer_url}",
+            f"--initial-cluster={initial}",
+            f"--initial-cluster-state={'existing' if member.joins else 'new'}",
+            *self._tls_flags.get(member.name, ()),
+        ]
+
+    def _place(self, number: int) -> Place:
+        if isinstance(self.links, Namespaces):
+            return self.links.place(number)
+        client, peer = free_ports(2)
+        advertised, dialed = peer, client
+        if self.links is not None and self._between_members:
+            advertised = self.links.listen(("127.0.0.1", 0), ("127.0.0.1", peer), number)
+        if self.links is not None and self._to_clients:
+            target = ("127.0.0.1", client)
+            dialed = self.links.listen(("127.0.0.1", 0), target, number, dialer=CLIENTS)
+        return Place("127.0.0.1", client, peer, advertised, dialed)
