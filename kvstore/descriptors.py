@@ -7,9 +7,9 @@ hard one: the usual 1024 only exists for programs that use select(2).
 
 from __future__ import annotations
 
-import contextlib
-import resource
 from typing import Final
+
+from kvstore.system.limits import open_files, raise_open_files
 
 OWN_DESCRIPTORS: Final = 150
 """Reserved for the log, the database, snapshots and metrics ports; the same number as in etcd."""
@@ -20,8 +20,11 @@ PEER_CONNECTIONS: Final = 100
 LEAST_CLIENTS: Final = 10
 """Minimum number of connections for which a client port is worth opening."""
 
-_UNLIMITED: Final = 2**30
-"""Used in place of RLIM_INFINITY."""
+LOW_LIMIT: Final = 350
+"""Below this limit (macOS starts with 256), peer and metrics ports leave more to clients."""
+
+LEAST_KEPT: Final = 150
+"""Reserved below `LOW_LIMIT`, for everything but clients."""
 
 
 class TooFewDescriptors(OSError):
@@ -30,9 +33,12 @@ class TooFewDescriptors(OSError):
 
 def raise_limit() -> None:
     """Raise the soft limit of descriptors to the hard one, if the system allows it."""
-    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    with contextlib.suppress(ValueError, OSError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    raise_open_files()
+
+
+def reserved_connections(usual: int) -> int:
+    """Return the maximum number of connections of a peer or metrics port."""
+    return usual // 3 if open_files() < LOW_LIMIT else usual
 
 
 def client_connections(ports: int) -> int:
@@ -41,14 +47,13 @@ def client_connections(ports: int) -> int:
     Raises:
         TooFewDescriptors: there would be fewer than LEAST_CLIENTS.
     """
-    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    if limit == resource.RLIM_INFINITY:
-        limit = _UNLIMITED
+    limit, needed = open_files(), ports * LEAST_CLIENTS
     kept = OWN_DESCRIPTORS + PEER_CONNECTIONS
-    share = (limit - kept) // ports
+    share = min(limit - LEAST_KEPT, max(limit, LOW_LIMIT) - kept) // ports
     if share < LEAST_CLIENTS:
+        needed += LEAST_KEPT if needed + kept <= LOW_LIMIT else kept
         raise TooFewDescriptors(
-            f"this process may open {limit} files and needs {kept + ports * LEAST_CLIENTS}: "
+            f"this process may open {limit} files and needs {needed}: "
             "raise its limit (ulimit -n, LimitNOFILE=)"
         )
     return share

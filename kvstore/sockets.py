@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import math
 import os
 import socket
 import stat
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
+
+from kvstore.system import tcp
 
 if TYPE_CHECKING:
     from asyncio import WriteTransport
@@ -26,10 +27,6 @@ PEER_TIMEOUT_S: Final = 5.0
 not acknowledge data."""
 KEEPALIVE_PROBES: Final = 3
 """Number of unanswered probes after which a connection ends."""
-
-_MAX_PROBE_S: Final = 32_767
-_MAX_USER_TIMEOUT_MS: Final = 2**31 - 1
-"""The largest values that Linux accepts."""
 
 _socket_files: WeakKeyDictionary[socket.socket, os.stat_result] = WeakKeyDictionary()
 """The file that each listening Unix socket has created."""
@@ -98,20 +95,9 @@ def tune(sock: socket.socket, options: SocketOptions) -> None:
     """Set the options of a connection, or of a listening socket whose connections inherit them."""
     if sock.family == socket.AF_UNIX:
         return
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, int(options.keepalive_s > 0))
     interval_s = options.keepalive_timeout_s / KEEPALIVE_PROBES
-    wanted = {
-        "TCP_USER_TIMEOUT": math.ceil(min(options.unacknowledged_s * 1000, _MAX_USER_TIMEOUT_MS))
-    }
-    if options.keepalive_s > 0:
-        wanted |= {
-            "TCP_KEEPIDLE": math.ceil(min(options.keepalive_s, _MAX_PROBE_S)),
-            "TCP_KEEPINTVL": max(1, math.ceil(min(interval_s, _MAX_PROBE_S))),
-            "TCP_KEEPCNT": KEEPALIVE_PROBES,
-        }
-    for name, value in wanted.items():
-        if hasattr(socket, name) and value:
-            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    tcp.set_keepalive(sock, options.keepalive_s, interval_s, KEEPALIVE_PROBES)
+    tcp.set_user_timeout(sock, options.unacknowledged_s)
 
 
 def listen_tcp(host: str, port: int, options: SocketOptions) -> socket.socket:

@@ -14,6 +14,7 @@ from kvstore.descriptors import (
     TooFewDescriptors,
     client_connections,
     raise_limit,
+    reserved_connections,
 )
 
 KEPT = OWN_DESCRIPTORS + PEER_CONNECTIONS
@@ -42,10 +43,19 @@ def test_client_ports_share_what_is_left(limits: tuple[int, int]) -> None:
     assert client_connections(2) == (1024 - KEPT) // 2
 
 
-def test_too_few_descriptors_are_refused_with_the_number_needed(limits: tuple[int, int]) -> None:
-    needed = KEPT + 2 * LEAST_CLIENTS
+def test_a_low_limit_leaves_room_for_clients(limits: tuple[int, int]) -> None:
+    allow(256, limits[1])
+    assert (client_connections(1), reserved_connections(PEER_CONNECTIONS)) == (100, 33)
+    allow(350, limits[1])
+    assert (client_connections(1), reserved_connections(PEER_CONNECTIONS)) == (100, 100)
+
+
+@pytest.mark.parametrize(("ports", "needed"), [(1, 160), (2, 170), (10, 250), (11, 360)])
+def test_too_few_descriptors_are_refused_with_the_number_needed(
+    limits: tuple[int, int], ports: int, needed: int
+) -> None:
     allow(needed, limits[1])
-    assert client_connections(2) == LEAST_CLIENTS
+    assert client_connections(ports) == LEAST_CLIENTS
     allow(needed - 1, limits[1])
     with pytest.raises(TooFewDescriptors, match=f"open {needed - 1} files and needs {needed}:"):
-        client_connections(2)
+        client_connections(ports)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
+
+from kvstore.system.files import temporary_file
 
 _OFFSET_BYTES: Final = 3
 
@@ -50,9 +51,5 @@ def unchanged(content: bytes, step: int, size: int) -> bytes:
 @contextmanager
 def file_of(content: bytes) -> Iterator[str]:
     """Return the path of a file in memory."""
-    descriptor = os.memfd_create("fuzz")
-    try:
-        os.write(descriptor, content)
-        yield f"/proc/self/fd/{descriptor}"
-    finally:
-        os.close(descriptor)
+    with temporary_file(content) as path:
+        yield path

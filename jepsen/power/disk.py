@@ -21,6 +21,8 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
+from kvstore.system import needs_linux
+
 SIZE_BYTES: Final = 256 * 1024 * 1024
 """Size of the sparse image file."""
 ROOM_BYTES: Final = 128 * 1024 * 1024
@@ -36,6 +38,8 @@ class DiskError(Exception):
 
 def missing() -> str:
     """Return why power cannot be cut on this machine, "" if it can."""
+    if why := needs_linux("a disk in a file"):
+        return why
     if os.geteuid() != 0:
         return "cutting the power needs root"
     for program in ("mkfs.ext4", "mount", "umount", "losetup"):

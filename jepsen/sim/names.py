@@ -16,6 +16,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 
+from kvstore.system import files
+
 
 class Names:
     """The durable names of one directory, which may not exist yet."""
@@ -29,18 +31,18 @@ class Names:
     @contextlib.contextmanager
     def watched(self) -> Iterator[None]:
         """Note each sync of the directory while something is done."""
-        sync = os.fsync
+        sync = files.sync_file
 
-        def fsync(descriptor: int) -> None:
-            sync(descriptor)
-            if os.path.samestat(os.fstat(descriptor), os.stat(self._folder)):
+        def noting(fd: int) -> None:
+            sync(fd)
+            if os.path.samestat(os.fstat(fd), os.stat(self._folder)):
                 self._note()
 
-        os.fsync = fsync  # type: ignore[assignment]
+        files.sync_file = noting
         try:
             yield
         finally:
-            os.fsync = sync
+            files.sync_file = sync
 
     def _note(self) -> None:
         """What the directory holds now is durable."""

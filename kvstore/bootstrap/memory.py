@@ -6,15 +6,7 @@ address space, most of which has no pages.
 
 from __future__ import annotations
 
-import ctypes
-import os
-import sys
-from typing import Final
-
-_MCL_CURRENT: Final = 1
-_MCL_FUTURE: Final = 2
-_MCL_ONFAULT: Final = 4
-"""Linux's values, on all architectures for which our dependencies have wheels."""
+from kvstore.system.libc import lock_touched_pages
 
 
 class MlockFailed(OSError):
@@ -23,12 +15,12 @@ class MlockFailed(OSError):
 
 def lock_memory() -> None:
     """Lock all memory, present and future. Raises `MlockFailed`."""
-    if sys.platform != "linux":
-        raise MlockFailed("--memory-mlock: not supported on this system")
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.mlockall(_MCL_CURRENT | _MCL_FUTURE | _MCL_ONFAULT):
-        reason = os.strerror(ctypes.get_errno())
+    try:
+        supported = lock_touched_pages()
+    except OSError as error:
         raise MlockFailed(
-            f"--memory-mlock: mlockall: {reason}: raise the limit of locked memory"
+            f"--memory-mlock: mlockall: {error.strerror}: raise the limit of locked memory"
             " (RLIMIT_MEMLOCK, LimitMEMLOCK=infinity) or grant CAP_IPC_LOCK"
-        )
+        ) from error
+    if not supported:
+        raise MlockFailed("--memory-mlock: not supported on this system")

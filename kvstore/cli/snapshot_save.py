@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import argparse
 import hashlib
-import os
 import tempfile
 from contextlib import suppress
 from pathlib import Path
@@ -21,6 +20,7 @@ from kvstore.snapshot.errors import SnapshotError
 from kvstore.snapshot.file import DIGEST_BYTES, SECTOR_BYTES, has_digest
 from kvstore.storage.backend.pages import is_lmdb
 from kvstore.storage.durable import replace_durably
+from kvstore.system.files import sync_file
 
 
 def save(options: argparse.Namespace) -> str:
@@ -41,7 +41,7 @@ def save(options: argparse.Namespace) -> str:
     try:
         with open(descriptor, "w+b") as file:
             version = _fetch(options, file)
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         replace_durably(str(part), filename)
     finally:
         part.unlink(missing_ok=True)

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from weakref import WeakSet
 
-from kvstore.descriptors import PEER_CONNECTIONS
+from kvstore.descriptors import PEER_CONNECTIONS, reserved_connections
 from kvstore.peer import codec
 from kvstore.peer.streams import Connection, Incoming
 from kvstore.problems import Problems
@@ -46,9 +46,10 @@ class Guard:
 
     def admit(self, transport: asyncio.Transport) -> bool:
         """Register a new incoming connection; return False if there are too many."""
-        if len(self.incoming) >= MAX_INCOMING:
+        limit = reserved_connections(MAX_INCOMING)
+        if len(self.incoming) >= limit:
             if self.problems.is_due("too many connections"):
-                log.warning("too many connections on the peer port", extra={"limit": MAX_INCOMING})
+                log.warning("too many connections on the peer port", extra={"limit": limit})
             silent = next((other for other, peer in self.incoming.items() if not peer), None)
             if silent is None:
                 return False

@@ -6,24 +6,16 @@ new pages: a tenth of the time of a put of 1 MiB, and more of a range of 1,000 k
 
 from __future__ import annotations
 
-import ctypes
 from typing import Final
+
+from kvstore.system.libc import set_malloc_thresholds
 
 KEPT_BYTES: Final = 64 << 20
 """Maximum of free memory at the end of the heap."""
 LARGE_BYTES: Final = 4 << 20
 """Size from which memory is returned at once: larger than a request may be."""
 
-_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
-
 
 def keep_freed_memory() -> bool:
     """Set this for the whole process. Returns False if the C library has no such settings."""
-    try:
-        set_option = ctypes.CDLL(None).mallopt
-    except AttributeError:
-        return False
-    return all(
-        set_option(option, value)
-        for option, value in ((_TRIM_THRESHOLD, KEPT_BYTES), (_MMAP_THRESHOLD, LARGE_BYTES))
-    )
+    return set_malloc_thresholds(KEPT_BYTES, LARGE_BYTES)

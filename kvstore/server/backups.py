@@ -26,6 +26,7 @@ from kvstore.rpc.snapshot import PIECE_BYTES, Image
 from kvstore.server.conversion import Conversion, failed
 from kvstore.storage.backend.contract import Backend
 from kvstore.storage.room import COMMITS_BYTES, SPARE_BYTES
+from kvstore.system.files import reopenable
 
 log = logging.getLogger("snapshot")
 
@@ -89,7 +90,7 @@ class Backups:
         observe: Callable[[float], None],
     ) -> None:
         """Args:
-        directory: folder for the image files.
+        directory: the backend's folder, which gets the image files.
         commit: makes everything applied so far durable.
         commits: lock that keeps commits from starting while it is held.
         observe: gets the duration of each image, seconds.
@@ -154,7 +155,11 @@ class Backups:
         await self._commit()
         async with self._commits:
             source = held.enter_context(self._backend.pinned_file())
-            conversion = await Conversion.start(source, target)
-            held.push_async_callback(conversion.end)
-            await conversion.opened()
+            try:
+                with reopenable(source, self._directory) as path:
+                    conversion = await Conversion.start(source, target, path)
+                    held.push_async_callback(conversion.end)
+                    await conversion.opened()
+            except OSError as error:
+                raise failed(str(error)) from error
         return conversion

@@ -25,16 +25,20 @@ class Conversion:
         self._process = process
 
     @classmethod
-    async def start(cls, source: int, target: int) -> Conversion:
-        """Start it on the descriptors of a backend's file and of a file or pipe to write."""
+    async def start(cls, source: int, target: int, path: str) -> Conversion:
+        """Start it on the descriptors of a backend's file and of a file or pipe to write.
+
+        Args:
+            path: opens `source` in the new process; LMDB takes no descriptor.
+        """
         try:
             process = await asyncio.create_subprocess_exec(
                 sys.executable,
                 "-P",  # import only from where this process does, not from the current directory
                 "-m",
                 "kvstore.snapshot.convert",
-                f"/dev/fd/{source}",
-                f"/dev/fd/{target}",
+                path,
+                str(target),
                 pass_fds=(source, target),
                 env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
                 stdin=asyncio.subprocess.DEVNULL,

@@ -10,10 +10,10 @@ import gc
 import json
 import resource
 import sys
-from pathlib import Path
 from typing import Any
 
 from kvstore.server.command_line import shown_arguments
+from kvstore.system import procfs
 from raft import Raft, Role
 
 _STATES = {
@@ -37,9 +37,9 @@ def debug_vars(raft: Raft) -> bytes:
 
 
 def _memory() -> dict[str, int]:
-    pages = int(Path("/proc/self/statm").read_text().split()[0])
+    usage = procfs.usage()
     collections = sum(generation["collections"] for generation in gc.get_stats())
-    return {"Sys": pages * resource.getpagesize(), "NumGC": collections}
+    return ({"Sys": usage.virtual_bytes} if usage else {}) | {"NumGC": collections}
 
 
 def _raft_status(raft: Raft) -> dict[str, Any]:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.config.config import Config
-from kvstore.descriptors import client_connections
+from kvstore.descriptors import client_connections, reserved_connections
 from kvstore.front.access import AccessControl
 from kvstore.front.exchange import Exchange, error, respond
 from kvstore.front.http import HttpRouter, health_routes, metrics_routes, status_routes
@@ -119,7 +119,9 @@ def client_listeners(config: Config, sites: Sites, turn: Turn) -> list[Listener]
 
 def metrics_listeners(config: Config, sites: Sites, turn: Turn) -> list[Listener]:
     """Bind the metrics ports. Raises OSError naming the address that cannot be bound."""
-    service = Service(sites.metrics, http1=True, max_connections=METRICS_CONNECTIONS)
+    service = Service(
+        sites.metrics, http1=True, max_connections=reserved_connections(METRICS_CONNECTIONS)
+    )
     return _listeners(config.listen_metrics_urls, service, config, turn)
 
 

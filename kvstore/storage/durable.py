@@ -1,42 +1,25 @@
 """File-system calls that make a file or a directory entry survive a power cut.
 
 Only calls that the log and the snapshot files share belong here. Each function raises `OSError`,
-and the caller says what it was doing. Where the system allows it, data syncs omit access times
-(`fdatasync`). Where `fsync` alone does not flush the drive's cache (macOS), they request that too.
+and the caller says what it was doing.
 """
 
 from __future__ import annotations
 
 import errno
 import os
-import sys
 from contextlib import suppress
 
-if sys.platform == "darwin":  # pragma: no cover
-    import fcntl
+from kvstore.system.files import preallocate, sync_data, sync_directory
 
-    def sync_data(fd: int) -> None:
-        """Make the file's data durable. On macOS, fsync stops at the drive's cache."""
-        fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
-
-    def preallocate(fd: int, size: int) -> None:
-        """Make the file `size` bytes of zeros; macOS has no posix_fallocate."""
-        os.ftruncate(fd, size)
-
-else:
-
-    def sync_data(fd: int) -> None:
-        """Make the file's data durable, and its size if that has changed."""
-        os.fdatasync(fd)
-
-    def preallocate(fd: int, size: int) -> None:
-        """Make the file `size` bytes of zeros whose blocks are reserved on the disk."""
-        try:
-            os.posix_fallocate(fd, 0, size)
-        except OSError as error:
-            if error.errno != errno.EOPNOTSUPP:
-                raise
-            os.ftruncate(fd, size)  # unlike glibc, musl does not emulate the call
+__all__ = [
+    "make_directory",
+    "preallocate",
+    "replace_durably",
+    "sync_data",
+    "sync_directory",
+    "write_all",
+]
 
 
 def write_all(fd: int, data: bytes, offset: int) -> None:
@@ -46,15 +29,6 @@ def write_all(fd: int, data: bytes, offset: int) -> None:
         if not written:
             raise OSError(errno.EIO, "nothing was written")
         data, offset = data[written:], offset + written
-
-
-def sync_directory(path: str) -> None:
-    """Make created, renamed and removed entries of a directory durable."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
 
 
 def make_directory(path: str) -> None:

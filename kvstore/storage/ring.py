@@ -16,9 +16,10 @@ import mmap
 import os
 import select
 import struct
-import sys
 from collections.abc import Sequence
 from typing import Final
+
+from kvstore.system.procfs import may_try_io_uring
 
 _SETUP, _ENTER = 425, 426
 """Numbers of the system calls."""
@@ -147,18 +148,9 @@ class Ring:
         os.close(self._fd)
 
 
-def _filtered() -> bool:
-    """Return whether a seccomp filter is active. It may kill the process for a mere attempt."""
-    with open("/proc/self/status", "rb") as status:
-        return any(line.split() == [b"Seccomp:", b"2"] for line in status)
-
-
 def open_ring(capacity: int) -> Ring | None:
     """Return a `Ring`, or None if the system does not give this process one."""
-    # Other processors need memory barriers to read the ring, and Python has none.
-    if sys.platform != "linux" or os.uname().machine != "x86_64":
-        return None
     try:
-        return None if _filtered() else Ring(capacity)
+        return Ring(capacity) if may_try_io_uring() else None
     except OSError:
         return None

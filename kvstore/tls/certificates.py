@@ -22,6 +22,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from kvstore.system.files import sync_directory, sync_file
+
 AUTHORITY_YEARS: Final = 10
 EXPIRES_SOON: Final = timedelta(days=30)
 """Time before its end from which a certificate should be renewed."""
@@ -174,7 +176,7 @@ def make_private_directory(path: Path) -> None:
     if not path.is_dir():
         make_private_directory(path.absolute().parent)
         path.mkdir(mode=0o700)
-        _sync_directory(path.absolute().parent)
+        sync_directory(path.absolute().parent)
 
 
 def _name(kind: x509.ObjectIdentifier, text: str) -> x509.Name:
@@ -255,16 +257,8 @@ def _write(path: Path, content: bytes, mode: int) -> None:
         with open(descriptor, "wb") as file:
             file.write(content)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         part.replace(path)
     finally:
         part.unlink(missing_ok=True)
-    _sync_directory(path.parent)
-
-
-def _sync_directory(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    sync_directory(path.parent)

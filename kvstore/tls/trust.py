@@ -13,13 +13,13 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import os
 import ssl
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, Final
 
+from kvstore.system.files import readable_once
 from kvstore.tls import der, reasons
 from kvstore.tls.chain import Anchors, issuers_of, verify_chain
 from kvstore.tls.der import Certificate
@@ -176,14 +176,9 @@ class Trust:
         if certificate:
             usages = der.encode(der.SEQUENCE, der.encode(der.OID, bytes.fromhex(usage)))
             body = base64.encodebytes(certificate + der.encode(der.SEQUENCE, usages))
-            # OpenSSL reads trust settings only from a path. A pipe needs no writable directory.
-            source, sink = os.pipe()
-            os.set_blocking(sink, False)
-            with open(source, "rb"):
-                with open(sink, "wb") as pipe:
-                    pipe.write(b"-----BEGIN TRUSTED CERTIFICATE-----\n" + body)
-                    pipe.write(b"-----END TRUSTED CERTIFICATE-----\n")
-                context.load_verify_locations(f"/dev/fd/{source}")
+            pem = b"-----BEGIN TRUSTED CERTIFICATE-----\n%s-----END TRUSTED CERTIFICATE-----\n"
+            with readable_once(pem % body) as path:  # OpenSSL reads trust settings only from a path
+                context.load_verify_locations(path)
         return context
 
 

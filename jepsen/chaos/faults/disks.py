@@ -30,6 +30,8 @@ from jepsen.chaos.faults.maintenance import Call
 from jepsen.power import disk
 from jepsen.verdict import Finding
 from kvstore.pb import rpc_pb2
+from kvstore.system import needs_linux, procfs
+from kvstore.system.files import preallocate, sync_data
 from kvstore.testing import Cluster, NotInTime, wait_until
 
 SYNC_DELAY_S = (0.02, 0.5)
@@ -122,11 +124,12 @@ class SlowDisk(Fault):
     def _write(self, path: Path) -> None:
         noise = bytes(NOISE_BYTES)
         with contextlib.suppress(OSError):  # a full disk is not a slow one
-            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_DSYNC, 0o600)
+            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT, 0o600)
             try:
                 while not self._stop.is_set():
                     for place in range(NOISE_PLACES):
                         os.pwrite(descriptor, noise, place * NOISE_BYTES)
+                        sync_data(descriptor)
                         if self._stop.is_set():
                             break
             finally:
@@ -180,10 +183,10 @@ class _Syncs:
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
         )
-        status = Path(f"/proc/{member.process.pid}/status")
+        pid = member.process.pid
 
         def attached() -> bool:  # or it has already ended at its first sync
-            return not member.running or "TracerPid:\t0\n" not in _read(status)
+            return not member.running or procfs.is_traced(pid)
 
         try:
             wait_until(attached, _ATTACH_S, "strace is attached")
@@ -227,6 +230,8 @@ class SlowSync(Fault):
 
     @classmethod
     def available(cls, cluster: Cluster) -> str:
+        if why := needs_linux("changing a member's syncs"):
+            return why
         why = shim.missing(cluster)
         return f"{why}, and there is no strace" if why and not shutil.which("strace") else ""
 
@@ -349,7 +354,7 @@ def _fill(path: Path) -> int:
     with path.open("wb") as file:
         while step >= 512:
             try:
-                os.posix_fallocate(file.fileno(), size, step)
+                preallocate(file.fileno(), size + step)
                 size += step
             except OSError as error:
                 if error.errno != errno.ENOSPC:

@@ -15,10 +15,12 @@ import time
 from pathlib import Path
 from typing import Final
 
+from kvstore.system import needs_linux, procfs
 from kvstore.testing import Cluster, Member
 
 _SOURCE: Final = Path(__file__).with_name("shim.c")
 _LIBRARY: Final = "chaos-shim.so"
+_WHAT: Final = "preloading a library"
 _VARIABLE: Final = "CHAOS_PAGE"
 
 
@@ -36,7 +38,7 @@ class _Page(ctypes.Structure):
 
 def install(cluster: Cluster) -> None:
     """Make all members start with the library if there is a C compiler. May be called again."""
-    compiler = shutil.which("cc")
+    compiler = None if needs_linux(_WHAT) else shutil.which("cc")
     if compiler is None or any(_VARIABLE in m.environment for m in cluster.members):
         return
     folder = cluster.members[0].log_path.parent
@@ -53,10 +55,12 @@ def install(cluster: Cluster) -> None:
 
 def missing(cluster: Cluster) -> str:
     """Return why the running members lack the library, "" if they have it."""
+    if why := needs_linux(_WHAT):
+        return why
     if shutil.which("cc") is None:
         return "there is no C compiler (cc)"
     process = cluster.members[0].process
-    if process is None or _LIBRARY not in Path(f"/proc/{process.pid}/maps").read_text():
+    if process is None or not procfs.has_loaded(process.pid, _LIBRARY):
         return "the program takes no preloaded library"
     return ""
 

@@ -1,0 +1,139 @@
+"""Syncs, preallocation and paths for open files. All functions raise `OSError`."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import struct
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+_UNSUPPORTED: Final = frozenset((errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY))
+"""How file systems refuse an operation that they lack. On macOS the first two differ."""
+
+# From macOS's <sys/fcntl.h>; Python does not export them.
+_F_PREALLOCATE, _F_ALLOCATEALL, _F_PEOFPOSMODE = 42, 4, 3
+_FSTORE: Final = struct.Struct("Iiqqq")
+
+
+def sync_file(fd: int) -> None:
+    """Make a file or directory durable, with its metadata."""
+    if hasattr(fcntl, "F_FULLFSYNC"):  # on macOS, fsync stops at the drive's cache
+        with _if_supported():
+            fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
+            return
+    os.fsync(fd)
+
+
+def sync_data(fd: int) -> None:
+    """Make a file's data durable, and its size if that has changed."""
+    if hasattr(os, "fdatasync") and not hasattr(fcntl, "F_FULLFSYNC"):
+        os.fdatasync(fd)
+    else:
+        sync_file(fd)
+
+
+def sync_directory(path: str | os.PathLike[str]) -> None:
+    """Make created, renamed and removed entries of a directory durable."""
+    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        sync_file(fd)
+    finally:
+        os.close(fd)
+
+
+def preallocate(fd: int, size: int) -> None:
+    """Extend a file with zeros to `size` bytes, and reserve them if its file system can."""
+    with _if_supported():  # unlike glibc, musl does not emulate posix_fallocate
+        if hasattr(os, "posix_fallocate"):
+            os.posix_fallocate(fd, 0, size)
+        elif hasattr(fcntl, "F_FULLFSYNC") and (more := size - os.fstat(fd).st_size) > 0:
+            request = _FSTORE.pack(_F_ALLOCATEALL, _F_PEOFPOSMODE, 0, more, 0)
+            fcntl.fcntl(fd, _F_PREALLOCATE, request)
+    if os.fstat(fd).st_size < size:
+        os.ftruncate(fd, size)
+
+
+def write_parts(fd: int, parts: Sequence[bytes], offset: int) -> int:
+    """Write buffers at an offset with one call; return the number of bytes written."""
+    if hasattr(os, "pwritev"):  # missing in Pythons built for macOS 10
+        return os.pwritev(fd, parts, offset)
+    return os.pwrite(fd, b"".join(parts), offset)
+
+
+def descriptor_path(fd: int) -> str | None:
+    """Return a path that opens a descriptor's file; None on Linux without /proc.
+
+    On macOS, the new descriptor shares its offset with `fd`.
+    """
+    path = f"/dev/fd/{fd}"
+    return path if os.path.exists(path) else None
+
+
+@contextmanager
+def reopenable(fd: int, directory: Path) -> Iterator[str]:
+    """Yield a path by which a child that inherits `fd` can open the file while the context is open.
+
+    The fallback is the file's name in `directory`. If another file takes that name meanwhile,
+    leaving the context raises.
+    """
+    if path := descriptor_path(fd):
+        yield path
+        return
+
+    def is_same(name: Path) -> bool:
+        with suppress(FileNotFoundError):
+            return os.path.samestat(name.stat(), os.fstat(fd))
+        return False
+
+    name = next(filter(is_same, directory.iterdir()), None)
+    if name is not None:
+        yield str(name)
+    if name is None or not is_same(name):
+        raise FileNotFoundError(f"the open file is no longer in {directory}")
+
+
+@contextmanager
+def readable_once(content: bytes) -> Iterator[str]:
+    """Yield a path for a library that reads only from paths.
+
+    It names a pipe where possible, because that needs no writable directory.
+    """
+    source, sink = os.pipe()
+    with open(source, "rb"):
+        with open(sink, "wb", buffering=0) as pipe:
+            os.set_blocking(sink, False)
+            complete = pipe.write(content) == len(content)
+        if complete and (path := descriptor_path(source)):
+            yield path
+            return
+    with temporary_file(content) as path:
+        yield path
+
+
+@contextmanager
+def temporary_file(content: bytes) -> Iterator[str]:
+    """Yield the path of a private file, which is in memory where possible."""
+    with tempfile.NamedTemporaryFile(dir=memory_directory()) as file:
+        file.write(content)
+        file.flush()
+        yield file.name
+
+
+def memory_directory() -> str | None:
+    """Return a writable directory whose files stay in memory, if there is one."""
+    return "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+
+
+@contextmanager
+def _if_supported() -> Iterator[None]:
+    """Ignore a refusal, but not a failure: a second sync may succeed although data was lost."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in _UNSUPPORTED:
+            raise

@@ -1,0 +1,49 @@
+"""Functions of the C library that Python does not wrap."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import re
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
+_MCL_CURRENT, _MCL_FUTURE, _MCL_ONFAULT = 1, 2, 4
+"""Linux's values, on all architectures for which our dependencies have wheels."""
+
+_LMDB_SEMAPHORE: Final = re.compile(rb"/MDB[rw][!-~]{10}(?=\0)")
+
+_libc: Final = ctypes.CDLL(None, use_errno=True)
+
+
+def set_malloc_thresholds(trim_bytes: int, mmap_bytes: int) -> bool:
+    """Set them as in mallopt(3). Returns False unless the library is glibc."""
+    return hasattr(_libc, "mallopt") and bool(
+        _libc.mallopt(_M_TRIM_THRESHOLD, trim_bytes)
+        and _libc.mallopt(_M_MMAP_THRESHOLD, mmap_bytes)
+    )
+
+
+def lock_touched_pages() -> bool:
+    """Keep each page in RAM once it is touched. Returns False except on Linux; raises OSError."""
+    if sys.platform != "linux":
+        return False
+    if _libc.mlockall(_MCL_CURRENT | _MCL_FUTURE | _MCL_ONFAULT):
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return True
+
+
+def remove_lmdb_semaphores(data_dir: Path) -> None:
+    """Remove the named semaphores of a member that is not running.
+
+    On macOS, LMDB locks with two of them and writes their names into its lock file. A killed member
+    leaves them until it restarts or the machine does, and their number is limited.
+    """
+    with suppress(OSError):
+        for lock in data_dir.glob("member/snap/*-lock"):
+            for name in _LMDB_SEMAPHORE.findall(lock.read_bytes()):
+                _libc.sem_unlink(name)

@@ -1,0 +1,129 @@
+"""What Linux's /proc tells about processes. Without it, every answer is empty or negative."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import sys
+from collections.abc import Iterable
+from typing import NamedTuple
+
+# Positions in /proc/PID/stat after the command's closing parenthesis.
+_PARENT, _START_TICKS, _VIRTUAL_BYTES, _RESIDENT_PAGES = 1, 19, 20, 21
+
+
+class Usage(NamedTuple):
+    """Resources of this process. `started_s` is a Unix time."""
+
+    open_files: int
+    virtual_bytes: int
+    resident_bytes: int
+    started_s: float
+
+
+def mounted() -> bool:
+    """Return whether this is Linux with /proc."""
+    return sys.platform == "linux" and bool(_read("self/stat"))
+
+
+def usage() -> Usage | None:
+    """Return what this process uses."""
+    fields = _stat("self")
+    if not fields:
+        return None
+    boot_s = int(_field("stat", "btime") or 0)
+    return Usage(
+        len(_list("self/fd")),
+        int(fields[_VIRTUAL_BYTES]),
+        int(fields[_RESIDENT_PAGES]) * os.sysconf("SC_PAGE_SIZE"),
+        boot_s + int(fields[_START_TICKS]) / os.sysconf("SC_CLK_TCK"),
+    )
+
+
+def network_bytes() -> tuple[int, int]:
+    """Return the bytes received and sent in this network namespace, by all its processes."""
+    lines = _read("self/net/netstat").splitlines()
+    rows = [line.split() for line in lines if line.startswith("IpExt:")]
+    found: dict[str, str] = dict(zip(*rows, strict=False))
+    return int(found.get("InOctets", 0)), int(found.get("OutOctets", 0))
+
+
+def may_try_io_uring() -> bool:
+    """Return whether it is safe to ask for a ring.
+
+    A seccomp filter may kill the process for the attempt. Processors other than x86-64 need memory
+    barriers to read the ring, and Python has none.
+    """
+    return mounted() and os.uname().machine == "x86_64" and _field("self/status", "Seccomp:") != "2"
+
+
+def is_traced(pid: int) -> bool:
+    """Return whether a tracer is attached to a process."""
+    return _field(f"{pid}/status", "TracerPid:") not in ("", "0")
+
+
+def has_loaded(pid: int, library: str) -> bool:
+    """Return whether a process has mapped a library of this name."""
+    return library in _read(f"{pid}/maps")
+
+
+def lists_sockets() -> bool:
+    """Return whether `socket_owners` can find anything."""
+    try:
+        with open("/proc/net/tcp", "rb"):
+            return mounted()
+    except OSError:
+        return False
+
+
+def socket_owners(pids: Iterable[int]) -> dict[tuple[str, int], int]:
+    """Map the local addresses of IPv4 TCP sockets to those of `pids` that own them.
+
+    A process also owns the sockets of its descendants, because it may be a wrapper script.
+    """
+    roots = set(pids)
+    children: dict[int, list[int]] = {}
+    for name in filter(str.isdigit, _list("")):
+        if int(name) not in roots and (fields := _stat(name)):
+            children.setdefault(int(fields[_PARENT]), []).append(int(name))
+    owners: dict[str, int] = {}
+    for root in roots:
+        family = [root]
+        while family:
+            pid = family.pop()
+            family += children.pop(pid, ())
+            for name in _list(f"{pid}/fd"):
+                with contextlib.suppress(OSError):
+                    owners[os.readlink(f"/proc/{pid}/fd/{name}")] = root
+    found = {}
+    for line in _read("net/tcp").splitlines()[1:]:
+        fields = line.split()
+        if owner := owners.get(f"socket:[{fields[9]}]"):
+            host, _, port = fields[1].partition(":")
+            found[socket.inet_ntoa(bytes.fromhex(host)[::-1]), int(port, 16)] = owner
+    return found
+
+
+def _stat(process: str) -> list[str]:
+    return _read(f"{process}/stat").rpartition(")")[2].split()
+
+
+def _field(path: str, name: str) -> str:
+    """Return the word after `name` at the start of a line."""
+    return next((line.split()[1] for line in _read(path).splitlines() if line.startswith(name)), "")
+
+
+def _read(path: str) -> str:
+    try:
+        with open(f"/proc/{path}", errors="replace") as file:
+            return file.read()
+    except OSError:
+        return ""
+
+
+def _list(path: str) -> list[str]:
+    try:
+        return os.listdir(f"/proc/{path}")
+    except OSError:
+        return []

@@ -1,0 +1,44 @@
+"""Options of TCP sockets. An option that the system lacks is skipped."""
+
+from __future__ import annotations
+
+import errno
+import math
+import socket
+import struct
+from typing import Final
+
+_MAX_PROBE_S: Final = 32_767
+_MAX_USER_TIMEOUT_MS: Final = 2**31 - 1
+"""The largest values that Linux accepts."""
+
+
+def set_keepalive(sock: socket.socket, idle_s: float, interval_s: float, probes: int) -> None:
+    """Probe a connection after `idle_s` (0: never), and end it after unanswered probes."""
+    _set(sock, socket.SOL_SOCKET, "SO_KEEPALIVE", int(idle_s > 0))
+    if idle_s > 0:
+        idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # macOS
+        for name, seconds in ((idle, idle_s), ("TCP_KEEPINTVL", interval_s)):
+            _set(sock, socket.IPPROTO_TCP, name, max(1, math.ceil(min(seconds, _MAX_PROBE_S))))
+        _set(sock, socket.IPPROTO_TCP, "TCP_KEEPCNT", probes)
+
+
+def set_user_timeout(sock: socket.socket, seconds: float) -> None:
+    """End a connection whose data stays unacknowledged. Only Linux can; see `peer.probe`."""
+    if milliseconds := math.ceil(min(seconds * 1000, _MAX_USER_TIMEOUT_MS)):
+        _set(sock, socket.IPPROTO_TCP, "TCP_USER_TIMEOUT", milliseconds)
+
+
+def reset_on_close(sock: socket.socket) -> None:
+    """Make closing the socket send RST instead of FIN."""
+    _set(sock, socket.SOL_SOCKET, "SO_LINGER", struct.pack("ii", 1, 0))
+
+
+def _set(sock: socket.socket, level: int, name: str, value: int | bytes) -> None:
+    if hasattr(socket, name):
+        try:
+            sock.setsockopt(level, getattr(socket, name), value)
+        except OSError as error:
+            # macOS refuses all options once the other end has reset the connection.
+            if error.errno not in (errno.EINVAL, errno.ECONNRESET):
+                raise
