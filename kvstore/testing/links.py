@@ -2,8 +2,11 @@
 
 A proxy stands in front of each member's peer (or client) port, and the member advertises the
 proxy's address. So every connection passes through one proxy, and its bytes in each direction
-belong to one directed *link* (from, to), whoever dialed. The proxy finds out who dialed by looking
-up the socket's owner in ``/proc``, so this works for any server program that was started here.
+belong to one directed *link* (from, to), whoever dialed.
+
+A member names itself in its first bytes (`greeting`). For anonymous or encrypted connections, the
+proxy asks the kernel who owns the socket (`owners`). Where the kernel does not tell, as on macOS,
+the proxy decrypts with the members' own keys, and anonymous requests count as `OUTSIDE`.
 
 A cut link holds its bytes back. They arrive once the link is healed, as TCP would deliver them
 after a partition. New connections are accepted and hang. The trade-off: a proxy sees streams, so it
@@ -18,26 +21,30 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-import socket
-import struct
+import ssl
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
+from kvstore.system.limits import OPEN_MAX, raise_open_files
+from kvstore.system.tcp import reset_on_close
+from kvstore.testing.greeting import Greeting
 from kvstore.testing.owners import OUTSIDE, Owners
+from kvstore.testing.peer_flags import PeerFlags, client_context
 
 __all__ = ["CLIENTS", "OUTSIDE", "Link", "Links"]
 
 T = TypeVar("T")
+_Chunks = asyncio.Queue[tuple[float, bytes]]
+"""Bytes in flight, each with the time at which it is due. An empty chunk ends the stream."""
 
 CHUNK_BYTES: Final = 64 * 1024
 QUEUE_BYTES: Final = 1024 * 1024
 """Bytes that may wait in one direction of a connection before its sender must wait."""
+_QUEUE_CHUNKS: Final = QUEUE_BYTES // CHUNK_BYTES
 STALL_S: Final = 0.25
 """Stall caused by a lost chunk, seconds: about TCP's shortest retransmission timeout."""
-
-_NO_LINGER: Final = struct.pack("ii", 1, 0)
 
 CLIENTS: Final = -2
 """The other end dialed the proxy that stands in front of a member's client port."""
@@ -76,6 +83,8 @@ class Links:
 
     def __init__(self, seed: int = 0) -> None:
         """Args: seed: for the jitter and the stalls."""
+        raise_open_files(OPEN_MAX)  # each connection takes two
+        self._flags: dict[int, PeerFlags] = {}
         self._links: dict[tuple[int, int], Link] = {}
         self._owners = Owners()
         self._random = random.Random(seed)
@@ -113,17 +122,15 @@ class Links:
             # The task is cancelled at the end; asyncio would print a traceback if it ended as
             # cancelled.
             with contextlib.suppress(asyncio.CancelledError):
-                try:
-                    who = dialer
-                    if who is None:
-                        who = await self._owners.find(writer.get_extra_info("peername"))
-                    await self._serve(reader, writer, target, (who, member))
-                finally:
-                    writer.transport.abort()
+                await self._serve(reader, writer, target, member, dialer)
 
         server = await asyncio.start_server(serve, *address, limit=CHUNK_BYTES)
         self._servers.append(server)
         return int(server.sockets[0].getsockname()[1])
+
+    def set_command(self, member: int, command: Sequence[str]) -> None:
+        """Set a member's command line before it starts, so that it is recognised on any system."""
+        self._flags = {**self._flags, member: PeerFlags(command)}  # the proxies may be iterating
 
     def set_pid(self, member: int, pid: int) -> None:
         """Set a member's current process, so that its connections are recognised as its own."""
@@ -208,12 +215,16 @@ class Links:
     def _connections_of(self, member: int) -> list[_Connection]:
         return [c for c in self._connections if member in (c.dialer, c.member)]
 
+    def cuts(self) -> set[tuple[int, int]]:
+        """Return the directed links that are cut."""
+        return {pair for pair, link in self._links.copy().items() if link.cut}
+
     def held(self) -> Mapping[tuple[int, int], int]:
         """Return the bytes that each directed link has held back or delayed so far."""
         return {pair: link.held for pair, link in self._links.items() if link.held}
 
     def _link(self, from_: int, to: int) -> Link:
-        return self._links.setdefault((from_, to), Link())
+        return self._links.get((from_, to)) or self._links.setdefault((from_, to), Link())
 
     # Connections.
 
@@ -222,55 +233,113 @@ class Links:
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
         target: tuple[str, int],
-        ends: tuple[int, int],
+        member: int,
+        dialer: int | None,
     ) -> None:
-        dialer, member = ends
-        connection = _Connection(dialer, member, writer)
+        connection = _Connection(OUTSIDE if dialer is None else dialer, member, writer)
         self._connections.add(connection)
         try:
-            there = self._link(dialer, member)
-            while there.cut:  # as if the SYN were lost
-                there._open.clear()
-                await there._open.wait()
-            far_reader, far_writer = await asyncio.open_connection(*target, limit=CHUNK_BYTES)
-            connection.far = far_writer
+            first = await self._identify(reader, connection) if dialer is None else b""
+            there, back = _Chunks(_QUEUE_CHUNKS), _Chunks(_QUEUE_CHUNKS)
             async with asyncio.TaskGroup() as pumps:
-                back = self._link(member, dialer)
-                pumps.create_task(self._pump(reader, far_writer, there, connection))
-                pumps.create_task(self._pump(far_reader, writer, back, connection))
+                pumps.create_task(self._receive(reader, there, connection, first, forward=True))
+                while (link := self._direction(connection, forward=True)).cut:  # a lost SYN
+                    link._open.clear()
+                    await link._open.wait()
+                far_reader, connection.far = await asyncio.open_connection(
+                    *target, limit=CHUNK_BYTES, ssl=connection.tls
+                )
+                pumps.create_task(self._receive(far_reader, back, connection, b"", forward=False))
+                pumps.create_task(self._send(back, writer, connection, forward=False))
+                await self._send(there, connection.far, connection, forward=True)
         except* OSError:
             pass  # one end has gone, and the connection with it
         finally:
             connection.abort()
             self._connections.discard(connection)
 
-    async def _pump(
+    async def _identify(self, reader: asyncio.StreamReader, connection: _Connection) -> bytes:
+        """Find out who dialed; return the bytes that were read for that."""
+        first, flags = b"", self._flags.get(connection.member)
+        address = connection.near.get_extra_info("peername")
+        if flags is not None and not (flags.secure and self._owners.available):
+            if flags.secure:
+                await self._decrypt(connection, flags)
+            connection.greeting = Greeting()
+            first = await reader.read(CHUNK_BYTES)
+            self._recognise(connection, first)
+        if connection.dialer == OUTSIDE:
+            connection.dialer = await self._owners.find(address)
+        return first
+
+    async def _decrypt(self, connection: _Connection, flags: PeerFlags) -> None:
+        """Accept TLS in place of the member. Nothing may have been read from the connection."""
+        await connection.near.start_tls(flags.server_context())
+        session = connection.near.get_extra_info("ssl_object")
+        certificate = session and session.getpeercert(binary_form=True)
+        holders = (
+            each for each in self._flags.values() if certificate and each.presents(certificate)
+        )
+        connection.tls = client_context(next(holders, None))
+
+    def _recognise(self, connection: _Connection, chunk: bytes) -> None:
+        if connection.dialer == OUTSIDE and connection.greeting is not None:
+            urls = connection.greeting.feed(chunk)
+            named = (
+                member for member, flags in self._flags.items() if flags.urls.intersection(urls)
+            )
+            connection.dialer = next(named, OUTSIDE)
+
+    def _direction(self, connection: _Connection, *, forward: bool) -> Link:
+        """Return the link from the dialer, or to it. It changes when the dialer names itself."""
+        if forward:
+            return self._link(connection.dialer, connection.member)
+        return self._link(connection.member, connection.dialer)
+
+    async def _receive(
         self,
         reader: asyncio.StreamReader,
-        writer: asyncio.StreamWriter,
-        link: Link,
+        waiting: _Chunks,
         connection: _Connection,
+        first: bytes,
+        *,
+        forward: bool,
     ) -> None:
-        """Carry bytes in one direction until the sender ends the stream."""
-        waiting: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(QUEUE_BYTES // CHUNK_BYTES)
+        """Queue the bytes of one direction until the sender ends the stream."""
         loop = asyncio.get_running_loop()
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._send(waiting, writer, link, connection))
-            while chunk := await _read(reader, connection):
-                due = loop.time() + link.delay_s + link.jitter_s * self._random.random()
-                await waiting.put((due, chunk))
-            await waiting.put((loop.time() + link.delay_s, b""))
+        while True:
+            chunk = first or await _read(reader, connection)
+            if forward and not first:
+                self._recognise(connection, chunk)
+            first, link = b"", self._direction(connection, forward=forward)
+            if forward and not chunk and self._gave_up(connection):
+                # Otherwise the attempts of a long partition would use up all descriptors.
+                raise ConnectionAbortedError
+            due = loop.time() + link.delay_s + link.jitter_s * self._random.random()
+            await waiting.put((due, chunk))
+            if not chunk:
+                return
+
+    def _gave_up(self, connection: _Connection) -> bool:
+        """Return whether the end of the dialer's stream means that it has stopped waiting."""
+        if connection.answered or connection.lost:
+            return False
+        # Members wait with an open stream. Other programs may close theirs and still read.
+        may_be_member = connection.greeting is not None and not self._owners.available
+        return connection.dialer in self._flags or may_be_member
 
     async def _send(
         self,
-        waiting: asyncio.Queue[tuple[float, bytes]],
+        waiting: _Chunks,
         writer: asyncio.StreamWriter,
-        link: Link,
         connection: _Connection,
+        *,
+        forward: bool,
     ) -> None:
         loop = asyncio.get_running_loop()
         while True:
             due, chunk = await waiting.get()
+            link = self._direction(connection, forward=forward)
             if link.loss and self._random.random() < link.loss:
                 due = max(due, loop.time() + STALL_S)
             wait = due - loop.time()
@@ -289,8 +358,13 @@ class Links:
                 continue
             if not chunk:
                 with contextlib.suppress(OSError, RuntimeError):
-                    writer.write_eof()
+                    if connection.tls is None:
+                        writer.write_eof()
+                    else:  # asyncio's TLS cannot close one direction
+                        writer.close()
+                        await writer.wait_closed()
                 return
+            connection.answered |= not forward
             writer.write(chunk)
             await writer.drain()
             if link.bytes_per_s:
@@ -301,7 +375,7 @@ class Links:
 class _Connection:
     """One connection through a proxy: from `dialer` to `member`."""
 
-    __slots__ = ("dialer", "far", "lost", "member", "near")
+    __slots__ = ("answered", "dialer", "far", "greeting", "lost", "member", "near", "tls")
 
     def __init__(self, dialer: int, member: int, near: asyncio.StreamWriter) -> None:
         self.dialer = dialer
@@ -309,13 +383,16 @@ class _Connection:
         self.near = near
         self.far: asyncio.StreamWriter | None = None
         self.lost = False
+        self.answered = False
+        self.greeting: Greeting | None = None
+        self.tls: ssl.SSLContext | None = None
+        """For dialing the member, if the proxy decrypts this connection."""
 
     def reset(self) -> None:
         """End it with RST instead of FIN."""
         for writer in (self.near, self.far):
-            if writer is not None:
-                raw = writer.get_extra_info("socket")
-                raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
+            if writer is not None and not writer.is_closing():
+                reset_on_close(writer.get_extra_info("socket"))
         self.abort()
 
     def abort(self) -> None:

@@ -28,6 +28,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from kvstore.system import needs_linux
 from kvstore.testing.links import CLIENTS, Link
 from kvstore.testing.network import Ability
 from kvstore.testing.processes import NotInTime, Place, wait_until
@@ -82,6 +83,8 @@ class NamespaceError(RuntimeError):
 
 def missing() -> str:
     """Return why such a network is impossible here and how to get it; "" if it is possible."""
+    if why := needs_linux("a network namespace"):
+        return why
     if os.geteuid() != 0:
         return "network namespaces need root (sudo)"
     for program, package in _PROGRAMS.items():
@@ -113,6 +116,8 @@ class Namespaces:
 
     def __init__(self) -> None:
         """Create the bridge. Raises NamespaceError, also if there is a network already."""
+        if why := needs_linux("a network namespace"):
+            raise NamespaceError(why)
         if [name for _, name in socket.if_nameindex()] != ["lo"]:
             raise NamespaceError("not in a network namespace of its own; see unshare.enter")
         self._links: dict[tuple[int, int], Link] = {}
@@ -191,6 +196,11 @@ class Namespaces:
     def heal(self) -> None:
         """Stop all losses on links. Connections that were made half-open stay half-open."""
         self.change(list(self._links), Link.heal)
+
+    def cuts(self) -> set[tuple[int, int]]:
+        """Return the directed links that are cut."""
+        with self._lock:
+            return {pair for pair, link in self._links.items() if link.cut}
 
     def held(self) -> Mapping[tuple[int, int], int]:
         """Return the bytes of packets that each directed link has dropped so far."""

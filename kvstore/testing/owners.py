@@ -7,12 +7,10 @@ all members dial each other again and again, so one reading answers everybody wh
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import os
-import socket
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Final
+
+from kvstore.system import procfs
 
 Address = tuple[str, int]
 
@@ -29,6 +27,8 @@ class Owners:
     """See the module docstring. All methods belong to one event loop."""
 
     def __init__(self) -> None:
+        self.available = procfs.lists_sockets()
+        """Whether this system shows the tables."""
         self.pids: dict[int, int] = {}
         """Member -> its current process."""
         self.readings = 0
@@ -43,6 +43,8 @@ class Owners:
         The kernel's table is read in pieces, and a line may be missed while others come and go: the
         search is repeated.
         """
+        if not self.available:
+            return OUTSIDE
         deadline = asyncio.get_running_loop().time() + SEARCH_S
         tries = 0
         while self.pids and (tries < LEAST_TRIES or asyncio.get_running_loop().time() < deadline):
@@ -69,27 +71,5 @@ def members_of_sockets(pids: Mapping[int, int]) -> dict[Address, int]:
     Args:
         pids: member -> process.
     """
-    members: dict[str, int] = {}
-    for member, pid in pids.items():
-        for inode in _sockets(pid):
-            members[inode] = member
-    found: dict[Address, int] = {}
-    for line in Path("/proc/net/tcp").read_text().splitlines()[1:]:
-        fields = line.split()
-        member_or_none = members.get(fields[9])
-        if member_or_none is not None:
-            host, _, port = fields[1].partition(":")
-            found[socket.inet_ntoa(bytes.fromhex(host)[::-1]), int(port, 16)] = member_or_none
-    return found
-
-
-def _sockets(pid: int) -> list[str]:
-    """Return the inodes of a process's sockets."""
-    folder, inodes = f"/proc/{pid}/fd", []
-    with contextlib.suppress(OSError):
-        for name in os.listdir(folder):
-            with contextlib.suppress(OSError):
-                target = os.readlink(f"{folder}/{name}")
-                if target.startswith("socket:["):
-                    inodes.append(target[8:-1])
-    return inodes
+    members = {pid: member for member, pid in pids.items()}
+    return {address: members[pid] for address, pid in procfs.socket_owners(members).items()}

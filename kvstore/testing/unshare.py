@@ -16,6 +16,8 @@ from concurrent.futures import ThreadPoolExecutor
 from types import FrameType
 from typing import Final, NoReturn
 
+from kvstore.system import needs_linux
+
 _CLONE_NEWNS: Final = 0x00020000
 _CLONE_NEWPID: Final = 0x20000000
 _CLONE_NEWNET: Final = 0x40000000
@@ -74,6 +76,8 @@ def _new_network() -> int:
 
 
 def _unshare(flags: int) -> None:
+    if why := needs_linux("a namespace"):
+        raise OSError(why)
     _check(_libc.unshare(flags))  # os.unshare comes with Python 3.12
 
 

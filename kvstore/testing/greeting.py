@@ -1,0 +1,37 @@
+"""Reads from the start of a peer connection which member opened it.
+
+Members announce their own peer URLs: kvstore in its handshake, etcd in a header of each request
+that carries Raft's messages. etcd's other requests (probes, versions, forwarded lease calls) are
+anonymous, and may come first on the same connection.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from kvstore.peer.handshake import take_handshake
+from kvstore.storage.errors import CodecError
+
+_ETCD_HEADER: Final = re.compile(rb"\r\nX-PeerURLs: *([^\r]*)\r\n", re.IGNORECASE)
+_HEADER_BYTES: Final = 4096
+"""Bytes kept between chunks, for a header that spans them."""
+
+
+class Greeting:
+    """The search in one connection."""
+
+    def __init__(self) -> None:
+        self._seen = b""
+
+    def feed(self, chunk: bytes) -> tuple[str, ...]:
+        """Take the dialer's next bytes; return its peer URLs if these bytes complete them."""
+        seen = self._seen + chunk
+        try:
+            taken = take_handshake(seen)
+        except CodecError:
+            header = _ETCD_HEADER.search(seen)
+            self._seen = b"" if header else seen[-_HEADER_BYTES:]
+            return tuple(header[1].decode(errors="replace").split(",")) if header else ()
+        self._seen = b"" if taken else seen
+        return taken[0].urls if taken else ()
