@@ -128,6 +128,7 @@ class LocalMember:
             cluster = ",".join(f"{member.name}={member.peer_url}" for member in (*others, self))
         return [
             sys.executable,
+            "-P",  # a kvstore.py in the current directory must not hide the package
             "-m",
             "kvstore",
             "server",
