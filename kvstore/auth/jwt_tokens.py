@@ -46,6 +46,7 @@ _KEY_TYPES: Final[dict[str, tuple[type[PrivateKey], type[PublicKey]]]] = {
     **dict.fromkeys(("ES256", "ES384", "ES512"), _EC),
     "EdDSA": _ED25519,
 }
+_CURVES: Final = {"ES256": "secp256r1", "ES384": "secp384r1", "ES512": "secp521r1"}
 _SECRET_METHODS: Final = ("HS256", "HS384", "HS512")
 METHODS: Final = (*_KEY_TYPES, *_SECRET_METHODS)
 """Values of the option sign-method."""
@@ -79,6 +80,7 @@ class JwtTokens:
             self._signing_key = self._verifying_key = private
         else:
             self._signing_key, self._verifying_key = _load_pair(method, private, public)
+            _check_curve(method, self._verifying_key)
         try:
             jwt.get_algorithm_by_name(method).prepare_key(self._verifying_key)
         except jwt.InvalidKeyError as error:
@@ -171,6 +173,15 @@ def _load_pair(method: str, private: bytes, public: bytes) -> tuple[PrivateKey |
     if verifying is not None and _encoded(verifying) != _encoded(derived):
         raise ValueError("auth: public and private keys don't match")
     return signing, derived
+
+
+def _check_curve(method: str, key: PublicKey) -> None:
+    """Raise ValueError for the wrong elliptic curve, which older versions of PyJWT accept."""
+    if isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name != _CURVES[method]:
+        raise ValueError(
+            f"the key does not fit sign-method {method}:"
+            f" its curve is {key.curve.name}, not {_CURVES[method]}"
+        )
 
 
 def _load_private(method: str, pem: bytes) -> PrivateKey:

@@ -21,6 +21,7 @@ DEFAULT_COST: Final = 10
 MAX_PASSWORD_BYTES: Final = 72
 """bcrypt ignores the rest of a longer password."""
 
+_HASH_BYTES: Final = 60
 _NO_HASH: Final = "$2b$%02d$" + "." * 53
 """A hash that no password is known to have."""
 
@@ -67,6 +68,8 @@ def is_right(password: str, hashed: bytes, cost: int = DEFAULT_COST) -> bool:
             tell which users exist.
         cost: the cost of the hashes that this member makes.
     """
+    if 0 < len(hashed) < _HASH_BYTES:
+        return False  # bcrypt 4.0 panics on a truncated hash
     secret = password.encode()[:MAX_PASSWORD_BYTES]  # etcd compares no more, either
     try:
         right = bcrypt.checkpw(secret, hashed or (_NO_HASH % cost).encode())
