@@ -1,13 +1,37 @@
 """Clusters for an application's own tests: start one, break it and heal it in ten lines.
 
-The pytest plugin (`plugin`) provides the fixtures ``etcd`` and ``etcd_cluster``. `Cluster` does the
-same without pytest.
+The pytest plugin (`plugin`) provides fixtures. `Cluster` does the same without pytest. Names are
+imported on first use, because every pytest run in the environment loads this package.
 """
 
-from kvstore.testing.cluster import Cluster
-from kvstore.testing.links import CLIENTS, Link, Links
-from kvstore.testing.processes import Member, MemberEnded, NotInTime, wait_until
-from kvstore.testing.security import User
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+_EXPORTS = {
+    "cluster": ("Cluster",),
+    "links": ("CLIENTS", "Link", "Links"),
+    "processes": ("Member", "MemberEnded", "NotInTime", "wait_until"),
+    "security": ("User",),
+}
+
+if TYPE_CHECKING:
+    from kvstore.testing.cluster import Cluster
+    from kvstore.testing.links import CLIENTS, Link, Links
+    from kvstore.testing.processes import Member, MemberEnded, NotInTime, wait_until
+    from kvstore.testing.security import User
+else:
+
+    def __getattr__(name: str) -> object:
+        if name in _EXPORTS:
+            return import_module(f"{__name__}.{name}")
+        for module, names in _EXPORTS.items():
+            if name in names:
+                return getattr(import_module(f"{__name__}.{module}"), name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+    def __dir__() -> list[str]:
+        return [*globals(), *__all__]
+
 
 __all__ = [
     "CLIENTS",

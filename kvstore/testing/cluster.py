@@ -32,13 +32,15 @@ import grpc
 from kvstore.client import Client, open_channel
 from kvstore.pb import rpc_pb2
 from kvstore.testing import membership, probes
-from kvstore.testing.admin import Admin, retry
+from kvstore.testing.admin import Admin
+from kvstore.testing.clients import Clients
+from kvstore.testing.journal import Journal, names
 from kvstore.testing.layout import Layout
-from kvstore.testing.links import Link
+from kvstore.testing.links import Link, Links
 from kvstore.testing.network import Network
 from kvstore.testing.probes import ASK_S
 from kvstore.testing.processes import PROGRAM, START_S, STOP_S, Member, NotInTime, wait_until
-from kvstore.testing.security import ROOT, User, enable_auth, parse_users
+from kvstore.testing.security import ROOT, User, parse_users
 
 
 class Cluster:
@@ -88,12 +90,11 @@ class Cluster:
         self.flags = tuple(flags)
         self._channels: dict[int, grpc.Channel] = {}
         self.directory = directory
-        self._accounts = parse_users(users or {})
-        self._auth_pending = bool(users)
-        self.root_password = self._accounts[ROOT].password if users else ""
-        self._admin = Admin(self)
-        self._open_clients = contextlib.ExitStack()
+        parsed = parse_users(users or {})
+        self.root_password = parsed[ROOT].password if parsed else ""
+        self._admin = Admin(self, parsed)
         self._layout = layout = Layout(directory, links, client_links, network, tls)
+        self._clients_made = Clients(self, layout.scheme, parsed)
         self.tls = layout.certificates.client if layout.certificates else None
         self.links = layout.links
         self.to_clients = client_links or network == "namespaces"
@@ -103,6 +104,7 @@ class Cluster:
             if self.links is not None:
                 self.links.close()
             raise
+        self._journal = Journal(self.members)
 
     def _member(self, number: int) -> Member:
         return self._layout.member(number, self.flags)
@@ -113,6 +115,11 @@ class Cluster:
             if number not in range(len(self.members)):
                 last = len(self.members) - 1
                 raise ValueError(f"number: there is no member {number}, only 0 to {last}")
+
+    def _begin(self, operation: str, *numbers: int) -> None:
+        """Check the members of an operation, and record it for `report`."""
+        self._require(*numbers)
+        self._journal.record(f"{operation} {names(numbers)}".rstrip())
 
     @property
     def numbers(self) -> list[int]:
@@ -129,7 +136,7 @@ class Cluster:
     @property
     def client_urls(self) -> list[str]:
         """`endpoints` with ``http://`` or ``https://``."""
-        return [f"{self._layout.scheme}://{endpoint}" for endpoint in self.endpoints]
+        return self._clients_made.urls(self.numbers)
 
     def client(self, *numbers: int, **options: Any) -> Client:
         """Return a new client of members (by default all), which is closed with the cluster.
@@ -137,18 +144,8 @@ class Cluster:
         `options` go to `Client`. With users it logs in as root; ``user="app"`` selects another
         one, whose password is filled in, and ``user=""`` none.
         """
-        return self._open_clients.enter_context(Client(**self._client_options(numbers, options)))
-
-    def _client_options(self, numbers: Sequence[int], options: dict[str, Any]) -> dict[str, Any]:
         self._require(*numbers)
-        endpoints = [self.members[i].endpoint for i in numbers or self.numbers]
-        user = options.get("user", ROOT if self.root_password else "")
-        known = {name: account.password for name, account in self._accounts.items()}
-        password = self.root_password if user == ROOT else known.get(user, "")
-        if user and not password and "password" not in options:
-            raise ValueError(f"user: {user!r} is not among the cluster's users; give its password")
-        urls = [f"{self._layout.scheme}://{endpoint}" for endpoint in endpoints]
-        return {"endpoints": urls, "tls": self.tls, "user": user, "password": password, **options}
+        return self._clients_made.open(numbers, options)
 
     def channel(self, number: int) -> grpc.Channel:
         """Return a reusable gRPC channel to one member, which bypasses any proxy for clients."""
@@ -165,7 +162,7 @@ class Cluster:
             *member.place.inside,
             *(member.program or self.program),
             *self._layout.flags(member, [self.members[i] for i in self.numbers]),
-            *(["--bcrypt-cost=4"] if self._accounts else []),  # the cheapest logins
+            *(["--bcrypt-cost=4"] if self._admin.users else []),  # the cheapest logins
             *self.flags,
         ]
 
@@ -173,10 +170,13 @@ class Cluster:
 
     def start(self, *numbers: int, wait: bool = True, timeout_s: float = START_S) -> None:
         """Start members (by default all that are not running) and wait until they serve."""
-        self._require(*numbers)
         chosen = numbers or [i for i in self.numbers if not self.members[i].running]
+        self._begin("start", *chosen)
         for number in chosen:
-            pid = self.members[number].start(self.command(number))
+            command = self.command(number)
+            if isinstance(self.links, Links):
+                self.links.set_command(number, command)
+            pid = self.members[number].start(command)
             if self.links is not None:
                 self.links.set_pid(number, pid)
         if wait:
@@ -184,7 +184,7 @@ class Cluster:
 
     def kill(self, *numbers: int) -> None:
         """Send SIGKILL to members (by default all), then wait until all have ended."""
-        self._require(*numbers)
+        self._begin("kill", *(numbers or self.numbers))
         chosen = [self.members[i] for i in numbers] if numbers else self.members
         for member in chosen:
             with contextlib.suppress(RuntimeError):  # it has ended, perhaps just now
@@ -195,18 +195,18 @@ class Cluster:
 
     def stop(self, number: int, timeout_s: float = STOP_S) -> int:
         """Send SIGTERM to a member, wait until it ends and return its exit code."""
-        self._require(number)
+        self._begin("stop", number)
         self.members[number].signal(signal.SIGTERM)
         return self.members[number].wait_exit(timeout_s)
 
     def pause(self, number: int) -> None:
         """Pause a member with SIGSTOP: it keeps its sockets but answers nothing."""
-        self._require(number)
+        self._begin("pause", number)
         self.members[number].signal(signal.SIGSTOP)
 
     def resume(self, number: int) -> None:
         """Resume a paused member with SIGCONT."""
-        self._require(number)
+        self._begin("resume", number)
         self.members[number].signal(signal.SIGCONT)
 
     @contextlib.contextmanager
@@ -234,6 +234,7 @@ class Cluster:
         number = len(self.members)
         self.members.append(self._member(number))
         self.members[number].removed = True
+        self._begin("add learner" if learner else "add", number)
         try:
             membership.add(self, number, learner, timeout_s)
             self.start(number, timeout_s=timeout_s)
@@ -248,7 +249,7 @@ class Cluster:
 
         Raises NotInTime, MemberEnded.
         """
-        self._require(number)
+        self._begin("promote", number)
         membership.promote(self, number, timeout_s)
         self.wait_ready(number, timeout_s=timeout_s)
 
@@ -257,7 +258,7 @@ class Cluster:
 
         It keeps its number; `replace_member` brings it back. Raises NotInTime.
         """
-        self._require(number)
+        self._begin("remove", number)
         membership.remove(self, number, timeout_s)
 
     def replace_member(
@@ -268,7 +269,7 @@ class Cluster:
         It gets a new id. This also brings back a removed member. Returns once the member serves.
         Raises NotInTime, MemberEnded.
         """
-        self._require(number)
+        self._begin("replace", number)
         self.members[number].kill()
         if not self.members[number].removed:
             membership.remove(self, number, timeout_s)
@@ -283,12 +284,14 @@ class Cluster:
         sides = [set(group) for group in groups]
         self._require(*set().union(*sides))
         sides.append(set(range(len(self.members))) - set().union(*sides))
+        self._begin("partition " + " | ".join(names(sorted(side)) for side in sides if side))
         pairs = [(a, b) for one, other in permutations(sides, 2) for a in one for b in other]
         self._links.change(pairs, _cut)
 
     def cut(self, from_: int, to: int) -> None:
         """Cut one direction between two members."""
         self._require(from_, to)
+        self._begin(f"cut m{from_} -> m{to}")
         self._links.change([(from_, to)], _cut)
 
     def slow(self, number: int, delay_s: float, jitter_s: float = 0.0) -> None:
@@ -298,11 +301,13 @@ class Cluster:
             link.delay_s, link.jitter_s = delay_s, jitter_s
 
         self._require(number)
+        self._begin(f"slow m{number} by {delay_s:g} s, jitter {jitter_s:g} s")
         others = [i for i in range(len(self.members)) if i != number]
         self._links.change([(number, i) for i in others] + [(i, number) for i in others], delay)
 
     def heal(self) -> None:
         """Restore all links. Paused and killed members stay as they are."""
+        self._begin("heal")
         if self.links is not None:
             self.links.heal()
 
@@ -341,14 +346,9 @@ class Cluster:
     def followers(self) -> list[int]:
         """Return the leader's peers, except those that are down, paused or cut off from it."""
         leader = self.leader()
-
-        def connected(i: int) -> bool:
-            links: list[Link] = []
-            if self.links is not None:
-                self.links.change([(i, leader), (leader, i)], links.append)
-            return not any(link.cut for link in links)
-
-        return [i for i in self.numbers if i != leader and self.members[i].active and connected(i)]
+        cuts = self.links.cuts() if self.links is not None else set()
+        peers = [i for i in self.numbers if i != leader and self.members[i].active]
+        return [i for i in peers if cuts.isdisjoint([(i, leader), (leader, i)])]
 
     def wait_ready(self, *numbers: int, timeout_s: float = START_S) -> None:
         """Wait until members (by default all running ones) answer a linearizable read.
@@ -363,22 +363,23 @@ class Cluster:
         for number in chosen:
             what = f"{self.members[number].name} serves"
             wait_until(partial(self._serves, number), timeout_s, what)
-        if self._auth_pending and chosen:
-            call = partial(self._admin.call, chosen[0])
-            retry(partial(enable_auth, call, self._accounts), timeout_s, "the users are added")
-            retry(partial(self._admin.log_in, chosen[0]), timeout_s, "root logs in")
-            self._auth_pending = False
+        if self._admin.users_pending and chosen:
+            self._admin.add_users(chosen[0], timeout_s)
             self.wait_ready(*chosen, timeout_s=timeout_s)  # until all have applied that
 
     def _serves(self, number: int) -> bool:
         return probes.serves(self, number)
+
+    def report(self) -> str:
+        """Return the faults so far, in order, and the end of each member's log."""
+        return self._journal.report()
 
     # The end.
 
     def close(self) -> None:
         """Kill all running members and close everything."""
         try:
-            self._open_clients.close()
+            self._clients_made.close()
         finally:
             for channel in self._channels.values():
                 channel.close()
@@ -398,8 +399,7 @@ class Cluster:
         trace: TracebackType | None,
     ) -> None:
         if isinstance(error, Exception):  # not for Ctrl-C, which is not a failure
-            for member in self.members:
-                print(f"--- {member.name} ({member.log_path})\n{member.log_tail()}")
+            print(self.report())
         self.close()
 
 

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, Final
 import grpc
 
 from kvstore.pb import rpc_pb2
-from kvstore.testing.admin import retry
 from kvstore.testing.processes import NotInTime
+from kvstore.testing.rpc_errors import retry
 
 if TYPE_CHECKING:
     from kvstore.testing.cluster import Cluster

@@ -28,6 +28,9 @@ class Network(Protocol):
     def heal(self) -> None:
         """Make every link perfect."""
 
+    def cuts(self) -> set[tuple[int, int]]:
+        """Return the directed links that are cut."""
+
     def held(self) -> Mapping[tuple[int, int], int]:
         """Return the bytes that each directed link held back, delayed or lost: proof of a fault."""
 

@@ -1,26 +1,56 @@
-"""The pytest plugin: fixtures ``etcd`` (one node) and ``etcd_cluster`` (three), new for each test.
+"""The pytest plugin. Each fixture is a `kvstore.testing.Cluster` that is already serving.
 
-Both are a `kvstore.testing.Cluster` that is already serving. A marker sets its options::
+``etcd`` (one member) and ``etcd_cluster`` (three) are new for each test. ``shared_etcd`` and
+``shared_etcd_cluster`` last for the session, and are healed and emptied between tests. A marker
+sets their options::
 
     @pytest.mark.etcd(size=5, flags=["--quota-backend-bytes=1000000"])
+
+Every pytest run in the environment loads this module. So it imports the rest of the package only
+inside fixtures, and uses nothing newer than pytest 7.0.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import contextlib
+import tempfile
+from collections.abc import Callable, Generator, Iterator
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
-from kvstore.testing.cluster import Cluster
+if TYPE_CHECKING:
+    from kvstore.testing.cluster import Cluster
+    from kvstore.testing.lifetimes import Pool
 
 OPTIONS: Final = ("size", "flags", "program", "links", "client_links", "tls", "users")
 """Options of the marker; see `Cluster`."""
 
+_REPORTS: Final = pytest.StashKey[dict[str, Callable[[], str]]]()
+"""The reports of a test's clusters, by fixture name."""
+_FAILED: Final = pytest.StashKey[bool]()
+
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", f"etcd({', '.join(OPTIONS)}): options of the etcd fixtures")
+
+
+@pytest.hookimpl(hookwrapper=True, tryfirst=True)  # outermost, so it sees xfail's verdict
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    """Add the faults and the members' logs to the report of a failure."""
+    outcome = yield
+    if _REPORTS not in item.stash:
+        return
+    report = outcome.get_result()
+    if report.failed:
+        item.stash[_FAILED] = True
+        for name, text in item.stash[_REPORTS].items():
+            report.sections.append((f"{name}: faults and logs", text()))
+    if report.when == "teardown":
+        del item.stash[_REPORTS]
+        item.stash[_FAILED] = False  # the test may be run again
 
 
 @pytest.fixture
@@ -35,20 +65,62 @@ def etcd_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Clu
     yield from _serving(request, tmp_path, 3)
 
 
+@pytest.fixture
+def shared_etcd(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Iterator[Cluster]:
+    """Like ``etcd``, but started once, then healed and emptied for each test."""
+    with _etcd_pool.borrow(_options(request, 1), partial(_reporting, request)) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def shared_etcd_cluster(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Iterator[Cluster]:
+    """Like ``etcd_cluster``, but started once, then healed and emptied for each test."""
+    with _etcd_pool.borrow(_options(request, 3), partial(_reporting, request)) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="session")
+def _etcd_pool(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pool]:
+    from kvstore.testing.lifetimes import Pool
+
+    with contextlib.closing(Pool(tmp_path_factory.getbasetemp())) as pool:
+        yield pool
+
+
 def _serving(request: pytest.FixtureRequest, tmp_path: Path, size: int) -> Iterator[Cluster]:
-    marker = request.node.get_closest_marker("etcd")
-    wanted: dict[str, Any] = {"size": size, **(_options(marker) if marker is not None else {})}
-    with Cluster(wanted.pop("size"), tmp_path / "etcd", **wanted) as cluster:
+    from kvstore.testing.lifetimes import temporary
+
+    options = _options(request, size)
+    directory = tmp_path / "etcd"
+    if directory.exists():  # the other fixture's, or the test's own
+        directory = Path(tempfile.mkdtemp(prefix="etcd-", dir=tmp_path))
+    failed = partial(request.node.stash.get, _FAILED, False)
+    with temporary(directory, options, keep_data=failed) as cluster, _reporting(request, cluster):
         cluster.start()
         yield cluster
 
 
-def _options(marker: pytest.Mark) -> dict[str, Any]:
-    """Return the marker's options. Raises pytest.UsageError naming an unknown one."""
+@contextlib.contextmanager
+def _reporting(request: pytest.FixtureRequest, cluster: Cluster) -> Iterator[None]:
+    reports = request.node.stash.setdefault(_REPORTS, {})
+    reports[request.fixturename] = cluster.report
+    try:
+        yield
+    finally:
+        # Failures of set-up and teardown are reported after the logs have been deleted.
+        text = cluster.report()
+        reports[request.fixturename] = lambda: text
+
+
+def _options(request: pytest.FixtureRequest, size: int) -> dict[str, Any]:
+    """Return the cluster's options. Raises pytest.UsageError naming an unknown one."""
+    marker = request.node.get_closest_marker("etcd")
+    if marker is None:
+        return {"size": size}
     known = f"it takes {', '.join(OPTIONS)}"
     if marker.args:
         raise pytest.UsageError(f"@pytest.mark.etcd: {marker.args[0]!r} has no name; {known}")
     for name in marker.kwargs:
         if name not in OPTIONS:
             raise pytest.UsageError(f"@pytest.mark.etcd: there is no option {name!r}; {known}")
-    return dict(marker.kwargs)
+    return {"size": size, **marker.kwargs}

@@ -16,8 +16,8 @@ import grpc
 
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
-from kvstore.testing.admin import needs_login
 from kvstore.testing.processes import POLL_S, MemberEnded, wait_until
+from kvstore.testing.rpc_errors import needs_login
 
 if TYPE_CHECKING:
     from kvstore.testing.cluster import Cluster

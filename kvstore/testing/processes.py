@@ -21,9 +21,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
+from kvstore.system.libc import remove_lmdb_semaphores
+from kvstore.testing.process_group import ProcessGroup
+
 T = TypeVar("T")
 
-PROGRAM: Final = (sys.executable, "-m", "kvstore", "server")
+PROGRAM: Final = (sys.executable, "-P", "-m", "kvstore", "server")
+"""With -P, a ``raft.py`` in the working directory does not hide our package."""
 START_S: Final = 30.0
 """Longest wait until a member serves, seconds."""
 STOP_S: Final = 20.0
@@ -184,14 +188,7 @@ class Member:
         """Start the process and return its pid at once. Raises RuntimeError if one is running."""
         if self.running:
             raise RuntimeError(f"{self.name} is running already")
-        with self.log_path.open("ab") as log:
-            self.process = subprocess.Popen(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                env={**os.environ, **self.environment},
-            )
+        self.process = ProcessGroup(command, self.log_path, {**os.environ, **self.environment})
         self._paused = False
         return self.process.pid
 
@@ -207,9 +204,11 @@ class Member:
         """Wait until the process ends and return its exit code. Raises NotInTime."""
         assert self.process is not None, f"{self.name} was never started"
         try:
-            return self.process.wait(timeout_s)
+            code = self.process.wait(timeout_s)
         except subprocess.TimeoutExpired:
             raise NotInTime(f"{self.name} is still running after {timeout_s} s") from None
+        remove_lmdb_semaphores(self.data_dir)
+        return code
 
     def kill(self) -> None:
         """Kill the process if it is running, and wait for its end. It may be ending by itself."""

@@ -8,11 +8,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-import grpc
-
 from kvstore.client import Tls, prefix_end
 from kvstore.errors import ROLE_ALREADY_EXIST, USER_ALREADY_EXIST
 from kvstore.pb import auth_pb2, rpc_pb2
+from kvstore.testing.rpc_errors import ignoring
 from kvstore.tls.certificates import BOTH, CALLS, Authority
 
 ROOT: Final = "root"
@@ -53,17 +52,11 @@ def parse_users(users: Mapping[str, str | User]) -> dict[str, User]:
 
 def enable_auth(call: Callable[[str, Any], Any], users: Mapping[str, User]) -> None:
     """Add users and their roles, then enable authentication. Safe to repeat after an error."""
-
-    def add(rpc: str, request: Any) -> None:
-        try:
-            call(rpc, request)
-        except grpc.RpcError as error:
-            if error.details() not in (USER_ALREADY_EXIST.message, ROLE_ALREADY_EXIST.message):
-                raise
-
     for name, user in users.items():
-        add("Auth/UserAdd", rpc_pb2.AuthUserAddRequest(name=name, password=user.password))
-        add("Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name=name))
+        with ignoring(USER_ALREADY_EXIST):
+            call("Auth/UserAdd", rpc_pb2.AuthUserAddRequest(name=name, password=user.password))
+        with ignoring(ROLE_ALREADY_EXIST):
+            call("Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name=name))
         call("Auth/UserGrantRole", rpc_pb2.AuthUserGrantRoleRequest(user=name, role=name))
         for permission in _permissions(user) if name != ROOT else ():
             grant = rpc_pb2.AuthRoleGrantPermissionRequest(name=name, perm=permission)

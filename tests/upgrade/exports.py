@@ -68,7 +68,7 @@ def names(tree: Path) -> Iterator[tuple[str, list[str]]]:
         name = ".".join(path.relative_to(tree).with_suffix("").parts).removesuffix(".__init__")
         if name not in DOCUMENTED and "\n__all__" not in path.read_text():
             continue
-        module = vars(importlib.import_module(name))
+        module = dict(inspect.getmembers(importlib.import_module(name)))
         exported = module.get("__all__") or [
             key
             for key, thing in module.items()

@@ -1,0 +1,49 @@
+"""The clients that a test cluster hands out and later closes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from kvstore.client import Client
+from kvstore.testing.security import ROOT, User
+
+if TYPE_CHECKING:
+    from kvstore.testing.cluster import Cluster
+
+
+class Clients:
+    """Fills in the endpoints, certificates and login of new clients."""
+
+    def __init__(self, cluster: Cluster, scheme: str, users: Mapping[str, User]) -> None:
+        self._cluster, self._scheme = cluster, scheme
+        self._passwords = {name: user.password for name, user in users.items()}
+        self._open = contextlib.ExitStack()
+
+    def open(self, numbers: Sequence[int], options: Mapping[str, Any]) -> Client:
+        """See `Cluster.client`."""
+        return self._open.enter_context(Client(**self._arguments(numbers, options)))
+
+    def close(self) -> None:
+        """Close all clients that were opened so far."""
+        self._open.close()
+
+    def urls(self, numbers: Sequence[int]) -> list[str]:
+        """Return the client URLs of members."""
+        return [f"{self._scheme}://{self._cluster.members[i].endpoint}" for i in numbers]
+
+    def _arguments(self, numbers: Sequence[int], options: Mapping[str, Any]) -> dict[str, Any]:
+        cluster = self._cluster
+        user = options.get("user", ROOT if cluster.root_password else "")
+        password = cluster.root_password if user == ROOT else self._passwords.get(user, "")
+        if user and not password and "password" not in options:
+            raise ValueError(f"user: {user!r} is not among the cluster's users; give its password")
+        urls = self.urls(numbers or cluster.numbers)
+        return {
+            "endpoints": urls,
+            "tls": cluster.tls,
+            "user": user,
+            "password": password,
+            **options,
+        }

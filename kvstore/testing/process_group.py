@@ -1,0 +1,87 @@
+"""A command and its children as one process, which never outlives this one.
+
+A server may run behind a wrapper script, so signals go to a whole process group. The group has
+ended once nothing holds its log open. A lock on the log shows that; signal 0 would not, because it
+also finds zombies, which many containers never reap.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import os
+import shutil
+import signal
+import subprocess
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from kvstore.testing.watchdog import WATCHDOG
+
+_AFTER_A_LINE: Final = ("/bin/sh", "-c", 'read _ && exec "$@" </dev/null', "sh")
+"""Holds the command back until the watchdog knows of it, and exits if this process dies first."""
+_POLL_S: Final = 0.005
+
+
+class ProcessGroup(subprocess.Popen[bytes]):
+    """A `Popen` whose signals and waits cover the command's children."""
+
+    def __init__(self, command: Sequence[str], log_path: Path, env: Mapping[str, str]) -> None:
+        """Start the command with its output appended to a log. Raises OSError."""
+        if shutil.which(command[0], path=env.get("PATH")) is None:
+            code = errno.EACCES if os.path.exists(command[0]) else errno.ENOENT
+            raise OSError(code, os.strerror(code), command[0])
+        self._log_path = log_path.absolute()
+        self._ended = False
+        self._polling = threading.RLock()
+        with log_path.open("ab") as log:
+            fcntl.flock(log, fcntl.LOCK_SH)
+            super().__init__(
+                [*_AFTER_A_LINE, *command],
+                stdin=subprocess.PIPE,
+                stdout=log,
+                stderr=subprocess.STDOUT,
+                env=env,
+                process_group=0,
+            )
+        pipe, self.stdin, self.args = self.stdin, None, command
+        assert pipe is not None
+        with pipe:
+            WATCHDOG.add(self.pid)
+            pipe.write(b"\n")
+
+    def poll(self) -> int | None:
+        with self._polling:
+            if not self._ended and super().poll() is not None and not self._log_is_open():
+                self._signal_group(signal.SIGKILL)  # children that write elsewhere
+                WATCHDOG.discard(self.pid)  # the id may be reused from now on
+                self._ended = True
+            return self.returncode if self._ended else None
+
+    def wait(self, timeout: float | None = None) -> int:
+        began = time.monotonic()
+        while (code := self.poll()) is None:
+            if timeout is not None and time.monotonic() - began >= timeout:
+                raise subprocess.TimeoutExpired(self.args, timeout)
+            time.sleep(_POLL_S)
+        return code
+
+    def send_signal(self, sig: int) -> None:
+        if self.poll() is None:
+            self._signal_group(sig)
+
+    def _signal_group(self, number: int) -> None:
+        with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS, for zombies
+            os.killpg(self.pid, number)
+
+    def _log_is_open(self) -> bool:
+        try:
+            with contextlib.suppress(FileNotFoundError), self._log_path.open("r+b") as log:
+                fcntl.flock(log, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+        return False

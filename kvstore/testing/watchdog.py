@@ -1,0 +1,121 @@
+"""Kills process groups and deletes directories when this process ends, even by SIGKILL.
+
+The work is done by a child process, which runs this file as a script and so may import only the
+standard library. After each change it gets the whole list through a pipe, as one line of JSON.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import select
+import shutil
+import signal
+import sys
+import threading
+import time
+from typing import Final
+
+_POLL_S: Final = 0.2
+_DELETE_ATTEMPTS: Final = 25
+
+
+class _Watchdog:
+    """The parent's side of the pipe."""
+
+    def __init__(self) -> None:
+        self._reset()
+        os.register_at_fork(after_in_child=self._reset)
+
+    def _reset(self) -> None:
+        self._lock = threading.RLock()
+        self._targets: set[int | str] = set()
+        self._pipe: int | None = None
+
+    def add(self, target: int | str) -> None:
+        """Register the id of a process group, or the absolute path of a directory."""
+        with self._lock:
+            self._targets.add(target)
+            self._send()
+
+    def discard(self, target: int | str) -> None:
+        """Undo `add`."""
+        with self._lock:
+            if target in self._targets:
+                self._targets.remove(target)
+                self._send()
+
+    def _send(self) -> None:
+        line = json.dumps(list(self._targets)).encode() + b"\n"
+        if self._pipe is None:
+            self._pipe = _spawn()
+        try:
+            _write(self._pipe, line)
+        except BrokenPipeError:  # the watchdog itself was killed
+            broken, self._pipe = self._pipe, _spawn()
+            os.close(broken)
+            _write(self._pipe, line)
+
+
+def _write(pipe: int, data: bytes) -> None:
+    while data:
+        data = data[os.write(pipe, data) :]
+
+
+def _spawn() -> int:
+    """Start the watchdog where signals for this process's group miss it; return its pipe."""
+    reader, writer = os.pipe()
+    try:
+        os.posix_spawn(
+            sys.executable,
+            [sys.executable, "-I", "-S", __file__, str(os.getpid())],
+            os.environ,
+            file_actions=[
+                (os.POSIX_SPAWN_DUP2, reader, 0),
+                (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
+                (os.POSIX_SPAWN_DUP2, 1, 2),
+            ],
+            setpgroup=0,
+            setsigmask=(signal.SIGHUP, signal.SIGINT, signal.SIGTERM),
+        )
+    except OSError:
+        os.close(writer)
+        raise
+    finally:
+        os.close(reader)
+    return writer
+
+
+def _wait_for_exit(parent: int) -> list[int | str]:
+    """Return the last complete list that the parent sent before it ended."""
+    last, partial = b"[]", b""
+    while True:
+        orphaned = os.getppid() != parent  # a fork of the parent may keep the pipe open
+        if select.select([0], [], [], 0 if orphaned else _POLL_S)[0]:
+            if not (data := os.read(0, 65536)):
+                break
+            *_, last, partial = last, *(partial + data).split(b"\n")
+        elif orphaned:
+            break
+    return list(json.loads(last))
+
+
+def _clean_up(targets: list[int | str]) -> None:
+    for target in targets:
+        if isinstance(target, int):
+            with contextlib.suppress(OSError):
+                os.killpg(target, signal.SIGKILL)
+    directories = [target for target in targets if isinstance(target, str)]
+    for _ in range(_DELETE_ATTEMPTS):  # a killed process may still finish creating a file
+        if not any(map(os.path.exists, directories)):
+            return
+        for directory in directories:
+            shutil.rmtree(directory, ignore_errors=True)
+        time.sleep(_POLL_S)
+
+
+WATCHDOG: Final = _Watchdog()
+
+if __name__ == "__main__":
+    _clean_up(_wait_for_exit(int(sys.argv[1])))
