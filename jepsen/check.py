@@ -16,6 +16,7 @@ from jepsen.chaos.judging import judge, summary
 from jepsen.chaos.recorder import Recorder
 from jepsen.chaos.runner import HISTORY
 from jepsen.history import BadHistory, Op, Record
+from jepsen.options import output_file
 from jepsen.report import html
 from jepsen.verdict import Validity, worst
 from jepsen.workloads import WORKLOADS
@@ -32,7 +33,7 @@ def main(arguments: Sequence[str]) -> int:
         " hashes, logs) are not repeated. Exit code: 0 valid, 1 invalid, 3 unknown.",
     )
     parser.add_argument("place", type=Path, help="directory of a run, or a history file")
-    parser.add_argument("--report", type=Path, help="also write an HTML report to this file")
+    parser.add_argument("--report", type=output_file, help="also write an HTML report to this file")
     options = parser.parse_args(arguments)
     file = options.place / HISTORY if options.place.is_dir() else options.place
     try:

@@ -1,9 +1,11 @@
-"""Option types that the command lines share: numbers with bounds."""
+"""Option types that the command lines share: numbers with bounds, and output paths."""
 
 from __future__ import annotations
 
 import argparse
+import os
 from collections.abc import Callable
+from pathlib import Path
 
 
 def whole(least: int, most: int | None = None) -> Callable[[str], int]:
@@ -31,3 +33,29 @@ def above_zero(text: str) -> float:
     if not 0 < number < float("inf"):
         raise argparse.ArgumentTypeError(f"{text} is not greater than 0")
     return number
+
+
+def output_file(text: str) -> Path:
+    """Option type for a file to write, so that a wrong path fails before the work is done."""
+    path = Path(text)
+    if os.path.isdir(path):
+        raise argparse.ArgumentTypeError(f"{path} is a directory")
+    if not os.path.exists(path):
+        _require_writable_directory(path.parent)
+    elif not os.access(path, os.W_OK):
+        raise argparse.ArgumentTypeError(f"no permission to write {path}")
+    return path
+
+
+def output_directory(text: str) -> Path:
+    """Option type for a directory that is writable or can be created."""
+    path = Path(text).absolute()
+    _require_writable_directory(next(filter(os.path.lexists, (path, *path.parents))))
+    return Path(text)
+
+
+def _require_writable_directory(path: Path) -> None:
+    if not os.path.isdir(path):
+        raise argparse.ArgumentTypeError(f"{path} is not a directory")
+    if not os.access(path, os.W_OK | os.X_OK):
+        raise argparse.ArgumentTypeError(f"no permission to write in {path.absolute()}")

@@ -161,6 +161,7 @@ def main(arguments: Sequence[str]) -> int:
     directory = options.out or Path(tempfile.mkdtemp(prefix="chaos-"))
     try:
         directory.mkdir(parents=True, exist_ok=True)
+        tempfile.TemporaryFile(dir=directory).close()  # it may exist and be read-only
     except OSError as error:
         sys.stderr.write(f"--out: {error}\n")
         return 2

@@ -21,7 +21,7 @@ from typing import Final
 from jepsen.commands import end
 from jepsen.fuzz.attempt import Target
 from jepsen.fuzz.table import HOMES, TARGETS
-from jepsen.options import whole
+from jepsen.options import output_directory, whole
 
 FOUND: Final = Path("tests/fuzz/found")
 MOST_MEGABYTES: Final = 2048
@@ -61,8 +61,12 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("names", nargs="*", metavar="NAME", help=f"from: {', '.join(TARGETS)}")
     made.add_argument("--seconds", type=whole(1), default=10, help="for each (default: 10)")
     made.add_argument("--seed", type=whole(1), help="repeat a run (default: another one each time)")
-    made.add_argument("--corpus", type=Path, help="keep useful inputs here for the next run")
-    made.add_argument("--found", type=Path, default=FOUND, help=f"for finds (default: {FOUND})")
+    made.add_argument(
+        "--corpus", type=output_directory, help="keep useful inputs here for the next run"
+    )
+    made.add_argument(
+        "--found", type=output_directory, default=FOUND, help=f"for finds (default: {FOUND})"
+    )
     return made
 
 
@@ -74,7 +78,7 @@ def main(arguments: Sequence[str]) -> int:
             sys.stderr.write(f"{name!r} is not one of {', '.join(TARGETS)}\n")
             return 2
     if importlib.util.find_spec("atheris") is None:
-        sys.stderr.write("atheris is not installed: pip install --editable '.[fuzz]'\n")
+        sys.stderr.write("fuzzing needs the extra kvstore[fuzz]; to add it: pip install atheris\n")
         return 2
     failed = 0
     for name in options.names or TARGETS:

@@ -1,7 +1,7 @@
 """``python -m jepsen hunts``: look for etcd's known bugs in a server.
 
 ``--json`` keeps the results in a file, next to those of other servers. ``--table`` writes them into
-the table of ``jepsen/results/README.md``.
+the table of ``jepsen/results/README.md``, or prints the table outside a source checkout.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Final
 from jepsen import document
 from jepsen.hunts import absent, compactions, leases, permissions, reads, snapshots, watches
 from jepsen.hunts.base import Hunt, Outcome, Result, Server, hunt
+from jepsen.options import output_directory, output_file
 
 _MODULES: Final = (watches, compactions, snapshots, leases, reads, permissions, absent)
 HUNTS: Final[dict[str, Hunt]] = {made.name: made for module in _MODULES for made in module.HUNTS}
@@ -34,7 +35,9 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--only", default="", help=f"comma-separated, from: {', '.join(HUNTS)}")
     made.add_argument("--cheap", action="store_true", help="only hunts that take a few seconds")
     made.add_argument("--json", type=Path, help="add the results to this file")
-    made.add_argument("--out", type=Path, help="keep the members' data and logs in this directory")
+    made.add_argument(
+        "--out", type=output_directory, help="keep the members' data and logs in this directory"
+    )
     made.add_argument("--table", action="store_true", help="only write the table of past results")
     return made
 
@@ -42,9 +45,11 @@ def parser() -> argparse.ArgumentParser:
 def main(arguments: Sequence[str]) -> int:
     """Run the command and return its exit code."""
     options = parser().parse_args(arguments)
+    if options.json and (why := _unusable(options.json, writing=not options.table)):
+        sys.stderr.write(f"--json: {why}\n")
+        return 2
     if options.table:
-        document.write("hunts", table(read(options.json or RESULTS)))
-        return 0
+        return _write_table(options.json or RESULTS)
     names = tuple(filter(None, options.only.split(","))) or tuple(HUNTS)
     for name in names:
         if name not in HUNTS:
@@ -69,6 +74,29 @@ def main(arguments: Sequence[str]) -> int:
     if found and not options.binary:
         return 1
     return 3 if any(result.outcome is Outcome.NOT_TRIED for result in results) else 0
+
+
+def _unusable(path: Path, *, writing: bool) -> str:
+    """Return why a file cannot hold results, or "" if it can."""
+    try:
+        read(output_file(str(path)) if writing else path)
+    except (OSError, argparse.ArgumentTypeError) as error:
+        return str(error)
+    except (ValueError, TypeError, LookupError):
+        return f"{path} does not contain results of hunts"
+    return ""
+
+
+def _write_table(path: Path) -> int:
+    results = read(path)
+    if not results:
+        sys.stderr.write(f"--table: no results in {path}; name those of a run with --json\n")
+        return 2
+    if document.DOCUMENT.exists():
+        document.write("hunts", table(results))
+    else:
+        sys.stdout.write(table(results))
+    return 0
 
 
 def line(result: Result) -> str:

@@ -109,7 +109,7 @@ def _let_another_lead(cluster: Processes, old: int) -> None:
     sends heartbeats: then cut it off until the others have elected a new one."""
 
     def another_leads() -> bool:
-        return cluster.leader() != old
+        return cluster.leader_now() not in (None, old)
 
     try:
         wait_until(another_leads, ELECTION_S, "another leads")

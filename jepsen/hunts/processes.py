@@ -50,7 +50,7 @@ class Processes(Cluster):
     def command(self, number: int) -> list[str]:
         return [*super().command(number), *self.own_flags.get(number, ())]
 
-    def client(self, number: int) -> Client:
+    def client(self, number: int) -> Client:  # type: ignore[override]
         """Return the client of one member. It is kept until `close`."""
         if number not in self._clients:
             self._clients[number] = Client(self.members[number].endpoint)

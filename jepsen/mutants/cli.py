@@ -61,6 +61,8 @@ def main(arguments: Sequence[str]) -> int:
         found = hunt(known[options.names[0]], first_seed=options.seed, budget_s=options.budget)
         print(json.dumps(asdict(found)))
         return 0
+    if (options.table or not options.names) and not RESULTS.parent.is_dir():
+        parser.error(f"results are kept in {RESULTS.parent}: run this in the checkout's root")
     if options.table:
         write_table(known)
         return 0

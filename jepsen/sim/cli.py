@@ -18,7 +18,7 @@ from itertools import islice
 from pathlib import Path
 
 from jepsen import document
-from jepsen.options import above_zero, whole
+from jepsen.options import above_zero, output_file, whole
 from jepsen.sim import ledger
 from jepsen.sim.clients import SHARED
 from jepsen.sim.days import simulation_of
@@ -104,7 +104,7 @@ def parser() -> argparse.ArgumentParser:
         action=argparse.BooleanOptionalAction,
         help="logs and LMDB in real files (default: with every fourth seed)",
     )
-    made.add_argument("--ledger", type=Path, help="add the simulated time to this file")
+    made.add_argument("--ledger", type=output_file, help="add the simulated time to this file")
     made.add_argument("--trace", action="store_true", help="print every event; implies one job")
     made.add_argument("--hash", action="store_true", help="print the trace's digests alone")
     made.add_argument(

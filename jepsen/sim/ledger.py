@@ -55,7 +55,9 @@ def summed(ran: Sequence[Ran]) -> Line:
 
 def _commit() -> str:
     command = ("git", "describe", "--always", "--dirty", "--exclude=*")
-    folder = Path(__file__).parent
+    folder = Path(__file__).parents[2]
+    if not (folder / ".git").exists():
+        return "unknown"  # installed, perhaps inside another project's repository
     try:
         done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
     except OSError:

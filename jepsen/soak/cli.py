@@ -50,6 +50,7 @@ def main(arguments: Sequence[str]) -> int:
     directory = options.out or Path(tempfile.mkdtemp(prefix="soak-"))
     try:
         directory.mkdir(parents=True, exist_ok=True)
+        tempfile.TemporaryFile(dir=directory).close()  # it may exist and be read-only
         if any(path.is_dir() or path.name == "summary.txt" for path in directory.iterdir()):
             # Turns overwrite and delete files, so they stay away from what is there already.
             directory = Path(tempfile.mkdtemp(prefix="soak-", dir=directory))

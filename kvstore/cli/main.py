@@ -88,7 +88,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return keys.main(words)
     if command == "chaos":
         # Run as a separate program: the server must not depend on the code that breaks it.
-        os.execv(sys.executable, [sys.executable, "-m", "jepsen", *words])
+        # -P: modules in the working directory must not hide ours.
+        os.execv(sys.executable, [sys.executable, "-P", "-m", "jepsen", *words])
     if command in ("version", "--version", "-version"):
         sys.stdout.write(version_lines())
         return 0
