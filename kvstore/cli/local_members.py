@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import signal
 import sys
 from asyncio.subprocess import DEVNULL, PIPE, STDOUT, Process
@@ -128,7 +129,7 @@ class LocalMember:
             cluster = ",".join(f"{member.name}={member.peer_url}" for member in (*others, self))
         return [
             sys.executable,
-            "-P",  # a kvstore.py in the current directory must not hide the package
+            "-P",  # import only from where this process does, not from the current directory
             "-m",
             "kvstore",
             "server",
@@ -168,6 +169,7 @@ class LocalMember:
             self._log_begins = log.tell()
             self._process = await asyncio.create_subprocess_exec(
                 *self.command(others),
+                env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
                 stdin=DEVNULL,
                 stdout=PIPE if printer else log,
                 stderr=STDOUT,
