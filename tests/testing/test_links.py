@@ -12,6 +12,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from kvstore.peer.handshake import PROTOCOL_VERSION, Handshake
+from kvstore.testing.greeting import Greeting
 from kvstore.testing.links import CLIENTS, OUTSIDE, Link, Links
 
 ANSWER_S = 10.0
@@ -214,3 +216,65 @@ def test_connections_of_clients_are_broken_without_those_of_others(
             client.recv(1)
         other.sendall(b"still")
         assert answered(other, b"still") == b"still"
+
+
+URL = "http://127.0.0.1:7000"
+PROBE = b"GET /raft/probing HTTP/1.1\r\nHost: 127.0.0.1:7001\r\n\r\n"
+GREETINGS = {
+    "kvstore": Handshake(PROTOCOL_VERSION, 1, 2, 3, 4, (URL,)).encode(),
+    "etcd": f"POST /raft HTTP/1.1\r\nX-Peerurls: {URL}\r\n\r\n".encode(),
+}
+
+
+@pytest.fixture
+def members(links: Links) -> Links:
+    """Links that know two members, and no process."""
+    links.set_command(0, ["server", "--initial-advertise-peer-urls", URL])
+    links.set_command(1, ["server", "--initial-advertise-peer-urls=http://127.0.0.1:700"])
+    return links
+
+
+@pytest.mark.parametrize("program", GREETINGS)
+def test_a_greeting_is_found_however_it_is_split(program: str) -> None:
+    data = GREETINGS[program]
+    for at in range(len(data)):
+        greeting = Greeting()
+        assert greeting.feed(data[:at]) + greeting.feed(data[at:]) == (URL,)
+
+
+@pytest.mark.parametrize(("program", "before"), [("kvstore", b""), ("etcd", b""), ("etcd", PROBE)])
+def test_a_member_is_known_by_its_greeting(
+    members: Links, echo: tuple[str, int], program: str, before: bytes
+) -> None:
+    members.change([(0, 1)], cut)
+    with dial(members, echo) as connection:
+        connection.sendall(before)
+        assert answered(connection, before) == before
+        connection.sendall(greeting := GREETINGS[program])
+        assert silent(connection)
+        members.heal()
+        assert answered(connection, greeting) == greeting
+
+
+@pytest.mark.parametrize("pair", [(0, 1), (1, 0)])
+def test_a_dial_that_a_member_gave_up_is_closed_while_the_link_is_cut(
+    members: Links, echo: tuple[str, int], pair: tuple[int, int]
+) -> None:
+    members.change([pair], cut)
+    assert members.cuts() == {pair}
+    with dial(members, echo) as connection:
+        connection.sendall(GREETINGS["kvstore"])
+        connection.shutdown(socket.SHUT_WR)
+        assert connection.recv(1) == b""
+
+
+def test_other_programs_may_end_their_stream_before_the_answer(
+    links: Links, echo: tuple[str, int]
+) -> None:
+    links.change([(OUTSIDE, 1)], cut)
+    with dial(links, echo) as connection:
+        connection.sendall(b"all")
+        connection.shutdown(socket.SHUT_WR)
+        assert silent(connection)
+        links.heal()
+        assert answered(connection, b"all") == b"all"

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import subprocess
+import sys
 from contextlib import ExitStack
 
 from kvstore.testing.owners import OUTSIDE, Owners
@@ -37,3 +39,16 @@ def test_a_socket_of_no_member_is_from_outside() -> None:
         return await Owners().find(("127.0.0.1", 1))
 
     assert asyncio.run(search()) == OUTSIDE
+
+
+def test_a_member_owns_the_sockets_of_its_descendants() -> None:
+    dial = "import socket, sys; socket.create_connection(('127.0.0.1', sys.argv[1])).recv(1)"
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(60)
+        command = [sys.executable, "-c", dial, str(server.getsockname()[1])]
+        with subprocess.Popen(["sh", "-c", '"$@"; exit', "sh", *command]) as wrapper:
+            connection, address = server.accept()
+            with connection:
+                owners = Owners()
+                owners.pids = {1: os.getpid(), 2: wrapper.pid}
+                assert asyncio.run(owners.find(address)) == 2
