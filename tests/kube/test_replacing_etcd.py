@@ -5,9 +5,7 @@ the real kube-apiserver, a leader's death and etcd's own restore tool. Opt-in li
 import os
 import shutil
 import socket
-import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 import yaml
@@ -16,11 +14,12 @@ from kvstore.testing.processes import START_S, wait_until
 from tests.e2e.etcdctl import distro_binary, ok
 from tests.e2e.test_secure_cluster import SecureCluster, make
 from tests.kube.control_plane import ControlPlane, missing
+from tests.package import environments
+from tests.package.environments import build_wheel, run
 
 if WHY_NOT := missing():
     pytest.skip(WHY_NOT, allow_module_level=True)
 
-ROOT = Path(__file__).parents[2]
 ETCDUTL = os.environ.get("ETCDUTL_BIN") or distro_binary("etcdutl")
 PROXY_KEYS = ("failure-wait", "refresh-interval", "dial-timeout", "write-timeout", "read-timeout")
 SAMPLE_KEYS = {
@@ -62,19 +61,11 @@ class ConfiguredCluster(SecureCluster):
         return [*self.program, "--config-file", str(path)]
 
 
-def run(*command):
-    ok(subprocess.run(command, capture_output=True, text=True, timeout=600))
-
-
 @pytest.fixture
 def installed(tmp_path):
     """The server's command, from a wheel in an environment of its own."""
-    source, environment = tmp_path / "source", tmp_path / "environment"
-    shutil.copytree(ROOT, source, ignore=shutil.ignore_patterns(".*", "build", "tests"))
-    run(sys.executable, "-m", "pip", "wheel", "--no-deps", "--wheel-dir", tmp_path, source)
-    run(sys.executable, "-m", "venv", environment)
-    run(environment / "bin/pip", "install", *tmp_path.glob("*.whl"))
-    return str(environment / "bin/kvstore"), "server"
+    with environments.installed(sys.executable, build_wheel(tmp_path)) as environment:
+        yield str(environment.prefix / "bin/kvstore"), "server"
 
 
 def start_as_systemd_would(cluster):

@@ -1,0 +1,119 @@
+"""A real use of each command. `test_installed` fails until a new command has one here."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+
+from kvstore.testing.processes import free_ports
+from tests.package.environments import PROJECT, Environment
+
+JEPSEN = "python -m jepsen"
+VALID_OR_UNKNOWN = (0, 3)
+"""Exit codes of a short run: it may have too few operations for a verdict."""
+PATIENT = "--dial-timeout=60s --command-timeout=60s"
+SHORT_SIM = f"{JEPSEN} sim --members=3 --clients=1 --chaos=2 --plain --files"
+
+
+def advertised(user: Environment) -> Iterator[str]:
+    """Yield every command and subcommand that a help text lists."""
+    for program in (*PROJECT["project"]["scripts"], JEPSEN):
+        usage = user.run(f"{program} --help")
+        for names in re.findall(rf"^  {program} ([\w-]+(?: \| [\w-]+)*)", usage, re.MULTILINE):
+            for name in names.split(" | "):
+                synopsis = user.run(f"{program} {name} --help").partition("\n\n")[0]
+                choices = re.search(r"([\w-]+(?:(?: \| |,)[\w-]+)+)}?\s+\.\.\.", synopsis)
+                for choice in re.findall(r"[\w-]+", choices[1]) if choices else [""]:
+                    yield f"{program} {name} {choice}".strip()
+
+
+def use_the_store(user: Environment) -> None:
+    """Write to a local cluster, back it up, and serve the backup. Both use TLS."""
+    assert f"kvstore Version: {PROJECT['project']['version']}" in user.run("kvstore version")
+    ports = free_ports(20)
+    port = next(port for port in ports if port + 1 in ports)
+    url, peer_url = f"https://127.0.0.1:{port}", f"http://127.0.0.1:{port + 1}"
+
+    def flags(certs: str) -> str:
+        pair = f"--cert={certs}/client-root.crt --key={certs}/client-root.key"
+        return f"--endpoints={url} --cacert={certs}/ca.crt {pair} {PATIENT}"
+
+    local = flags("local/certs")
+    with user.running(
+        f"kvstore local --size=1 --base-port={port} --tls --data-dir=local", "Ctrl-C"
+    ):
+        assert user.run(f"kvstore put {local} greeting hello") == "OK\n"
+        assert json.loads(user.run(f"kvstore get {local} -w json greeting"))["count"] == 1
+        with user.running(f"kvstore watch {local} --rev=1 greeting", "hello") as events:
+            assert events.split() == ["PUT", "greeting", "hello"]
+        user.run(f"kvstore snapshot save {local} backup.db")
+        assert user.run(f"kvstore del {local} greeting") == "1\n"
+
+    assert json.loads(user.run("kvstore snapshot status -w json backup.db"))["revision"] == 2
+    member = {
+        "data-dir": "restored",
+        "initial-cluster": f"default={peer_url}",
+        "initial-advertise-peer-urls": peer_url,
+    }
+    restore = " ".join(f"--{name}={value}" for name, value in member.items())
+    user.run(f"kvstore snapshot restore backup.db {restore}")
+    user.run("kvstore defrag --data-dir=restored")
+    user.run("kvstore certs --dir=tls")
+    listeners = {
+        "listen-client-urls": url,
+        "advertise-client-urls": url,
+        "listen-peer-urls": peer_url,
+        "client-transport-security": {"cert-file": "tls/server.crt", "key-file": "tls/server.key"},
+    }
+    user.write("member.yml", json.dumps(member | listeners))
+    with user.running("kvstore server --config-file=member.yml", "ready to serve"):
+        assert user.run(f"kvstore get {flags('tls')} greeting") == "greeting\nhello\n"
+
+
+def inject_faults(user: Environment) -> None:
+    """Run a simulation and a real cluster under faults."""
+    assert "failed: none" in user.run(f"{SHORT_SIM} --seeds=2 --jobs=2 --ledger=ledger.tsv")
+    faults = "--seconds=2 --fault-seconds=0.5 --pause-seconds=0.5 --faults=kill"
+    user.run(f"kvstore chaos --seed=1 {faults} --workloads=register --out=run", *VALID_OR_UNKNOWN)
+    assert "linearizable" in (user.home / "run/report.html").read_text()
+
+
+def use_the_other_tools(user: Environment) -> None:
+    """Run the remaining tools. `check` reads the history that `inject_faults` left."""
+    user.run(f"{JEPSEN} check run --report=again.html", *VALID_OR_UNKNOWN)
+    assert "linearizable" in (user.home / "again.html").read_text()
+    assert "0 of 1 found" in user.run(f"{JEPSEN} hunts --only=CVE-2023-32082 --json=hunts.json")
+    assert "Found: 0 in kvstore" in user.run(f"{JEPSEN} hunts --table --json=hunts.json")
+    soak = user.run(f"{JEPSEN} soak --seed=1 --minutes=0.03 --chaos-seconds=2", *VALID_OR_UNKNOWN)
+    assert "left out: power cuts" in soak
+    assert "chaos: 1 runs" in soak
+
+
+def ask_for_the_impossible(user: Environment) -> None:
+    """Check that commands name what they lack."""
+    for words, needed in {
+        "power": "needs root",
+        "chaos --network=namespaces": "need root",
+        "chaos --mutant=votes-twice": "source checkout",
+        "mutants": "source checkout",
+        "emptied raft": "source checkout",
+        "hunts --table": "--json",
+        "hunts --table --json=member.yml": "member.yml does not contain results",
+        "fuzz": "kvstore[fuzz]",
+    }.items():
+        assert needed in user.run(f"{JEPSEN} {words}", 2)
+    for line in (
+        "kvstore certs --dir={}",
+        "kvstore snapshot restore backup.db --data-dir={}/new",
+        f"kvstore local --size=1 --base-port={free_ports(2)[0]} --data-dir={{}}/new",
+        "kvstore chaos --out={}",
+        JEPSEN + " soak --out={}",
+        JEPSEN + " sim --ledger={}/new",
+        JEPSEN + " check run --report={}/pyvenv.cfg",
+        JEPSEN + " hunts --json={}/new",
+        JEPSEN + " hunts --out={}/new",
+        JEPSEN + " fuzz --corpus={}",
+    ):
+        refusal = user.run(line.format(user.prefix), 1, 2)
+        assert "permission" in refusal.lower() and str(user.prefix) in refusal, refusal
