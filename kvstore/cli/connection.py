@@ -40,7 +40,7 @@ _HINTS: Final[Mapping[str, str]] = {
 def add_flags(parser: argparse.ArgumentParser, environment: Mapping[str, str]) -> None:
     """Add the flags. Each has a variable, such as ``ETCDCTL_DIAL_TIMEOUT``."""
     for name, (default, text) in FLAGS.items():
-        value = environment.get(f"ETCDCTL_{name.upper().replace('-', '_')}", default)
+        value = environment.get(f"ETCDCTL_{name.upper().replace('-', '_')}") or default
         kind = _seconds if name.endswith("-timeout") else str
         shown = f"{text} ({default})" if default else text
         parser.add_argument(f"--{name}", type=kind, default=value, help=shown)

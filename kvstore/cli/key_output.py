@@ -12,6 +12,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from kvstore.pb import rpc_pb2
+from kvstore.pb.fields import is_repeated
 
 
 def as_json(response: Message) -> bytes:
@@ -33,7 +34,7 @@ def _record(message: Message) -> dict[str, Any]:
 
 
 def _value(field: FieldDescriptor, value: Any) -> Any:
-    if field.is_repeated:
+    if is_repeated(field):
         return [_record(item) for item in value]
     if isinstance(value, Message):
         return _record(value)

@@ -12,14 +12,14 @@ import argparse
 import os
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 
 import grpc
 from google.protobuf.message import Message
 
 from kvstore.cli.connection import add_flags, connect, explain_silence
 from kvstore.cli.key_output import as_json, as_text
-from kvstore.client import Client, never_sent, prefix_end
+from kvstore.client import Client, InvalidSetting, OutcomeUnknown, never_sent, prefix_end
 
 EXIT_ERROR: Final = 1
 EXIT_INTERRUPTED: Final = 5
@@ -57,6 +57,8 @@ def main(words: Sequence[str], environment: Mapping[str, str] = os.environ) -> i
     except WatchCanceled as error:
         sys.stderr.write(f"watch was canceled ({error})\n")
         return _fail("watch is canceled by the server", EXIT_INTERRUPTED)
+    except InvalidSetting as error:
+        return _fail(str(error), EXIT_BAD_ARGUMENTS)
     except grpc.RpcError as error:
         return _fail(_explain(error, options), EXIT_ERROR)
     except BrokenPipeError:
@@ -80,9 +82,7 @@ def _explain(error: grpc.RpcError, options: argparse.Namespace) -> str:
         return f"context deadline exceeded: no connection to {options.endpoints} ({reason})"
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
         details = "context deadline exceeded"
-    elif error.code() is not grpc.StatusCode.UNAVAILABLE:
-        return details
-    if options.run in (_put, _delete):
+    if isinstance(error, OutcomeUnknown):
         details += "\nThe write may have taken effect all the same: check before you repeat it."
     return details
 
@@ -138,7 +138,7 @@ def _watch(client: Client, options: argparse.Namespace) -> Iterator[Message]:
             raise WatchCanceled(response.cancel_reason or _COMPACTED)
 
 
-def _range(options: argparse.Namespace) -> dict[str, bytes]:
+def _range(options: argparse.Namespace) -> dict[str, Any]:
     """Return the fields ``key`` and ``range_end``."""
     words = [os.fsencode(word) for word in options.words]
     if options.prefix and options.from_key:

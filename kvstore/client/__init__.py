@@ -1,0 +1,118 @@
+"""A client for any etcd v3 server: `Client` for threads, `AsyncClient` for asyncio.
+
+    with Client("127.0.0.1:2379,127.0.0.1:22379") as etcd:
+        etcd.put("greeting", "hello")
+        print(etcd.value("greeting"))
+
+It fails over between members, and never repeats a write whose outcome is unknown. `runtime`
+explains how the two clients share their logic.
+"""
+
+from typing import Final
+
+from kvstore.client.async_client import AsyncClient
+from kvstore.client.blocking import (
+    KV,
+    Client,
+    Election,
+    Leadership,
+    Lease,
+    Lock,
+    Loss,
+    Mirror,
+    Watcher,
+)
+from kvstore.client.channels import OPTIONS, Rpcs, Tls, open_channel
+from kvstore.client.connection import PAUSE_S
+from kvstore.client.election import AsyncElection, AsyncLeadership
+from kvstore.client.endpoints import Endpoint, parse_endpoints
+from kvstore.client.errors import (
+    AuthenticationFailed,
+    ClientError,
+    Closed,
+    Compacted,
+    InvalidRequest,
+    InvalidSetting,
+    LeaseLost,
+    LockLost,
+    LockTimeout,
+    NoSpace,
+    OutcomeUnknown,
+    PermissionDenied,
+    RolledBack,
+    Unavailable,
+    Unreachable,
+    WatchCanceled,
+    never_sent,
+)
+from kvstore.client.kv import AsyncKV
+from kvstore.client.lease import AsyncLease, AsyncLoss
+from kvstore.client.lock import AsyncLock
+from kvstore.client.mirror import AsyncMirror
+from kvstore.client.runtime import T
+from kvstore.client.settings import DIAL_TIMEOUT_S, TIMEOUT_S
+from kvstore.client.txn import Condition, Delete, Get, Key, Put, Txn, TxnResult
+from kvstore.client.values import Entry, Event, prefix_end
+from kvstore.client.watcher import AsyncWatcher
+
+FOREVER_S: Final = float("inf")
+"""A `timeout_s` that never passes."""
+
+__all__ = [
+    "DIAL_TIMEOUT_S",
+    "FOREVER_S",
+    "KV",
+    "OPTIONS",
+    "PAUSE_S",
+    "TIMEOUT_S",
+    "AsyncClient",
+    "AsyncElection",
+    "AsyncKV",
+    "AsyncLeadership",
+    "AsyncLease",
+    "AsyncLock",
+    "AsyncLoss",
+    "AsyncMirror",
+    "AsyncWatcher",
+    "AuthenticationFailed",
+    "Client",
+    "ClientError",
+    "Closed",
+    "Compacted",
+    "Condition",
+    "Delete",
+    "Election",
+    "Endpoint",
+    "Entry",
+    "Event",
+    "Get",
+    "InvalidRequest",
+    "InvalidSetting",
+    "Key",
+    "Leadership",
+    "Lease",
+    "LeaseLost",
+    "Lock",
+    "LockLost",
+    "LockTimeout",
+    "Loss",
+    "Mirror",
+    "NoSpace",
+    "OutcomeUnknown",
+    "PermissionDenied",
+    "Put",
+    "RolledBack",
+    "Rpcs",
+    "T",
+    "Tls",
+    "Txn",
+    "TxnResult",
+    "Unavailable",
+    "Unreachable",
+    "WatchCanceled",
+    "Watcher",
+    "never_sent",
+    "open_channel",
+    "parse_endpoints",
+    "prefix_end",
+]

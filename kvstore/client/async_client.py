@@ -1,0 +1,184 @@
+"""`AsyncClient`. `Client` runs the same methods on threads."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+from collections.abc import AsyncGenerator, Callable, Sequence
+from functools import partial
+from typing import Any, AnyStr, ClassVar
+
+from google.protobuf.message import Message
+
+from kvstore.client.channels import Options, Tls
+from kvstore.client.connection import Connection, Member, log
+from kvstore.client.election import AsyncElection
+from kvstore.client.errors import Compacted, cancellation
+from kvstore.client.history import read_history
+from kvstore.client.kv import AsyncKV
+from kvstore.client.lease import TTL_S, AsyncLease, Leases
+from kvstore.client.lock import AsyncLock
+from kvstore.client.mirror import AsyncMirror
+from kvstore.client.policy import OTHER, policy_of
+from kvstore.client.resource import Resource, opening
+from kvstore.client.runtime import Metadata, Runtime, Tasks
+from kvstore.client.settings import UNSET, Settings, from_environment
+from kvstore.client.snapshot import read_snapshot
+from kvstore.client.stream import first_response
+from kvstore.client.values import Data, Event, with_range
+from kvstore.client.watch import Watch
+from kvstore.client.watcher import AsyncWatcher, open_watcher
+from kvstore.pb import rpc_pb2
+from kvstore.rpcs import find_rpc
+
+
+class AsyncClient(AsyncKV, Resource):
+    """A client of one cluster, for the tasks of one event loop. Calls raise ClientError."""
+
+    _runtime: ClassVar[Callable[[], Runtime]] = Tasks
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] | None = None,
+        *,
+        tls: Tls | None = None,
+        user: str = "",
+        password: str = "",
+        timeout_s: float | None = UNSET,
+        dial_timeout_s: float = UNSET,
+        options: Options = (),
+    ) -> None:
+        """Check the settings. The first call connects.
+
+        Args:
+            endpoints: a list or a comma-separated string. Without it, etcdctl's variables supply
+                the endpoints and every other argument that is not given.
+            timeout_s: time allowed for a call, by default 5. None: no limit.
+            dial_timeout_s: time after which a silent member is skipped, by default 2.
+            options: grpcio channel options, which override the client's.
+
+        Raises:
+            InvalidSetting: an endpoint, a variable or a file of `tls` is malformed.
+            OSError: a file of `tls` cannot be read.
+        """
+        base = from_environment(os.environ) if endpoints is None else Settings(endpoints)
+        if timeout_s is None:
+            timeout_s = math.inf
+        settings = Settings(
+            base.endpoints,
+            tls or base.tls,
+            user or base.user,
+            password or base.password,
+            base.timeout_s if timeout_s is UNSET else timeout_s,
+            base.dial_timeout_s if dial_timeout_s is UNSET else dial_timeout_s,
+            options,
+        )
+        super().__init__(Connection(settings, type(self)._runtime()))
+        self._leases = Leases(self._connection)
+
+    async def call(self, name: str, request: Any, timeout_s: float | None = None) -> Any:
+        """Call a unary RPC such as ``Auth/UserAdd``, or ``Lease/LeaseKeepAlive`` once.
+
+        Other streaming calls return grpcio's own iterator, which does not fail over.
+        """
+        rpc, connection = find_rpc(name), self._connection
+        if name == "Lease/LeaseKeepAlive" and isinstance(request, rpc.request):
+            send: Any = partial(first_response, connection, name, request)
+        elif rpc.server_streaming:
+
+            async def attempt(member: Member, metadata: Metadata, limit_s: float) -> Any:
+                return connection.stub(member, name)(request, timeout=limit_s, metadata=metadata)
+
+            return await connection.fail_over(attempt, OTHER, timeout_s)
+        elif isinstance(request, Message):
+            send = partial(connection.unary, name, request)
+        else:
+            raise TypeError(f"{name} takes a {rpc.request.__name__}, not {type(request).__name__}")
+        return await connection.fail_over(send, policy_of(name, request), timeout_s)
+
+    @opening
+    async def events(
+        self, key: AnyStr, *, prefix: bool = False, start_revision: int = 0, **fields: Any
+    ) -> AsyncWatcher[AnyStr]:
+        """Watch a key or range from now on, or from `start_revision`."""
+        fields = with_range(key, prefix, fields)
+        return await open_watcher(self._connection, key, start_revision=start_revision, **fields)
+
+    async def watch(
+        self, /, key: Data, *, prefix: bool = False, **fields: Any
+    ) -> AsyncGenerator[rpc_pb2.WatchResponse, None]:
+        """Yield etcd's responses, from ``created`` until ``canceled``. Most callers want `events`.
+
+        It starts with the first iteration, and moves between members as `events` does.
+        """
+        watch = Watch(self._connection, **with_range(key, prefix, fields))
+        try:
+            response = await watch.open()
+            yield response
+            while not response.canceled:
+                response = await watch.read()
+                if response.watch_id != -1 or response.canceled:  # not the progress it asked for
+                    yield response
+        finally:
+            watch.close()
+        reason = cancellation(response.cancel_reason, response.compact_revision)
+        log.warning("the server canceled the watch of %r: %s", key, reason)
+
+    @opening
+    async def mirror(self, prefix: AnyStr) -> AsyncMirror[AnyStr]:
+        """Return a mapping of the keys under a prefix, which stays current until it is closed."""
+        mirror = AsyncMirror(self._connection, prefix)
+        await mirror._start()
+        return mirror
+
+    async def history(self, key: AnyStr, *, timeout_s: float = 30) -> list[Event[AnyStr]]:
+        """Return a key's values and deletions, oldest first, back to the last compaction."""
+        return await read_history(self._connection, key, timeout_s)
+
+    @opening
+    async def lease(self, ttl: float = TTL_S, *, renew: bool = True) -> AsyncLease:
+        """Grant a lease of `ttl` seconds. With `renew`, it lives until it or the client closes."""
+        return await self._leases.grant(ttl, renew=renew)
+
+    @opening
+    async def lock(
+        self, name: Data, *, ttl: float = TTL_S, timeout_s: float | None = None
+    ) -> AsyncLock:
+        """Wait for a lock and return it. Raises LockTimeout; ``timeout_s=0`` tries once."""
+        return await AsyncLock._acquire(self._leases, name, b"", ttl, timeout_s)
+
+    def election(self, name: AnyStr, *, ttl: float = TTL_S) -> AsyncElection[AnyStr]:
+        """Return an election. A leader that dies is replaced after `ttl` seconds."""
+        return AsyncElection(self._leases, name, ttl)
+
+    async def status(self) -> rpc_pb2.StatusResponse:
+        """Return the status of the member in use."""
+        request = rpc_pb2.StatusRequest()
+        response: rpc_pb2.StatusResponse = await self._send("Maintenance/Status", request)
+        return response
+
+    async def members(self) -> list[rpc_pb2.Member]:
+        """Return the cluster's members, as far as the member in use knows them."""
+        return list((await self._send("Cluster/MemberList", rpc_pb2.MemberListRequest())).members)
+
+    async def compact(self, revision: int, *, physical: bool = False) -> None:
+        """Discard the history before a revision, if that is not done yet.
+
+        Args:
+            physical: return only once the old versions have left the database.
+        """
+        request = rpc_pb2.CompactionRequest(revision=revision, physical=physical)
+        with contextlib.suppress(Compacted):
+            await self._send("KV/Compact", request)
+
+    def snapshot(self) -> AsyncGenerator[rpc_pb2.SnapshotResponse, None]:
+        """Yield the parts of a member's snapshot."""
+        return read_snapshot(self._connection)
+
+    async def close(self) -> None:
+        """Release locks and self-renewing leases, end watches, and close the channels."""
+        try:
+            await self._leases.close()
+        finally:
+            await self._connection.close()

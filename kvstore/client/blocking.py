@@ -1,0 +1,269 @@
+"""`Client` and what it returns: blocking wrappers of the async classes, with no logic of their own.
+
+The wrapped objects run on the `Threads` runtime, in the caller's thread.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Sequence
+from typing import Any, AnyStr, Concatenate, Generic, ParamSpec, Self, TypeVar
+
+from kvstore.client.async_client import AsyncClient
+from kvstore.client.channels import Options, Tls
+from kvstore.client.election import AsyncElection, AsyncLeadership
+from kvstore.client.kv import AsyncKV
+from kvstore.client.lease import TTL_S, AsyncLease, AsyncLoss
+from kvstore.client.lock import AsyncLock
+from kvstore.client.mirror import MirrorBase
+from kvstore.client.resource import Resource
+from kvstore.client.runtime import Threads, run
+from kvstore.client.settings import UNSET
+from kvstore.client.values import Data, Event
+from kvstore.client.watcher import AsyncWatcher
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _blocking(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Any, P], T]:
+    @functools.wraps(method)
+    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return run(method(self._async, *args, **kwargs))
+
+    return call
+
+
+def _iterating(
+    method: Callable[Concatenate[Any, P], AsyncGenerator[T, None]],
+) -> Callable[Concatenate[Any, P], Generator[T, None, None]]:
+    @functools.wraps(method)
+    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Generator[T, None, None]:
+        return _iterate(method(self._async, *args, **kwargs))
+
+    return call
+
+
+def _iterate(items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+    # An event loop in this thread would adopt the generator, and close it when the loop ends.
+    hooks = sys.get_asyncgen_hooks()
+    sys.set_asyncgen_hooks(None, None)
+    step = items.asend(None)
+    sys.set_asyncgen_hooks(*hooks)
+    try:
+        while True:
+            yield run(step)
+            step = items.asend(None)
+    except StopAsyncIteration:
+        return
+    finally:
+        run(items.aclose())
+
+
+class _Resource:
+    _async: Resource
+
+    def close(self) -> None:
+        """Release what this holds, as the end of a ``with`` block does."""
+        run(self._async.close())
+
+    def __enter__(self) -> Self:
+        run(self._async.__aenter__())
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class KV:
+    """The methods for keys, which clients and locks share."""
+
+    put = _blocking(AsyncKV.put)
+    get = _blocking(AsyncKV.get)
+    delete = _blocking(AsyncKV.delete)
+    value = _blocking(AsyncKV.value)
+    entry = _blocking(AsyncKV.entry)
+    scan = _iterating(AsyncKV.scan)
+    txn = _blocking(AsyncKV.txn)
+    compare_and_swap = _blocking(AsyncKV.compare_and_swap)
+    update = _blocking(AsyncKV.update)
+    transact = _blocking(AsyncKV.transact)
+
+
+class Loss:
+    """Like an event that is set, for good, once a lease or lock can no longer be relied on."""
+
+    def __init__(self, loss: AsyncLoss) -> None:
+        self._async = loss
+
+    @property
+    def reason(self) -> str:
+        """Why it is set, or an empty string."""
+        return self._async.reason
+
+    def is_set(self) -> bool:
+        return self._async.is_set()
+
+    __bool__ = is_set
+    wait = _blocking(AsyncLoss.wait)
+
+
+class Lease(_Resource):
+    """A granted lease. Pass it as ``lease=`` to attach keys to it."""
+
+    def __init__(self, lease: AsyncLease) -> None:
+        self._async = lease
+        self.id, self.ttl, self.lost = lease.id, lease.ttl, Loss(lease.lost)
+
+    def __index__(self) -> int:
+        return self.id
+
+    renew = _blocking(AsyncLease.renew)
+    revoke = _blocking(AsyncLease.revoke)
+
+
+class Lock(KV, _Resource):
+    """A lock that is held. Writes through it are applied only while it is, or raise LockLost."""
+
+    def __init__(self, lock: AsyncLock) -> None:
+        self._async = lock
+        self.key, self.revision = lock.key, lock.revision
+        self.lease, self.lost = Lease(lock.lease), Loss(lock.lost)
+
+    release = _blocking(AsyncLock.release)
+
+
+class Leadership(Lock):
+    """A won election. It is a lock, so its writes are fenced."""
+
+    proclaim = _blocking(AsyncLeadership.proclaim)
+    resign = _blocking(AsyncLeadership.resign)
+
+
+class Election(Generic[AnyStr]):
+    """An election, to take part in or to observe."""
+
+    def __init__(self, election: AsyncElection[AnyStr]) -> None:
+        self._async: AsyncElection[AnyStr] = election
+
+    def campaign(self, value: Data, *, timeout_s: float | None = None) -> Leadership:
+        """Wait until elected. Raises LockTimeout."""
+        return Leadership(run(self._async.campaign(value, timeout_s=timeout_s)))
+
+    def leader(self) -> AnyStr | None:
+        """Return the leader's value, or None if there is no leader."""
+        return run(self._async.leader())
+
+    def observe(self) -> Generator[AnyStr | None, None, None]:
+        """Yield what `leader` returns, now and after each change. Outdated values are skipped."""
+        return _iterate(self._async.observe())
+
+
+class Watcher(_Resource, Generic[AnyStr]):
+    """An iterator of events. It ends only after `close`; anything else raises a ClientError."""
+
+    def __init__(self, watcher: AsyncWatcher[AnyStr]) -> None:
+        self._async: AsyncWatcher[AnyStr] = watcher
+
+    @property
+    def connected(self) -> bool:
+        """False while the watch is looking for a member that can serve it."""
+        return self._async.connected
+
+    def poll(self, timeout_s: float | None = None) -> Event[AnyStr] | None:
+        """Return the next event, or None if there is none in time."""
+        return run(self._async.poll(timeout_s))
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Event[AnyStr]:
+        try:
+            return run(self._async.__anext__())
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+
+class Mirror(MirrorBase[AnyStr]):
+    """The mapping that `Client.mirror` returns."""
+
+    def wait_for(self, predicate: Callable[[], object], timeout_s: float | None = None) -> bool:
+        """Wait until ``predicate()`` is true, checking after each change; False on timeout."""
+        return run(self._wait_for(predicate, timeout_s))
+
+    def close(self) -> None:
+        """Stop following the cluster. The last state stays readable."""
+        self._stop()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class _OnThreads(AsyncClient):
+    _runtime = Threads
+
+
+class Client(KV, _Resource):
+    """A client of one cluster, for any number of threads. Calls raise ClientError."""
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] | None = None,
+        *,
+        tls: Tls | None = None,
+        user: str = "",
+        password: str = "",
+        timeout_s: float | None = UNSET,
+        dial_timeout_s: float = UNSET,
+        options: Options = (),
+    ) -> None:
+        self._async: AsyncClient = _OnThreads(
+            endpoints,
+            tls=tls,
+            user=user,
+            password=password,
+            timeout_s=timeout_s,
+            dial_timeout_s=dial_timeout_s,
+            options=options,
+        )
+
+    __init__.__doc__ = AsyncClient.__init__.__doc__
+
+    call = _blocking(AsyncClient.call)
+    watch = _iterating(AsyncClient.watch)
+    history = _blocking(AsyncClient.history)
+    status = _blocking(AsyncClient.status)
+    members = _blocking(AsyncClient.members)
+    compact = _blocking(AsyncClient.compact)
+    snapshot = _iterating(AsyncClient.snapshot)
+
+    def events(
+        self, key: AnyStr, *, prefix: bool = False, start_revision: int = 0, **fields: Any
+    ) -> Watcher[AnyStr]:
+        """Watch a key or range from now on, or from `start_revision`."""
+        opening = self._async.events(key, prefix=prefix, start_revision=start_revision, **fields)
+        return Watcher(run(opening))
+
+    def mirror(self, prefix: AnyStr) -> Mirror[AnyStr]:
+        """Return a mapping of the keys under a prefix, which stays current until it is closed."""
+        mirror = Mirror(self._async._connection, prefix)
+        run(mirror._start())
+        return mirror
+
+    def lease(self, ttl: float = TTL_S, *, renew: bool = True) -> Lease:
+        """Grant a lease of `ttl` seconds. With `renew`, it lives until it or the client closes."""
+        return Lease(run(self._async.lease(ttl, renew=renew)))
+
+    def lock(self, name: Data, *, ttl: float = TTL_S, timeout_s: float | None = None) -> Lock:
+        """Wait for a lock and return it. Raises LockTimeout; ``timeout_s=0`` tries once."""
+        return Lock(run(self._async.lock(name, ttl=ttl, timeout_s=timeout_s)))
+
+    def election(self, name: AnyStr, *, ttl: float = TTL_S) -> Election[AnyStr]:
+        """Return an election. A leader that dies is replaced after `ttl` seconds."""
+        return Election(self._async.election(name, ttl=ttl))

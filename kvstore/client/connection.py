@@ -1,0 +1,287 @@
+"""Send a request to whichever member can serve it, with a valid token.
+
+All calls use one member until it fails. A write moves on only if it certainly had no effect.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+import threading
+from collections.abc import Awaitable, Callable
+from functools import partial
+from time import monotonic
+from typing import Any, Final, TypeVar
+
+import grpc
+
+from kvstore.client import errors
+from kvstore.client.channels import Rpcs, dial, load_credentials
+from kvstore.client.endpoints import Endpoint, parse_endpoints
+from kvstore.client.errors import ClientError, Closed, OutcomeUnknown, Unavailable, Unreachable
+from kvstore.client.policy import Policy
+from kvstore.client.runtime import Metadata, Runtime
+from kvstore.client.settings import DIAL_TIMEOUT_S, Settings
+from kvstore.errors import AUTH_NOT_ENABLED, NOT_SUPPORTED_FOR_LEARNER
+from kvstore.pb import health_pb2, rpc_pb2
+
+T = TypeVar("T")
+log: Final = logging.getLogger("kvstore.client")
+
+PAUSE_S: Final = 0.05
+"""Pause after all endpoints have failed, before they are tried again."""
+MAX_PAUSE_S: Final = 0.5
+FRESH_S: Final = 1.0
+"""A member that has not answered for this long is checked before it gets a request."""
+MIN_ATTEMPT_S: Final = 0.5
+"""A write that is sent with less time left would needlessly end with an unknown outcome."""
+MAX_ATTEMPT_S: Final = 1e8
+"""grpcio takes an infinite timeout for one that has passed."""
+MAX_LOGINS: Final = 4
+"""For one call. Each change of users or roles outdates a JWT, so one login may not be enough."""
+_CHECK: Final = "grpc.health.v1.Health/Check"
+_CHECK_REQUEST: Final = health_pb2.HealthCheckRequest()
+_NEEDS_LEADER: Final = (("hasleader", "true"),)
+
+
+class Member:
+    """One endpoint, and what is known about the server behind it."""
+
+    def __init__(self, endpoint: Endpoint, settings: Settings) -> None:
+        self.target = endpoint.target
+        self.credentials = load_credentials(endpoint, settings.tls)
+        self.rpcs: Rpcs | None = None
+        self.has_answered = self.disconnected = False
+        self.fresh_until = -math.inf
+        self.current_at = -math.inf
+        """When it last served a watch's linearizable read."""
+        self.orders_progress: bool | None = None
+        """See `watch.orders_progress`."""
+
+
+class _Retries:
+    """The time budget of one call, and the error to report if it runs out."""
+
+    def __init__(self, timeout_s: float, dial_timeout_s: float, members: list[Member]) -> None:
+        self._timeout_s, self._dial_timeout_s, self._members = timeout_s, dial_timeout_s, members
+        self._started = monotonic()
+        self._deadline = self._started + timeout_s
+        self._answer: grpc.RpcError | None = None
+        self.failures = 0
+
+    def time_left(self) -> float:
+        left = max(self._deadline - monotonic(), MIN_ATTEMPT_S)
+        return min(left, self._timeout_s, MAX_ATTEMPT_S)
+
+    def failed(self, error: grpc.RpcError, *, reached: bool, refund_s: float) -> float:
+        """Return how long to pause before the next attempt, or raise Unavailable.
+
+        Args:
+            refund_s: time spent on finding that a member is silent. Each member is refunded once.
+        """
+        now = monotonic()
+        self.failures += 1
+        if self.failures < len(self._members):
+            self._deadline += refund_s
+        if reached:
+            self._answer = error
+        tried_all = self.failures % len(self._members) == 0
+        if self._answer is None:
+            over = tried_all and now >= self._started + self._dial_timeout_s
+        else:
+            over = now >= self._deadline
+        if over:
+            kind, cause = (Unavailable, self._answer) if self._answer else (Unreachable, error)
+            targets = ", ".join(member.target for member in self._members)
+            raise kind(str(cause.details()), cause.code(), f"endpoints: {targets}") from cause
+        return min(PAUSE_S + (now - self._started) / 20, MAX_PAUSE_S) if tried_all else 0
+
+
+class Connection:
+    """The channels and the login of one client."""
+
+    def __init__(self, settings: Settings, runtime: Runtime) -> None:
+        self.settings, self.runtime = settings, runtime
+        self._members = [Member(e, settings) for e in parse_endpoints(settings.endpoints)]
+        self._current = self._members[0]
+        self._channels: list[Any] = []
+        self._dialing, self._logging_in = threading.RLock(), threading.Lock()
+        self._token: Metadata | None = None if settings.user else ()
+        """None: a login is due. Empty: no token is needed."""
+        self._changed = runtime.condition()
+        self.closed = False
+        self._closers: set[Callable[[], None]] = set()
+
+    async def fail_over(
+        self,
+        attempt: Callable[[Member, Metadata, float], Awaitable[T]],
+        policy: Policy,
+        timeout_s: float | None = None,
+        attempt_s: float = math.inf,
+    ) -> T:
+        """Try one member after the other. Raises ClientError.
+
+        Args:
+            attempt: sends the request to a member, with metadata and a timeout.
+            attempt_s: time allowed for each attempt. It grows with every timeout, in case the whole
+                cluster is slow.
+        """
+        settings, several = self.settings, len(self._members) > 1
+        retries = _Retries(timeout_s or settings.timeout_s, settings.dial_timeout_s, self._members)
+        logins = 0
+        while True:
+            member, token, sent, began = self._current, self._token, False, monotonic()
+            limit_s = min(retries.time_left(), attempt_s)
+            check_s = min(settings.dial_timeout_s or DIAL_TIMEOUT_S, attempt_s)
+            # A read does not wait long for the first member while others may be well.
+            first = several and not retries.failures
+            read_s = min(limit_s, check_s) if first else limit_s
+            try:
+                if several and began > member.fresh_until:
+                    await self.check(member, check_s)
+                if token is None:
+                    token = await self._log_in(member, read_s)
+                metadata, sent = token + _NEEDS_LEADER if policy.needs_leader else token, True
+                result = await attempt(member, metadata, read_s if policy.repeatable else limit_s)
+            except grpc.RpcError as error:
+                if self.needs_login(error) and (logins := logins + 1) <= MAX_LOGINS:
+                    self._forget(token)
+                    continue
+                if timed_out := error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
+                    attempt_s *= 1.25
+                    if sent and monotonic() - began >= retries.time_left():
+                        self._forget(token)  # a restored cluster waits for its index (AUT-13)
+                self._raise_if_final(error, member, wrote=sent and not policy.repeatable)
+                silent = timed_out and not sent and not member.has_answered
+                reached = not silent and not errors.never_sent(error)
+                refund_s = monotonic() - began if first or not sent else 0
+                member.disconnected = not reached
+                if pause_s := retries.failed(error, reached=reached, refund_s=refund_s):
+                    await self._reconnect(pause_s)
+            else:
+                member.has_answered, member.fresh_until = True, monotonic() + FRESH_S
+                return result
+
+    def _raise_if_final(self, error: grpc.RpcError, member: Member, *, wrote: bool) -> None:
+        details, transient = str(error.details()), errors.is_transient(error)
+        if transient:
+            self.leave(member, error)
+        if wrote and errors.may_have_applied(error):
+            hint = f"the write was sent to {member.target} and may have been applied"
+            raise OutcomeUnknown(details, error.code(), hint) from error
+        self.require_open()
+        if isinstance(error, ClientError) and not transient:
+            raise error
+        only_learner = len(self._members) == 1 and details == NOT_SUPPORTED_FOR_LEARNER.message
+        if only_learner or not transient:
+            raise errors.refusal(error) from error
+
+    def leave(self, member: Member, error: grpc.RpcError) -> None:
+        """Use the next member from now on, unless another call has moved on already."""
+        member.fresh_until = member.current_at = -math.inf
+        member.orders_progress = None
+        if self._current is member:
+            log.debug("%s failed: %s", member.target, error.details())
+            self._current = self._members[(self._members.index(member) + 1) % len(self._members)]
+
+    def stub(self, member: Member, name: str) -> Any:
+        """Return grpcio's callable for an RPC. Channels open late, as asyncio's need a loop."""
+        if member.rpcs is None or name not in member.rpcs or self.closed:
+            with self._dialing:
+                self.require_open()
+                if member.rpcs is None:
+                    options = self.settings.channel_options()
+                    channel = dial(self.runtime.api, member.target, member.credentials, options)
+                    self._channels.append(channel)
+                    member.rpcs = Rpcs(channel)
+                return member.rpcs[name]
+        return member.rpcs[name]
+
+    def unary(
+        self, name: str, request: Any, member: Member, metadata: Metadata, timeout_s: float
+    ) -> Awaitable[Any]:
+        """Call one member once. Raises grpc.RpcError."""
+        return self.runtime.unary(self.stub(member, name), request, metadata, timeout_s)
+
+    async def check(self, member: Member, timeout_s: float) -> None:
+        """Raise grpc.RpcError unless the member answers. A frozen one keeps its connections."""
+        try:
+            await self.unary(_CHECK, _CHECK_REQUEST, member, (), timeout_s)
+        except grpc.RpcError as error:
+            learner = error.details() == NOT_SUPPORTED_FOR_LEARNER.message
+            if errors.is_transient(error) and not learner:
+                raise
+        member.has_answered = True
+
+    async def _reconnect(self, pause_s: float) -> None:
+        """Pause. Before grpcio 1.80, a channel reconnects promptly only if a call waits on it."""
+        end = monotonic() + pause_s
+        down = [member for member in self._members if member.disconnected]
+        for member in down:
+            stub = partial(self.stub(member, _CHECK), wait_for_ready=True)
+            with contextlib.suppress(grpc.RpcError):
+                await self.runtime.unary(stub, _CHECK_REQUEST, (), pause_s / len(down))
+        await self.sleep(end - monotonic())
+
+    def needs_login(self, error: grpc.RpcError) -> bool:
+        """Return whether a new token may cure the error."""
+        return bool(self.settings.user) and error.details() in errors.NEEDS_LOGIN
+
+    def _forget(self, token: Metadata | None) -> None:
+        if self.settings.user and self._token is token:
+            self._token = None
+
+    async def _log_in(self, member: Member, timeout_s: float) -> Metadata:
+        """Return a token. Concurrent calls share one login, as each costs the server a bcrypt."""
+        mine = await self._changed.wait_for(partial(self._logging_in.acquire, False), timeout_s)
+        try:
+            token = self._token
+            if token is None:
+                token = self._token = await self._authenticate(member, timeout_s)
+            return token
+        finally:
+            if mine:
+                self._logging_in.release()
+                self._changed.notify()
+
+    async def _authenticate(self, member: Member, timeout_s: float) -> Metadata:
+        login = rpc_pb2.AuthenticateRequest(
+            name=self.settings.user, password=self.settings.password
+        )
+        try:
+            answer = await self.unary("Auth/Authenticate", login, member, _NEEDS_LEADER, timeout_s)
+        except grpc.RpcError as error:
+            if error.details() != AUTH_NOT_ENABLED.message:
+                raise
+            return ()
+        return (("token", answer.token),)
+
+    async def sleep(self, seconds: float) -> None:
+        """Wait. Raises Closed as soon as the client is closed."""
+        await self._changed.wait_for(lambda: self.closed, seconds)
+        self.require_open()
+
+    def require_open(self) -> None:
+        """Raise Closed if the client is closed."""
+        if self.closed:
+            raise Closed("the client is closed") from None
+
+    def add_closer(self, close: Callable[[], None]) -> None:
+        """Call `close` when the client is closed, or now if it is closed already."""
+        self._closers.add(close)
+        if self.closed:
+            close()
+
+    def remove_closer(self, close: Callable[[], None]) -> None:
+        self._closers.discard(close)
+
+    async def close(self) -> None:
+        """End all calls, streams and background tasks."""
+        with self._dialing:
+            self.closed = True
+            channels, self._channels = self._channels, []
+        self._changed.notify()
+        for close in self._closers.copy():
+            close()
+        await self.runtime.close(channels)

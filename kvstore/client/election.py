@@ -1,0 +1,62 @@
+"""Elections: locks whose holder publishes a value, as with ``etcdctl elect`` (CON-09 to 13)."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from typing import AnyStr, Generic
+
+from kvstore.client.connection import MAX_PAUSE_S
+from kvstore.client.errors import Unavailable
+from kvstore.client.lease import Leases
+from kvstore.client.lock import AsyncLock, find_contender
+from kvstore.client.resource import opening
+from kvstore.client.values import Data, decode, encode, with_range
+from kvstore.client.watch import Watch
+from kvstore.client.watcher import wait_for_event
+
+
+class AsyncLeadership(AsyncLock):
+    """A won election. It is a lock, so its writes are fenced."""
+
+    async def proclaim(self, value: Data) -> None:
+        """Publish another value without a new election. Raises LockLost."""
+        await self.put(self.key, value, lease=self.lease)
+
+    async def resign(self) -> None:
+        """Let the next candidate lead."""
+        await self.release()
+
+
+class AsyncElection(Generic[AnyStr]):
+    """An election, to take part in or to observe."""
+
+    def __init__(self, leases: Leases, name: AnyStr, ttl: float) -> None:
+        self._leases, self._connection, self._ttl = leases, leases.connection, ttl
+        self._name: AnyStr = name
+
+    @opening
+    async def campaign(self, value: Data, *, timeout_s: float | None = None) -> AsyncLeadership:
+        """Wait until elected. Raises LockTimeout."""
+        return await AsyncLeadership._acquire(self._leases, self._name, value, self._ttl, timeout_s)
+
+    async def leader(self) -> AnyStr | None:
+        """Return the leader's value, or None if there is no leader."""
+        leader, _ = await find_contender(self._connection, self._name, "ASCEND")
+        return None if leader is None else decode(leader.value, self._name)
+
+    async def observe(self) -> AsyncGenerator[AnyStr | None, None]:
+        """Yield what `leader` returns, now and after each change. Outdated values are skipped."""
+        connection, shown = self._connection, None
+        while True:
+            try:
+                leader, revision = await find_contender(connection, self._name, "ASCEND")
+            except Unavailable:
+                if shown is None:
+                    raise
+                await connection.sleep(MAX_PAUSE_S)
+                continue
+            if shown != [leader]:
+                shown = [leader]
+                yield None if leader is None else decode(leader.value, self._name)
+            keys = with_range(leader.key if leader else encode(self._name) + b"/", not leader, {})
+            await wait_for_event(Watch(connection, start_revision=revision + 1, **keys))

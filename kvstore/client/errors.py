@@ -1,0 +1,225 @@
+"""The client's exceptions, and what an error says about the request that caused it."""
+
+from __future__ import annotations
+
+from typing import Any, ClassVar, Final
+
+import grpc
+from grpc import StatusCode
+
+from kvstore import errors as etcd
+
+
+class ClientError(grpc.RpcError, grpc.Call):  # type: ignore[misc]
+    """The base of all errors here. If a server sent it, `details` is etcd's text."""
+
+    default_code: ClassVar[StatusCode] = StatusCode.UNKNOWN
+
+    def __init__(self, details: str, code: StatusCode | None = None, hint: str = "") -> None:
+        Exception.__init__(self, details)
+        self._details, self._code, self._hint = details, code or self.default_code, hint
+
+    def __str__(self) -> str:
+        return f"{self._details} ({self._hint})" if self._hint else self._details
+
+    def code(self) -> StatusCode:
+        """Return the gRPC status code."""
+        return self._code
+
+    def details(self) -> str:
+        """Return the status message."""
+        return self._details
+
+    # The rest of grpc.Call, which grpcio's own errors implement.
+
+    def initial_metadata(self) -> Any:
+        return getattr(self.__cause__, "initial_metadata", tuple)()
+
+    def trailing_metadata(self) -> Any:
+        return getattr(self.__cause__, "trailing_metadata", tuple)()
+
+    def debug_error_string(self) -> str:
+        return str(getattr(self.__cause__, "debug_error_string", self.details)())
+
+    def is_active(self) -> bool:
+        return False
+
+    def time_remaining(self) -> None:
+        return None
+
+    def cancel(self) -> bool:
+        return False
+
+    def add_callback(self, callback: object) -> bool:
+        return False
+
+
+class Unavailable(ClientError):
+    """No member served the request in time. It had no effect, so it is safe to repeat."""
+
+    default_code = StatusCode.UNAVAILABLE
+
+
+class Unreachable(Unavailable):
+    """No member could be reached, so the request was not sent."""
+
+
+class OutcomeUnknown(ClientError):
+    """A write got no definite answer. It may have been applied, or may still be."""
+
+
+class InvalidRequest(ClientError):
+    """The server refused the request as malformed or too large, or its revision as too new."""
+
+
+class AuthenticationFailed(ClientError):
+    """The user or password is wrong or missing."""
+
+
+class PermissionDenied(ClientError):
+    """The user lacks a permission."""
+
+
+class NoSpace(ClientError):
+    """The store is over its quota. The write that crossed the quota may have been applied."""
+
+
+class Compacted(ClientError):
+    """The revision is older than the last compaction."""
+
+    default_code = StatusCode.OUT_OF_RANGE
+    compact_revision = 0
+    """The oldest revision left. Only watches report it."""
+
+
+class WatchCanceled(ClientError):
+    """The server refused or ended a watch."""
+
+    default_code = StatusCode.CANCELLED
+
+
+class RolledBack(WatchCanceled):
+    """The cluster was restored or replaced, so the revisions seen so far no longer apply."""
+
+
+class LeaseLost(ClientError):
+    """The lease has expired or was revoked."""
+
+    default_code = StatusCode.NOT_FOUND
+
+
+class LockLost(LeaseLost):
+    """The lock or leadership is no longer held. The fenced write had no effect."""
+
+
+class LockTimeout(ClientError, TimeoutError):
+    """The lock or leadership was not acquired in time."""
+
+    default_code = StatusCode.DEADLINE_EXCEEDED
+
+
+class Closed(ClientError, ValueError):
+    """The client or watch was closed."""
+
+    default_code = StatusCode.CANCELLED
+
+
+class InvalidSetting(ClientError, ValueError):
+    """An endpoint or an ``ETCDCTL_`` variable is malformed."""
+
+    default_code = StatusCode.INVALID_ARGUMENT
+
+
+def _texts(*statuses: etcd.Status) -> frozenset[str]:
+    return frozenset(status.message for status in statuses)
+
+
+NEEDS_LOGIN: Final = _texts(etcd.INVALID_AUTH_TOKEN, etcd.AUTH_OLD_REVISION, etcd.USER_EMPTY) | {
+    "auth: revision in header is old"  # AUTH_OLD_REVISION in early 3.5 releases
+}
+"""The request had no effect, and may succeed with a new token (AUT-20)."""
+NOT_PROPOSED: Final = _texts(
+    etcd.NO_LEADER,
+    etcd.RAFT_PROPOSAL_DROPPED,
+    etcd.REQUEST_TOO_MANY_REQUESTS,
+    etcd.NOT_SUPPORTED_FOR_LEARNER,
+)
+"""The member refused the request before it entered the log (GEN-09, 12, 15, 18)."""
+
+_NEVER_SENT: Final = (
+    "failed to connect to all addresses",
+    "errors resolving ",
+    "DNS resolution failed",
+)
+"""How grpcio's error text begins when a request never got a connection."""
+_TRANSIENT: Final = (
+    StatusCode.UNAVAILABLE,
+    StatusCode.DEADLINE_EXCEEDED,
+    StatusCode.CANCELLED,
+    StatusCode.INTERNAL,
+    StatusCode.UNKNOWN,
+)
+_CLASSES: Final[dict[str, type[ClientError]]] = {
+    etcd.COMPACTED.message: Compacted,
+    etcd.FUTURE_REV.message: InvalidRequest,
+    etcd.NO_SPACE.message: NoSpace,
+    etcd.LEASE_NOT_FOUND.message: LeaseLost,
+    etcd.PERMISSION_DENIED.message: PermissionDenied,
+    **dict.fromkeys(
+        NEEDS_LOGIN | _texts(etcd.AUTH_FAILED, etcd.NO_PASSWORD_USER), AuthenticationFailed
+    ),
+    # Definite refusals, although their codes are transient ones.
+    **dict.fromkeys(
+        _texts(
+            etcd.UNHEALTHY,
+            etcd.MEMBER_NOT_ENOUGH_STARTED,
+            etcd.PASSWORD_TOO_LONG,
+            etcd.VERIFY_ONLY,
+            etcd.LOCK_SESSION_EXPIRED,
+            etcd.ELECTION_NOT_LEADER,
+            etcd.ELECTION_NO_LEADER,
+            etcd.ELECTION_MISSING_LEADER,
+        ),
+        ClientError,
+    ),
+}
+
+
+def never_sent(error: grpc.RpcError) -> bool:
+    """Return whether a request failed before it had a connection, so that no server has seen it."""
+    return isinstance(error, Unreachable) or str(error.details()).startswith(_NEVER_SENT)
+
+
+def is_transient(error: grpc.RpcError) -> bool:
+    """Return whether the member or the connection failed, rather than the request."""
+    if isinstance(error, ClientError):
+        return isinstance(error, Unavailable)
+    details = error.details()
+    return details in NOT_PROPOSED or (error.code() in _TRANSIENT and details not in _CLASSES)
+
+
+def may_have_applied(error: grpc.RpcError) -> bool:
+    """Return whether a write that failed in this way can have taken effect."""
+    details = str(error.details())
+    # grpcio's capital R marks a response that was too large; servers refuse with a small one.
+    if "Received message larger" in details or details == etcd.ANSWER_TOO_LARGE.message:
+        return True
+    return is_transient(error) and details not in NOT_PROPOSED and not never_sent(error)
+
+
+def refusal(error: grpc.RpcError) -> ClientError:
+    """Return the exception for a server's definite answer."""
+    details, code = str(error.details()), error.code()
+    invalid = code is StatusCode.INVALID_ARGUMENT or "received message larger" in details
+    hint = "the cluster may need user= and password=" if details == etcd.USER_EMPTY.message else ""
+    return _CLASSES.get(details, InvalidRequest if invalid else ClientError)(details, code, hint)
+
+
+def cancellation(reason: str, compact_revision: int) -> ClientError:
+    """Return the exception for a watch that the server has canceled."""
+    if compact_revision:
+        error = Compacted(etcd.COMPACTED.message, hint=f"the oldest is {compact_revision}")
+        error.compact_revision = compact_revision
+        return error
+    details = reason.rpartition(" desc = ")[2] or etcd.WATCH_CANCELED.message
+    return _CLASSES.get(details, WatchCanceled)(details, StatusCode.CANCELLED)

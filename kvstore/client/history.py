@@ -1,0 +1,65 @@
+"""The history of a key, which etcd offers only as a watch that never says when it has caught up."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import AnyStr, Final
+
+from kvstore.client.connection import Connection
+from kvstore.client.errors import Closed, Compacted, Unavailable
+from kvstore.client.kv import AsyncKV
+from kvstore.client.policy import LOCAL_READ
+from kvstore.client.values import Event, encode, event_of, with_range
+from kvstore.client.watch import Watch, checked, orders_progress
+from kvstore.pb import kv_pb2
+
+PROGRESS_S: Final = 0.02
+"""Time until the first request for progress."""
+
+
+async def read_history(
+    connection: Connection, key: AnyStr, timeout_s: float
+) -> list[Event[AnyStr]]:
+    """Return the key's value at the last compaction, if it had one, and every later change."""
+    kv, oldest = AsyncKV(connection), 1
+    while True:
+        now = await kv.get(key)
+        last = now.kvs[0].mod_revision if now.kvs else now.header.revision
+        if last <= oldest:
+            return [event_of(kv_pb2.Event(kv=current), key) for current in now.kvs]
+        # A missing key has no known last event. Without progress reports, watch all keys instead.
+        narrow = bool(now.kvs) or await connection.fail_over(
+            partial(orders_progress, connection), LOCAL_READ
+        )
+        keys = with_range(key if narrow else b"", not narrow, {})
+        watch = Watch(connection, PROGRESS_S, start_revision=oldest + 1, **keys)
+        try:
+            events = await _replay(connection, watch, encode(key), last, timeout_s)
+            events[:0] = (kv_pb2.Event(kv=old) for old in (await kv.get(key, revision=oldest)).kvs)
+            return [event_of(event, key) for event in events]
+        except Compacted as error:
+            oldest = error.compact_revision or oldest + 1
+
+
+async def _replay(
+    connection: Connection, watch: Watch, key: bytes, last: int, timeout_s: float
+) -> list[kv_pb2.Event]:
+    ended = connection.runtime.condition()
+
+    async def limit() -> None:
+        await ended.wait_for(lambda: watch.closed, timeout_s)
+        watch.close()
+
+    connection.runtime.spawn(limit())
+    events: list[kv_pb2.Event] = []
+    try:
+        checked(await watch.open())
+        while watch.revision < last:
+            events += (e for e in checked(await watch.read()).events if e.kv.key == key)
+    except Closed:
+        connection.require_open()
+        raise Unavailable(f"the history was not complete after {timeout_s:g} s") from None
+    finally:
+        watch.close()
+        ended.notify()
+    return events

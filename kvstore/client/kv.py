@@ -1,0 +1,195 @@
+"""Reads and writes of keys. Clients offer them, and so do locks, which fence the writes."""
+
+from __future__ import annotations
+
+import inspect
+import random
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from functools import partial
+from typing import Any, AnyStr, Final, SupportsIndex, TypeVar
+
+from kvstore.client.connection import Connection
+from kvstore.client.policy import policy_of
+from kvstore.client.txn import (
+    Condition,
+    Delete,
+    Get,
+    Key,
+    Operation,
+    Operations,
+    Put,
+    Txn,
+    TxnResult,
+    put_request,
+)
+from kvstore.client.values import Data, Entry, decode, encode, entry_of, with_range
+from kvstore.pb import rpc_pb2
+
+T = TypeVar("T")
+
+FIRST_PAGE_KEYS: Final = 64
+MAX_PAGE_KEYS: Final = 10_000
+PAGE_BYTES: Final = 4 << 20
+"""Pages grow towards this size, because the server counts all remaining keys for each page."""
+FIRST_BACKOFF_S: Final = 0.002
+MAX_BACKOFF_S: Final = 0.1
+_JITTER: Final = random.SystemRandom()
+"""Leaves the application's seeded generator alone."""
+
+
+class AsyncKV:
+    """The methods for keys. `fields` are further fields of the request, by their protobuf names."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    def _send(self, name: str, request: Any) -> Awaitable[Any]:
+        attempt = partial(self._connection.unary, name, request)
+        return self._connection.fail_over(attempt, policy_of(name, request))
+
+    async def put(
+        self, /, key: Data, value: Data = b"", *, lease: SupportsIndex | None = None, **fields: Any
+    ) -> rpc_pb2.PutResponse:
+        """Write one key. `lease` is a lease or its ID."""
+        request = put_request(key, value, lease, fields)
+        response: rpc_pb2.PutResponse = await self._send("KV/Put", request)
+        return response
+
+    async def get(
+        self, /, key: Data, *, prefix: bool = False, **fields: Any
+    ) -> rpc_pb2.RangeResponse:
+        """Read one key, a prefix, or a range with ``range_end``, in one request."""
+        request = rpc_pb2.RangeRequest(**with_range(key, prefix, fields))
+        response: rpc_pb2.RangeResponse = await self._send("KV/Range", request)
+        return response
+
+    async def delete(
+        self, /, key: Data, *, prefix: bool = False, **fields: Any
+    ) -> rpc_pb2.DeleteRangeResponse:
+        """Delete one key, a prefix, or a range with ``range_end``."""
+        request = rpc_pb2.DeleteRangeRequest(**with_range(key, prefix, fields))
+        response: rpc_pb2.DeleteRangeResponse = await self._send("KV/DeleteRange", request)
+        return response
+
+    async def value(self, key: AnyStr, *, revision: int = 0) -> AnyStr | None:
+        """Return a key's value, or None if the key is missing."""
+        kvs = (await self.get(key, revision=revision)).kvs
+        return decode(kvs[0].value, key) if kvs else None
+
+    async def entry(self, key: AnyStr, *, revision: int = 0) -> Entry[AnyStr] | None:
+        """Return a key's value and metadata, or None if the key is missing."""
+        kvs = (await self.get(key, revision=revision)).kvs
+        return entry_of(kvs[0], key) if kvs else None
+
+    async def scan(
+        self,
+        prefix: AnyStr,
+        *,
+        range_end: Data | None = None,
+        revision: int = 0,
+        keys_only: bool = False,
+        page_size: int = 0,
+    ) -> AsyncGenerator[Entry[AnyStr], None]:
+        """Yield the keys under a prefix (or from it up to `range_end`) in order, at one revision.
+
+        Raises:
+            Compacted: that revision was compacted before the last page was read.
+        """
+        keys = with_range(prefix, range_end is None, {"range_end": range_end})
+        pages = Pages(self, page_size, revision=revision, keys_only=keys_only, **keys)
+        while pages.more:
+            for kv in (await pages.read()).kvs:
+                yield entry_of(kv, prefix)
+
+    async def txn(
+        self, *conditions: Condition, then: Operations = (), otherwise: Operations = ()
+    ) -> TxnResult:
+        """Atomically run `then` if all conditions hold, or else `otherwise`."""
+        txn = Txn(*conditions, then=then, otherwise=otherwise)
+        response = await self._send("KV/Txn", txn.request.request_txn)
+        return txn.outcome(response, response.header.revision)
+
+    async def compare_and_swap(
+        self, key: Data, old: Data | None, new: Data | None, *, lease: SupportsIndex | None = None
+    ) -> bool:
+        """Write `new` if the value is `old`, and return whether it was. None is a missing key."""
+        condition = Key(key).missing if old is None else Key(key).value == old
+        change = Delete(key) if new is None else Put(key, new, lease=lease)
+        return bool(await self.txn(condition, then=change))
+
+    async def update(self, key: AnyStr, function: Callable[[AnyStr | None], Data]) -> AnyStr:
+        """Replace a value (None if missing) with ``function(value)``, and return the new one.
+
+        After a conflict with another writer, the function is called again. The key keeps its lease.
+        """
+
+        def change(values: dict[AnyStr, AnyStr]) -> AnyStr:
+            values[key] = decode(encode(_finished(function(values.get(key))), "value"), key)
+            return values[key]
+
+        return await self.transact([key], change)
+
+    async def transact(
+        self, keys: Iterable[AnyStr], function: Callable[[dict[AnyStr, AnyStr]], T]
+    ) -> T:
+        """Let a function change a dict of these keys, commit atomically, and return its result.
+
+        After a conflict with another writer, the function is called again. Keys keep their leases.
+        """
+        if isinstance(keys, str | bytes):
+            raise TypeError("keys must be a list of keys, not one key")
+        reads = {key: Get(key) for key in keys}
+        backoff_s = FIRST_BACKOFF_S
+        while True:
+            before = dict(zip(reads, (await self.txn(then=reads.values())).results, strict=True))
+            values = {key: entry.value for key, entry in before.items() if entry}
+            result = _finished(function(values))
+            changes = _changes(before, values)
+            unchanged = [
+                Key(k).mod_revision == (e.mod_revision if e else 0) for k, e in before.items()
+            ]
+            if not changes or await self.txn(*unchanged, then=changes):
+                return result
+            await self._connection.sleep(_JITTER.uniform(0, backoff_s))
+            backoff_s = min(2 * backoff_s, MAX_BACKOFF_S)
+
+
+def _finished(result: T) -> T:
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("the function must be a plain function, not async")
+    return result
+
+
+def _changes(before: dict[Any, Entry[Any] | None], after: dict[Any, Any]) -> list[Operation]:
+    if unread := after.keys() - before.keys():
+        raise ValueError(f"the function set {unread.pop()!r}, which is not among the keys")
+    changes: list[Operation] = []
+    for key, entry in before.items():
+        if key in after and (entry is None or after[key] != entry.value):
+            changes.append(Put(key, encode(after[key], "value"), lease=entry.lease if entry else 0))
+        elif entry and key not in after:
+            changes.append(Delete(key))
+    return changes
+
+
+class Pages:
+    """Reads a range in pages, all at the revision of the first."""
+
+    def __init__(
+        self, kv: AsyncKV, page_size: int, key: bytes, revision: int = 0, **fields: Any
+    ) -> None:
+        self._get = partial(kv.get, **fields)
+        self._key, self._page_size = key or b"\0", page_size
+        self._limit = page_size or FIRST_PAGE_KEYS
+        self.revision = max(revision, 0)
+        self.more = True
+
+    async def read(self) -> rpc_pb2.RangeResponse:
+        page = await self._get(key=self._key, revision=self.revision, limit=self._limit)
+        self.revision, self.more = self.revision or page.header.revision, page.more
+        if page.more:
+            self._key = page.kvs[-1].key + b"\0"
+            fitting = 1 + len(page.kvs) * PAGE_BYTES // page.ByteSize()
+            self._limit = self._page_size or min(fitting, 4 * self._limit, MAX_PAGE_KEYS)
+        return page

@@ -1,0 +1,181 @@
+"""Locks, with the keys that etcdctl and etcd's Go client use (CON-02, 04, 05).
+
+Each contender writes ``name/<its lease ID in hex>``. The oldest key holds the lock, and every other
+contender watches only the one before it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import threading
+from time import monotonic
+from typing import Any, Final, Self
+
+from kvstore.client.connection import MAX_PAUSE_S, Connection
+from kvstore.client.errors import (
+    ClientError,
+    Closed,
+    LeaseLost,
+    LockLost,
+    LockTimeout,
+    OutcomeUnknown,
+    Unavailable,
+)
+from kvstore.client.kv import AsyncKV
+from kvstore.client.lease import AsyncLease, Leases
+from kvstore.client.policy import policy_of
+from kvstore.client.resource import Resource
+from kvstore.client.txn import Key
+from kvstore.client.values import Data, encode
+from kvstore.client.watch import Watch
+from kvstore.client.watcher import wait_for_event
+from kvstore.pb import kv_pb2, rpc_pb2
+
+UNWATCHED_S: Final = 0.1
+"""A holder starts watching its own key after this time, so a brief hold costs no watch."""
+_OPERATIONS: Final = {"KV/Put": "put", "KV/DeleteRange": "delete_range", "KV/Txn": "txn"}
+
+
+async def find_contender(
+    connection: Connection, name: Data, order: str, **fields: Any
+) -> tuple[kv_pb2.KeyValue | None, int]:
+    """Return the oldest (ASCEND) or newest (DESCEND) contender, and the revision of the read.
+
+    Other keys under the name are skipped: they would block the lock for good.
+    """
+    prefix, limit = encode(name) + b"/", 1
+    while True:
+        found = await AsyncKV(connection).get(
+            prefix, prefix=True, sort_target="CREATE", sort_order=order, limit=limit, **fields
+        )
+        first = next((kv for kv in found.kvs if _is_contender(kv, prefix)), None)
+        if first is not None or not found.more:
+            return first, found.header.revision
+        limit *= 16
+
+
+def _is_contender(kv: kv_pb2.KeyValue, prefix: bytes) -> bool:
+    return kv.lease != 0 and kv.key == b"%s%x" % (prefix, kv.lease)
+
+
+class AsyncLock(AsyncKV, Resource):
+    """A lock that is held. Writes through it are applied only while it is, or raise LockLost."""
+
+    def __init__(self, connection: Connection, name: Data, lease: AsyncLease) -> None:
+        super().__init__(connection)
+        self._name = name
+        self._entered = threading.Lock()
+        self.lease = lease
+        self.lost = lease.lost
+        self.key = b"%s/%x" % (encode(name), lease.id)
+        self.revision = 0
+        """A fencing token for other systems: every later holder has a higher one."""
+
+    async def release(self) -> None:
+        """Release the lock. If the cluster cannot be reached, it ends with its lease."""
+        await self.lease.close()
+
+    async def close(self) -> None:
+        await self.release()
+
+    async def __aenter__(self) -> Self:
+        if not self._entered.acquire(blocking=False):
+            raise RuntimeError("a lock is held once: call lock() again for each `with`")
+        return self
+
+    async def _send(self, name: str, request: Any) -> Any:
+        if policy_of(name, request).repeatable:
+            return await super()._send(name, request)
+        if not self.lost:
+            operation = _OPERATIONS[name]
+            fenced = rpc_pb2.TxnRequest(
+                compare=[(Key(self.key).create_revision == self.revision).compare],
+                success=[{f"request_{operation}": request}],
+            )
+            outer = await super()._send("KV/Txn", fenced)
+            if outer.succeeded:
+                response = getattr(outer.responses[0], f"response_{operation}")
+                response.header.CopyFrom(outer.header)
+                return response
+            self.lost._set("its key was deleted")
+        raise LockLost(f"{self._name!r} is no longer held: {self.lost.reason}")
+
+    @classmethod
+    async def _acquire(
+        cls, leases: Leases, name: Data, value: Data, ttl: float, timeout_s: float | None
+    ) -> Self:
+        """Queue up and wait. A contender that loses its place in an outage queues up again."""
+        if not encode(name, "name"):
+            raise ValueError("the name must not be empty")
+        value = encode(value, "value")
+        deadline = math.inf if timeout_s is None else monotonic() + timeout_s
+        connection, lock = leases.connection, None
+        while True:
+            try:
+                lock = cls(connection, name, await leases.grant(ttl))
+                async with contextlib.AsyncExitStack() as undo:
+                    undo.push_async_callback(lock.release)
+                    if await lock._wait_in_line(value, deadline):
+                        undo.pop_all()
+                        connection.runtime.spawn(lock._watch_own_key())
+                        return lock
+            except (Unavailable, OutcomeUnknown, LeaseLost):
+                if lock is None:  # it never reached the cluster: the endpoints may be wrong
+                    raise
+            if monotonic() >= deadline:
+                raise LockTimeout(f"{name!r} was not acquired within {timeout_s:g} s")
+            await connection.sleep(MAX_PAUSE_S)
+
+    async def _wait_in_line(self, value: bytes, deadline: float) -> bool:
+        put = await AsyncKV(self._connection).put(self.key, value, lease=self.lease)
+        self.revision = put.header.revision
+        while not self.lost:
+            try:
+                ahead, revision = await find_contender(
+                    self._connection, self._name, "DESCEND", max_create_revision=self.revision - 1
+                )
+                if ahead is None:
+                    if revision != self.revision:
+                        await self._check_own_key()
+                    return not self.lost
+                if monotonic() < deadline:
+                    await self._wait_for_deletion(ahead.key, revision, deadline)
+            except Unavailable:
+                await self._connection.sleep(MAX_PAUSE_S)
+            if monotonic() >= deadline:
+                break
+        return False
+
+    async def _check_own_key(self) -> int:
+        """Set `lost` if the key is gone. Return the revision of the read."""
+        found = await self.get(self.key)
+        if not found.kvs or found.kvs[0].create_revision != self.revision:
+            self.lost._set("its key was deleted")
+        return found.header.revision
+
+    async def _wait_for_deletion(self, key: bytes, revision: int, deadline: float) -> None:
+        """Return when the key may be gone, when the lease is lost, or at the deadline."""
+        watch = Watch(self._connection, key=key, start_revision=revision + 1, filters=["NOPUT"])
+
+        async def interrupt() -> None:
+            while not watch.closed and (left_s := deadline - monotonic()) > 0:
+                if await self.lost.wait(min(left_s, self.lease.ttl)):
+                    break
+            watch.close()
+
+        self._connection.runtime.spawn(interrupt())
+        with contextlib.suppress(Closed):
+            await wait_for_event(watch)
+
+    async def _watch_own_key(self) -> None:
+        pause_s = UNWATCHED_S
+        while not await self.lost.wait(pause_s):
+            try:
+                revision, pause_s = await self._check_own_key(), 0
+                if not self.lost:
+                    await self._wait_for_deletion(self.key, revision, math.inf)
+            except Unavailable:
+                pause_s = MAX_PAUSE_S
+            except ClientError as error:
+                self.lost._set(f"its key cannot be watched: {error}")

@@ -1,0 +1,56 @@
+"""Which requests may be repeated, and which need a leader."""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from kvstore.pb import rpc_pb2
+
+
+class Policy(NamedTuple):
+    """How a request fails over."""
+
+    repeatable: bool
+    """It may be sent again after an unknown outcome."""
+    needs_leader: bool
+    """A member without a leader refuses it at once instead of holding it (GEN-12)."""
+
+
+READ: Final = Policy(repeatable=True, needs_leader=True)
+LOCAL_READ: Final = Policy(repeatable=True, needs_leader=False)
+WRITE: Final = Policy(repeatable=False, needs_leader=True)
+OTHER: Final = Policy(repeatable=False, needs_leader=False)
+
+_POLICIES: Final = {
+    "KV/Put": WRITE,
+    "KV/DeleteRange": WRITE,
+    "KV/Compact": WRITE,
+    "Lease/LeaseGrant": WRITE,
+    "Lease/LeaseRevoke": WRITE,
+    "Lease/LeaseKeepAlive": READ,
+    "Lease/LeaseTimeToLive": READ,
+    "Lease/LeaseLeases": LOCAL_READ,
+    "Cluster/MemberList": LOCAL_READ,
+    "Maintenance/Status": LOCAL_READ,
+    "Auth/AuthStatus": READ,
+    "Auth/UserGet": READ,
+    "Auth/UserList": READ,
+    "Auth/RoleGet": READ,
+    "Auth/RoleList": READ,
+}
+
+
+def policy_of(name: str, request: Any) -> Policy:
+    """Return the policy of a request. An RPC that is not listed is never repeated."""
+    if name == "KV/Range":
+        return LOCAL_READ if request.serializable else READ
+    if name == "KV/Txn":
+        return _txn_policy(request)
+    return _POLICIES.get(name, OTHER)
+
+
+def _txn_policy(request: rpc_pb2.TxnRequest) -> Policy:
+    operations = [*request.success, *request.failure]
+    if not all(operation.HasField("request_range") for operation in operations):
+        return WRITE
+    return LOCAL_READ if all(op.request_range.serializable for op in operations) else READ

@@ -1,0 +1,62 @@
+"""What leases, locks, watchers and mirrors share: they start at once and end with their block."""
+
+from __future__ import annotations
+
+import functools
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine, Generator
+from typing import Any, ParamSpec, Self, TypeVar
+
+P = ParamSpec("P")
+
+
+class Resource(ABC):
+    """Is closed at the end of ``async with``."""
+
+    @abstractmethod
+    async def close(self) -> None: ...
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+R = TypeVar("R", bound=Resource)
+
+
+class Opening(Coroutine[Any, Any, R]):
+    """A coroutine that returns a resource, and also works with ``async with``."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, R]) -> None:
+        self._coroutine = coroutine
+
+    def __await__(self) -> Generator[Any, None, R]:
+        return self._coroutine.__await__()
+
+    def send(self, value: Any) -> Any:
+        return self._coroutine.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._coroutine.throw(*error)
+
+    def close(self) -> None:
+        self._coroutine.close()
+
+    async def __aenter__(self) -> R:
+        self._resource = await self._coroutine
+        return await self._resource.__aenter__()
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._resource.close()
+
+
+def opening(method: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Opening[R]]:
+    """Let callers choose between ``await method()`` and ``async with method()``."""
+
+    @functools.wraps(method)
+    def start(*args: P.args, **kwargs: P.kwargs) -> Opening[R]:
+        return Opening(method(*args, **kwargs))
+
+    return start

@@ -1,0 +1,203 @@
+"""All that differs between threads and asyncio.
+
+The client's logic is written once, as coroutines that wait only through a `Runtime`. On `Threads`
+every wait blocks instead of suspending, so `run` finishes such a coroutine without an event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import queue
+import threading
+from collections.abc import AsyncIterator, Callable, Coroutine
+from typing import Any, Protocol, TypeVar
+
+import grpc
+
+from kvstore.client.errors import Closed, Unavailable
+
+T = TypeVar("T")
+Metadata = tuple[tuple[str, str], ...]
+
+
+class Condition(Protocol):
+    """Lets tasks wait for a change of state."""
+
+    def notify(self) -> None:
+        """Make all waiters check their predicates. Call it after the change."""
+
+    async def wait_for(self, predicate: Callable[[], object], timeout_s: float | None) -> bool:
+        """Wait until the predicate holds. Return False on timeout."""
+
+
+class Runtime(Protocol):
+    """Calls, background tasks and waiting."""
+
+    api: Any
+    """The module that makes channels."""
+
+    def condition(self) -> Condition: ...
+
+    def spawn(self, task: Coroutine[Any, Any, None]) -> None:
+        """Run a task in the background. It must end once the client is closed."""
+
+    def requests(self) -> tuple[Callable[[Any], None], Any]:
+        """Return a function that sends a request (None ends), and the iterator for grpcio."""
+
+    async def unary(self, stub: Any, request: Any, metadata: Metadata, timeout_s: float) -> Any: ...
+
+    async def read(self, call: Any) -> Any:
+        """Return a stream's next response, or None at its end."""
+
+    async def close(self, channels: list[Any]) -> None:
+        """Close the channels and wait for the background tasks."""
+
+
+def run(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Finish a coroutine that waits only through `Threads`."""
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    raise RuntimeError("a blocking call tried to use the event loop")
+
+
+class _ThreadCondition:
+    def __init__(self) -> None:
+        self._condition = threading.Condition()
+
+    def notify(self) -> None:
+        with self._condition:
+            self._condition.notify_all()
+
+    async def wait_for(self, predicate: Callable[[], object], timeout_s: float | None) -> bool:
+        if timeout_s is not None and timeout_s > threading.TIMEOUT_MAX:
+            timeout_s = None
+        with self._condition:
+            return bool(self._condition.wait_for(predicate, timeout_s))
+
+
+class Threads:
+    """The runtime of `Client`."""
+
+    api: Any = grpc
+
+    def __init__(self) -> None:
+        self._threads: set[threading.Thread] = set()
+
+    def condition(self) -> Condition:
+        return _ThreadCondition()
+
+    def spawn(self, task: Coroutine[Any, Any, None]) -> None:
+        def main() -> None:
+            self._threads.add(thread)
+            try:
+                run(task)
+            finally:
+                self._threads.discard(thread)
+
+        thread = threading.Thread(target=main, name="kvstore.client", daemon=True)
+        thread.start()
+
+    def requests(self) -> tuple[Callable[[Any], None], Any]:
+        pending: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        return pending.put, iter(pending.get, None)
+
+    async def unary(self, stub: Any, request: Any, metadata: Metadata, timeout_s: float) -> Any:
+        try:
+            return stub(request, timeout=timeout_s, metadata=metadata)
+        except ValueError as error:
+            if "closed" not in str(error):
+                raise
+            raise Closed("the client is closed") from None
+
+    async def read(self, call: Any) -> Any:
+        return next(call, None)
+
+    async def close(self, channels: list[Any]) -> None:
+        for channel in channels:
+            channel.close()
+        for thread in self._threads.copy() - {threading.current_thread()}:
+            thread.join(1)  # in a signal handler, this thread may hold a lock that the other needs
+
+
+class _TaskCondition:
+    def __init__(self) -> None:
+        self._changed = asyncio.Event()
+
+    def notify(self) -> None:
+        self._changed.set()
+        self._changed.clear()
+
+    async def wait_for(self, predicate: Callable[[], object], timeout_s: float | None) -> bool:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
+                while not predicate():
+                    await self._changed.wait()
+                return True
+        return bool(predicate())
+
+
+class Tasks:
+    """The runtime of `AsyncClient`."""
+
+    api: Any = grpc.aio
+
+    def __init__(self) -> None:
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def condition(self) -> Condition:
+        return _TaskCondition()
+
+    def spawn(self, task: Coroutine[Any, Any, None]) -> None:
+        started = asyncio.create_task(task, name="kvstore.client")
+        self._tasks.add(started)
+        started.add_done_callback(self._tasks.discard)
+
+    def requests(self) -> tuple[Callable[[Any], None], Any]:
+        pending: asyncio.Queue[Any] = asyncio.Queue()
+
+        async def drain() -> AsyncIterator[Any]:
+            while (request := await pending.get()) is not None:
+                yield request
+
+        return pending.put_nowait, drain()
+
+    async def unary(self, stub: Any, request: Any, metadata: Metadata, timeout_s: float) -> Any:
+        loop = asyncio.get_running_loop()
+        if loop is not self._loop:
+            if self._loop is not None:
+                raise RuntimeError("an AsyncClient belongs to the event loop of its first call")
+            self._loop = loop
+        try:
+            return await stub(request, timeout=timeout_s, metadata=metadata)
+        except asyncio.CancelledError:
+            task = asyncio.current_task()
+            if task is None or task.cancelling():
+                raise
+            raise _call_cancelled() from None
+
+    async def read(self, call: Any) -> Any:
+        try:
+            response = await call.read()
+        except asyncio.CancelledError:
+            task = asyncio.current_task()
+            if task is None or task.cancelling():
+                raise
+            raise _call_cancelled() from None
+        return None if response is grpc.aio.EOF else response
+
+    async def close(self, channels: list[Any]) -> None:
+        for channel in channels:
+            await channel.close()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+
+
+def _call_cancelled() -> Unavailable:
+    """Replace the CancelledError that grpc.aio raises when only the call was cancelled."""
+    return Unavailable("the call was cancelled", grpc.StatusCode.CANCELLED)

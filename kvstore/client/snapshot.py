@@ -1,0 +1,42 @@
+"""Download a member's snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from typing import Any, Final
+
+import grpc
+
+from kvstore.client.connection import Connection, Member
+from kvstore.client.errors import Unavailable, is_transient, refusal
+from kvstore.client.policy import LOCAL_READ
+from kvstore.client.runtime import Metadata
+from kvstore.client.stream import Stream
+from kvstore.pb import rpc_pb2
+
+IDLE_S: Final = 1.0
+
+
+async def read_snapshot(connection: Connection) -> AsyncGenerator[rpc_pb2.SnapshotResponse, None]:
+    """Yield the parts. A large store takes long to prepare, so only a silent member times out."""
+
+    async def check(stream: Stream, _: int) -> None:
+        await connection.check(stream.member, connection.settings.timeout_s)
+
+    async def begin(member: Member, metadata: Metadata, _: float) -> tuple[Stream, Any]:
+        request = rpc_pb2.SnapshotRequest()
+        stream = Stream(connection, "Maintenance/Snapshot", request, member, metadata)
+        return stream, await stream.start(None, check, IDLE_S)
+
+    stream, part = await connection.fail_over(begin, LOCAL_READ)
+    try:
+        while part is not None:
+            yield part
+            part = await stream.read()
+    except grpc.RpcError as error:
+        connection.require_open()
+        if is_transient(error):
+            raise Unavailable(str(error.details()), error.code()) from error
+        raise refusal(error) from error
+    finally:
+        stream.close()

@@ -1,0 +1,115 @@
+"""A streaming call to one member that fails, rather than hangs, when the member goes silent."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import grpc
+
+from kvstore.client.connection import Connection, Member
+from kvstore.client.errors import Unavailable
+from kvstore.client.runtime import Metadata
+from kvstore.rpcs import find_rpc
+
+
+class Stream:
+    """One call. Its methods raise grpc.RpcError."""
+
+    def __init__(
+        self, connection: Connection, name: str, request: Any, member: Member, metadata: Metadata
+    ) -> None:
+        self._connection, self.member, self.metadata = connection, member, metadata
+        self._changed = connection.runtime.condition()
+        self._received = 0
+        self._closed = False
+        self._error: grpc.RpcError | None = None
+        self.send: Callable[[Any], None] = lambda _: None
+        stub = connection.stub(member, name)
+        if find_rpc(name).client_streaming:
+            self.send, requests = connection.runtime.requests()
+            self.send(request)
+            request = requests
+        try:
+            self._call = stub(request, metadata=metadata)
+        except ValueError:
+            connection.require_open()
+            raise
+        connection.add_closer(self.close)
+
+    async def start(
+        self,
+        timeout_s: float | None,
+        on_idle: Callable[[Stream, int], Awaitable[None]] | None = None,
+        idle_s: float = 0,
+    ) -> Any:
+        """Return the first response.
+
+        Args:
+            on_idle: called after each `idle_s` without a response, with the number of such periods
+                in a row. A grpc.RpcError from it ends the stream.
+        """
+        self._connection.runtime.spawn(self._supervise(timeout_s, on_idle, idle_s))
+        response = await self.read()
+        self._changed.notify()
+        if response is None:
+            raise Unavailable("the server ended the stream without a response")
+        return response
+
+    async def read(self) -> Any:
+        """Return the next response, or None at the end. The end or an error closes the stream."""
+        response = None
+        try:
+            response = await self._connection.runtime.read(self._call)
+        except grpc.RpcError as error:
+            raise self._error or error from None
+        finally:
+            if response is None:
+                self.close()
+        self._received += 1
+        return response
+
+    def close(self) -> None:
+        """Cancel the call."""
+        self._closed = True
+        self._connection.remove_closer(self.close)
+        self._call.cancel()
+        self.send(None)
+        self._changed.notify()
+
+    async def _supervise(
+        self,
+        timeout_s: float | None,
+        on_idle: Callable[[Stream, int], Awaitable[None]] | None,
+        idle_s: float,
+    ) -> None:
+        try:
+            if timeout_s and not await self._changed.wait_for(
+                lambda: self._closed or self._received, timeout_s
+            ):
+                raise Unavailable("Deadline Exceeded", grpc.StatusCode.DEADLINE_EXCEEDED)
+            seen, periods = self._received, 0
+            while on_idle and not await self._changed.wait_for(lambda: self._closed, idle_s):
+                periods = periods + 1 if seen == self._received else 0
+                seen = self._received
+                if periods:
+                    await on_idle(self, periods)
+        except grpc.RpcError as error:
+            self._error = error
+            self.close()
+
+
+async def first_response(
+    connection: Connection,
+    name: str,
+    request: Any,
+    member: Member,
+    metadata: Metadata,
+    timeout_s: float,
+) -> Any:
+    """Use a streaming RPC for one request and one response."""
+    stream = Stream(connection, name, request, member, metadata)
+    try:
+        return await stream.start(timeout_s)
+    finally:
+        stream.close()

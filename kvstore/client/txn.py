@@ -1,0 +1,181 @@
+"""The conditions and operations of transactions.
+
+etcd.txn(Key("state").value == "open", then=[Put("state", "closed")], otherwise=[Get("state")])
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any, Generic, NoReturn, SupportsIndex, TypeVar
+
+from kvstore.client.values import Data, encode, entry_of, with_range
+from kvstore.pb import rpc_pb2
+from kvstore.pb.rpc_pb2 import Compare, RequestOp
+
+V = TypeVar("V")
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    """A comparison that the server evaluates."""
+
+    compare: Compare
+
+    def __bool__(self) -> NoReturn:
+        # `a and b` or `1 < version < 5` would silently drop a comparison.
+        raise TypeError("pass conditions to txn() separately: and, or, not and chains do not work")
+
+
+class _Field(Generic[V]):
+    def __init__(self, keys: dict[str, Any], target: str, name: str) -> None:
+        self._keys, self._target, self._name = keys, target, name
+
+    def _compare(self, result: str, other: Any) -> Condition:
+        operand = encode(other, "value") if self._name == "value" else operator.index(other)
+        fields = {**self._keys, self._name: operand}
+        return Condition(Compare(result=result, target=self._target, **fields))
+
+    def __eq__(self, other: V) -> Condition:  # type: ignore[override]
+        return self._compare("EQUAL", other)
+
+    def __ne__(self, other: V) -> Condition:  # type: ignore[override]
+        return self._compare("NOT_EQUAL", other)
+
+    def __lt__(self, other: V) -> Condition:
+        return self._compare("LESS", other)
+
+    def __gt__(self, other: V) -> Condition:
+        return self._compare("GREATER", other)
+
+
+class _Number(_Field[SupportsIndex]):
+    def __le__(self, other: int) -> Condition:
+        return self < other + 1
+
+    def __ge__(self, other: int) -> Condition:
+        return self > other - 1
+
+
+class Key:
+    """Makes conditions on a key, or on every key of a range.
+
+    The numbers of a missing key are 0, and every comparison of its value is false, even ``!=``.
+    """
+
+    def __init__(self, key: Data, *, prefix: bool = False, range_end: Data | None = None) -> None:
+        keys = with_range(key, prefix, {"range_end": range_end})
+        self.value: _Field[Data] = _Field(keys, "VALUE", "value")
+        self.version = _Number(keys, "VERSION", "version")
+        self.create_revision = _Number(keys, "CREATE", "create_revision")
+        self.mod_revision = _Number(keys, "MOD", "mod_revision")
+        self.lease = _Number(keys, "LEASE", "lease")
+
+    @property
+    def exists(self) -> Condition:
+        return self.version > 0
+
+    @property
+    def missing(self) -> Condition:
+        return self.version == 0
+
+
+def put_request(
+    key: Data, value: Data | None, lease: SupportsIndex | None, fields: dict[str, Any]
+) -> rpc_pb2.PutRequest:
+    """Build a put. As in protobuf, None leaves a field empty."""
+    if lease is not None:
+        fields["lease"] = operator.index(lease)
+    data = b"" if value is None else encode(value, "value")
+    return rpc_pb2.PutRequest(key=encode(key), value=data, **fields)
+
+
+class Put:
+    """Writes a key. Its result is the previous `Entry` with ``prev_kv=True``, otherwise None."""
+
+    def __init__(
+        self, key: Data, value: Data = b"", *, lease: SupportsIndex | None = None, **fields: Any
+    ) -> None:
+        self._like: Any = key
+        self.request = RequestOp(request_put=put_request(key, value, lease, fields))
+
+    def result(self, response: rpc_pb2.ResponseOp) -> Any:
+        put = response.response_put
+        return entry_of(put.prev_kv, self._like) if put.HasField("prev_kv") else None
+
+
+class Get:
+    """Reads a key. Its result is an `Entry` or None; for a range, a list of them."""
+
+    def __init__(self, key: Data, *, prefix: bool = False, **fields: Any) -> None:
+        self._like: Any = key
+        self.request = RequestOp(request_range=with_range(key, prefix, fields))
+
+    def result(self, response: rpc_pb2.ResponseOp) -> Any:
+        if self.request.request_range.count_only:
+            return response.response_range.count
+        entries = [entry_of(kv, self._like) for kv in response.response_range.kvs]
+        return entries if self.request.request_range.range_end else next(iter(entries), None)
+
+
+class Delete:
+    """Deletes a key or a range. Its result is the number of deleted keys."""
+
+    def __init__(self, key: Data, *, prefix: bool = False, **fields: Any) -> None:
+        self.request = RequestOp(request_delete_range=with_range(key, prefix, fields))
+
+    def result(self, response: rpc_pb2.ResponseOp) -> Any:
+        return response.response_delete_range.deleted
+
+
+@dataclass(frozen=True, slots=True)
+class TxnResult:
+    """The outcome of a transaction. It is true if all conditions held."""
+
+    succeeded: bool
+    revision: int
+    results: list[Any]
+    """One for each operation of the branch that ran."""
+
+    def __bool__(self) -> bool:
+        return self.succeeded
+
+
+class Txn:
+    """A transaction, which may be an operation of another. Its result is a `TxnResult`."""
+
+    def __init__(
+        self, *conditions: Condition, then: Operations = (), otherwise: Operations = ()
+    ) -> None:
+        for condition in conditions:
+            if not isinstance(condition, Condition):
+                raise TypeError(f'{condition!r} is not a condition such as Key("a").value == "1"')
+        self._then, self._otherwise = _listed(then), _listed(otherwise)
+        txn = rpc_pb2.TxnRequest(
+            compare=[condition.compare for condition in conditions],
+            success=[operation.request for operation in self._then],
+            failure=[operation.request for operation in self._otherwise],
+        )
+        self.request: RequestOp = RequestOp(request_txn=txn)
+
+    def outcome(self, response: rpc_pb2.TxnResponse, revision: int) -> TxnResult:
+        """Pair the responses with the operations. Nested responses have no revision."""
+        branch = self._then if response.succeeded else self._otherwise
+        results = [
+            op.outcome(answer.response_txn, revision) if isinstance(op, Txn) else op.result(answer)
+            for op, answer in zip(branch, response.responses, strict=True)
+        ]
+        return TxnResult(response.succeeded, revision, results)
+
+
+Operation = Put | Get | Delete | Txn
+Operations = Operation | Iterable[Operation]
+
+
+def _listed(operations: Operations) -> list[Operation]:
+    listed = list(operations) if isinstance(operations, Iterable) else [operations]
+    for operation in listed:
+        if not isinstance(operation, Operation):
+            raise TypeError(f"expected Put, Get, Delete or Txn, not {type(operation).__name__}")
+    return listed

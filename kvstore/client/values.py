@@ -1,0 +1,92 @@
+"""Keys and values as str or bytes.
+
+Results have the type of the key that was asked for. Text is UTF-8; other bytes become surrogates,
+as in file names, and are written back unchanged.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, AnyStr, Generic
+
+from kvstore.pb import kv_pb2
+
+Data = str | bytes
+
+
+@dataclass(frozen=True)
+class Entry(Generic[AnyStr]):
+    """A key with its value and etcd's metadata."""
+
+    key: AnyStr
+    value: AnyStr
+    create_revision: int
+    mod_revision: int
+    version: int
+    lease: int
+
+
+@dataclass(frozen=True)
+class Event(Generic[AnyStr]):
+    """One change of a key."""
+
+    key: AnyStr
+    value: AnyStr | None
+    """None if the key was deleted."""
+    revision: int
+    previous: AnyStr | None = None
+    """The value before, if there was one and the watch has ``prev_kv=True``."""
+
+    @property
+    def deleted(self) -> bool:
+        return self.value is None
+
+
+def encode(data: Data, what: str = "key") -> bytes:
+    """Return str or bytes as bytes. Raises TypeError, which names `what`."""
+    if isinstance(data, bytes):
+        return data
+    if isinstance(data, str):
+        return data.encode("utf-8", "surrogateescape")
+    if isinstance(data, bytearray | memoryview):
+        return bytes(data)
+    raise TypeError(f"a {what} must be str or bytes, not {type(data).__name__}")
+
+
+def decode(data: bytes, like: AnyStr) -> AnyStr:
+    """Return bytes in the type of `like`."""
+    if isinstance(like, str):
+        return data.decode("utf-8", "surrogateescape")
+    return data
+
+
+def entry_of(kv: kv_pb2.KeyValue, like: AnyStr) -> Entry[AnyStr]:
+    key, value = decode(kv.key, like), decode(kv.value, like)
+    return Entry(key, value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)
+
+
+def event_of(event: kv_pb2.Event, like: AnyStr) -> Event[AnyStr]:
+    kv = event.kv
+    value = None if event.type == kv_pb2.Event.DELETE else decode(kv.value, like)
+    previous = decode(event.prev_kv.value, like) if event.HasField("prev_kv") else None
+    return Event(decode(kv.key, like), value, kv.mod_revision, previous)
+
+
+def prefix_end(prefix: Data) -> bytes:
+    """Return the range_end of all keys that start with `prefix` (RNG-06)."""
+    stem = encode(prefix).rstrip(b"\xff")
+    return stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\0"
+
+
+def with_range(key: Data, prefix: bool, fields: dict[str, Any]) -> dict[str, Any]:
+    """Add ``key`` and ``range_end`` to the fields of a request, and return them."""
+    fields["key"] = encode(key)
+    if fields.get("range_end") is not None:
+        if prefix:
+            raise ValueError("give either prefix=True or range_end, not both")
+        fields["range_end"] = encode(fields["range_end"], "range_end")
+    elif prefix:
+        if prefix is not True:  # delete("", prefix="a/") would delete everything
+            raise TypeError("prefix must be True or False: the key is the prefix")
+        fields["key"], fields["range_end"] = fields["key"] or b"\0", prefix_end(key)
+    return fields

@@ -1,0 +1,193 @@
+"""A watch that moves between members without a gap or a duplicate.
+
+Silence can mean that nothing has changed, or that the member is frozen, cut off or no longer
+applying. HTTP/2 pings detect only a frozen one, so a silent watch checks its member with a
+linearizable read. Watches on one member share that check.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from functools import partial
+from time import monotonic
+from typing import Any, Final
+
+import grpc
+
+from kvstore.client.connection import MAX_PAUSE_S, PAUSE_S, Connection, Member, log
+from kvstore.client.errors import (
+    ClientError,
+    Closed,
+    RolledBack,
+    Unavailable,
+    cancellation,
+    is_transient,
+    refusal,
+)
+from kvstore.client.policy import READ
+from kvstore.client.runtime import Metadata
+from kvstore.client.stream import Stream
+from kvstore.pb import rpc_pb2
+
+IDLE_S: Final = 2.0
+"""A member is checked after one or two such periods of silence."""
+CHECK_S: Final = 3.0
+"""Time allowed for the check."""
+RESUME_S: Final = 60.0
+"""Time after which the search for a member starts over with short attempts."""
+ORDERED_PROGRESS_SINCE: Final = (3, 5, 13)
+_PROGRESS: Final = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())
+
+
+async def orders_progress(
+    connection: Connection, member: Member, metadata: Metadata, timeout_s: float
+) -> bool:
+    """Return whether a member sends requested progress only after all earlier events (WCH-32)."""
+    known = member.orders_progress
+    if known is None:
+        ask = partial(connection.unary, "Maintenance/Status", rpc_pb2.StatusRequest())
+        try:
+            version = (await ask(member, metadata, timeout_s)).version
+            known = tuple(map(int, re.findall(r"\d+", version))) >= ORDERED_PROGRESS_SINCE
+        except grpc.RpcError as error:
+            if is_transient(error):
+                raise
+            known = error.code() is not grpc.StatusCode.UNIMPLEMENTED  # only new ones check rights
+        member.orders_progress = known
+    return known
+
+
+class Watch:
+    """The responses of one watcher. One task reads them; any may close it."""
+
+    def __init__(self, connection: Connection, idle_s: float = IDLE_S, **fields: Any) -> None:
+        self._connection, self._idle_s = connection, idle_s
+        self._create = rpc_pb2.WatchCreateRequest(**fields)
+        self._stream: Stream | None = None
+        self._fragments: deque[rpc_pb2.WatchResponse] = deque()
+        self._cluster_id = self._newest_revision = 0
+        self.closed = False
+
+    @property
+    def revision(self) -> int:
+        """All events up to this revision have been read."""
+        return self._create.start_revision - 1
+
+    @property
+    def connected(self) -> bool:
+        return self._stream is not None and not self.closed
+
+    async def open(self, timeout_s: float | None = None) -> rpc_pb2.WatchResponse:
+        """Register at a member, and return its ``created`` response. Raises ClientError."""
+        return await self._connection.fail_over(self._register, READ, timeout_s, CHECK_S)
+
+    async def read(self) -> rpc_pb2.WatchResponse:
+        """Return the next response, however long the cluster is away. Raises ClientError."""
+        while not self._fragments or self._fragments[-1].fragment:
+            self._require_open()
+            if self._stream is not None:
+                await self._receive(self._stream)
+                continue
+            self._fragments.clear()
+            try:
+                if (created := await self.open(RESUME_S)).canceled:
+                    return created
+            except Unavailable:
+                await self._connection.sleep(MAX_PAUSE_S)
+        return self._fragments.popleft()
+
+    def close(self) -> None:
+        """Make `read` raise Closed."""
+        self.closed = True
+        if stream := self._stream:
+            stream.close()
+
+    def _require_open(self) -> None:
+        self._connection.require_open()
+        if self.closed:
+            self.close()
+            raise Closed("the watch is closed") from None
+
+    async def _receive(self, stream: Stream) -> None:
+        try:
+            if (response := await stream.read()) is None:
+                raise Unavailable("the server ended the stream")
+        except grpc.RpcError as error:
+            self._stream = None
+            self._require_open()
+            if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED and "larger" in error.details():
+                raise refusal(error) from error
+            # For any other cause, registering again shows whether it is final.
+            log.info("a watch leaves %s: %s", stream.member.target, error.details())
+            self._connection.leave(stream.member, error)
+            await self._connection.sleep(PAUSE_S)
+            return
+        self._fragments.append(response)
+        if not response.fragment and not response.canceled:
+            events = response.events  # while catching up, the header is ahead of them (WCH-24)
+            seen = events[-1].kv.mod_revision if events else response.header.revision
+            self._create.start_revision = max(self._create.start_revision, seen + 1)
+            self._newest_revision = max(self._newest_revision, seen)
+
+    async def _register(
+        self, member: Member, metadata: Metadata, timeout_s: float
+    ) -> rpc_pb2.WatchResponse:
+        self._require_open()
+        try:
+            self._require_same_history(await self._read_header(member, metadata, timeout_s))
+        except grpc.RpcError as error:  # a missing permission is reported by the watch itself
+            ours = isinstance(error, ClientError)
+            if ours or is_transient(error) or self._connection.needs_login(error):
+                raise
+        request = rpc_pb2.WatchRequest(create_request=self._create)
+        stream = Stream(self._connection, "Watch/Watch", request, member, metadata)
+        created: rpc_pb2.WatchResponse = await stream.start(timeout_s, self._check, self._idle_s)
+        if created.canceled:
+            stream.close()
+            if self._connection.needs_login(refused := cancellation(created.cancel_reason, 0)):
+                raise refused
+            return created
+        self._create.start_revision = self._create.start_revision or created.header.revision + 1
+        self._stream = stream
+        self._require_open()
+        return created
+
+    def _require_same_history(self, header: rpc_pb2.ResponseHeader) -> None:
+        if self._cluster_id not in (0, header.cluster_id):
+            raise RolledBack(f"cluster {header.cluster_id:x} has replaced {self._cluster_id:x}")
+        if header.revision < self._newest_revision:
+            raise RolledBack(
+                f"the cluster went back from revision {self._newest_revision} to {header.revision}"
+            )
+        self._cluster_id, self._newest_revision = header.cluster_id, header.revision
+
+    async def _read_header(
+        self, member: Member, metadata: Metadata, timeout_s: float
+    ) -> rpc_pb2.ResponseHeader:
+        request = rpc_pb2.RangeRequest(key=self._create.key or b"\0", count_only=True)
+        response: rpc_pb2.RangeResponse = await self._connection.unary(
+            "KV/Range", request, member, metadata, timeout_s
+        )
+        member.current_at = monotonic()
+        return response.header
+
+    async def _check(self, stream: Stream, periods: int) -> None:
+        member = stream.member
+        if monotonic() > member.current_at + IDLE_S:
+            try:
+                await self._read_header(member, stream.metadata, CHECK_S)
+            except grpc.RpcError as error:
+                if is_transient(error):
+                    raise
+        # Progress keeps a quiet watch ahead of compactions. etcd's proxy never answers: back off.
+        due = periods.bit_count() == 1
+        if due and await orders_progress(self._connection, member, stream.metadata, CHECK_S):
+            stream.send(_PROGRESS)
+
+
+def checked(response: rpc_pb2.WatchResponse) -> rpc_pb2.WatchResponse:
+    """Return a response, or raise the ClientError for one that cancels the watch."""
+    if response.canceled:
+        raise cancellation(response.cancel_reason, response.compact_revision)
+    return response

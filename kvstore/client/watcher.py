@@ -1,0 +1,121 @@
+"""The events of a watch, one at a time."""
+
+from __future__ import annotations
+
+import weakref
+from collections import deque
+from typing import Any, AnyStr, Final, Generic, Self
+
+from kvstore.client.connection import Connection
+from kvstore.client.errors import Closed, Compacted, RolledBack
+from kvstore.client.resource import Resource
+from kvstore.client.values import Event, event_of
+from kvstore.client.watch import Watch, checked
+from kvstore.pb import kv_pb2
+
+READ_AHEAD: Final = 64
+"""Reading pauses above this many unread events. The server keeps the rest."""
+
+
+class _Buffer:
+    """Reads in the background, so that a consumer can stop waiting without ending the stream."""
+
+    def __init__(self, connection: Connection, watch: Watch) -> None:
+        self._connection, self.watch = connection, watch
+        self.events: deque[kv_pb2.Event] = deque()
+        self.error: Exception | None = None
+        self.filled, self.drained = connection.runtime.condition(), connection.runtime.condition()
+
+    async def fill(self) -> None:
+        self._connection.add_closer(self.drained.notify)
+        try:
+            while True:
+                self.events.extend(checked(await self.watch.read()).events)
+                self.filled.notify()
+                if len(self.events) > READ_AHEAD:
+                    await self.drained.wait_for(self._may_read, None)
+        except Exception as error:
+            self.error = error
+        finally:
+            self._connection.remove_closer(self.drained.notify)
+            self.close()
+
+    def _may_read(self) -> bool:
+        return not self.events or self.watch.closed or self._connection.closed
+
+    def close(self) -> None:
+        self.watch.close()
+        self.filled.notify()
+        self.drained.notify()
+
+
+class AsyncWatcher(Resource, Generic[AnyStr]):
+    """An iterator of events. It ends only after `close`; anything else raises a ClientError."""
+
+    def __init__(self, connection: Connection, watch: Watch, like: AnyStr) -> None:
+        self._like: AnyStr = like
+        self._buffer = _Buffer(connection, watch)
+        self._close: Any = weakref.finalize(self, self._buffer.close)
+        self._close.atexit = False
+        self._closed = False
+        connection.runtime.spawn(self._buffer.fill())
+
+    @property
+    def connected(self) -> bool:
+        """False while the watch is looking for a member that can serve it."""
+        return self._buffer.watch.connected
+
+    async def poll(self, timeout_s: float | None = None) -> Event[AnyStr] | None:
+        """Return the next event, or None if there is none in time."""
+        buffer = self._buffer
+        while not self._closed:
+            ended = buffer.watch.closed
+            try:
+                event = buffer.events.popleft()
+            except IndexError:
+                if ended:
+                    break
+                buffer.drained.notify()
+            else:
+                return event_of(event, self._like)
+            if not await buffer.filled.wait_for(
+                lambda: buffer.events or buffer.watch.closed, timeout_s
+            ):
+                return None
+        raise Closed("the watch is closed") if self._closed or not buffer.error else buffer.error
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Event[AnyStr]:
+        try:
+            event = await self.poll()
+        except Closed:
+            if self._closed:
+                raise StopAsyncIteration from None
+            raise
+        assert event is not None
+        return event
+
+    async def close(self) -> None:
+        """End the watch, and any loop over it."""
+        self._closed = True
+        self._close()
+
+
+async def open_watcher(connection: Connection, like: AnyStr, **fields: Any) -> AsyncWatcher[AnyStr]:
+    """Return a watcher once a member has registered it."""
+    watch = Watch(connection, **{"progress_notify": True, **fields})
+    checked(await watch.open())
+    return AsyncWatcher(connection, watch, like)
+
+
+async def wait_for_event(watch: Watch) -> None:
+    """Return once the watched keys have changed, or may have. Closes the watch."""
+    try:
+        while not checked(await watch.read()).events:
+            pass
+    except (Compacted, RolledBack):
+        pass
+    finally:
+        watch.close()

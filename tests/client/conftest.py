@@ -1,0 +1,64 @@
+"""Each test runs with both clients, against kvstore and (among the long tests) against etcd."""
+
+import contextlib
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from kvstore.client import AsyncClient, Client
+from kvstore.testing import Cluster
+from kvstore.testing.processes import PROGRAM
+from tests.client.bridge import Bridge, running_loop
+from tests.client.peers import WAIT_S, etcd_binary
+
+
+@pytest.fixture(params=["kvstore", pytest.param("etcd", marks=pytest.mark.long)])
+def program(request):
+    return PROGRAM if request.param == "kvstore" else [etcd_binary("etcd")]
+
+
+@pytest.fixture
+def server(request, program):
+    """One member, shared with other tests."""
+    request.applymarker(pytest.mark.etcd(program=program, links=False))
+    return request.getfixturevalue("shared_etcd")
+
+
+@pytest.fixture
+def start(program, tmp_path):
+    """Starts a cluster for this test alone."""
+    with contextlib.ExitStack() as stack:
+
+        def start(size=3, **options):
+            cluster = stack.enter_context(Cluster(size, tmp_path / "c", program=program, **options))
+            cluster.start()
+            return cluster
+
+        yield start
+
+
+@pytest.fixture
+def background():
+    pool = ThreadPoolExecutor(16)
+    yield pool.submit
+    pool.shutdown(wait=False)
+
+
+@pytest.fixture(params=["threads", "asyncio"])
+def connect(request):
+    """Makes clients that are closed after the test."""
+    with contextlib.ExitStack() as stack:
+        loop = stack.enter_context(running_loop()) if request.param == "asyncio" else None
+
+        def connect(endpoints=None, **options):
+            options.setdefault("timeout_s", WAIT_S)
+            if loop is None:
+                return stack.enter_context(Client(endpoints, **options))
+            return stack.enter_context(Bridge(AsyncClient(endpoints, **options), loop))
+
+        yield connect
+
+
+@pytest.fixture
+def client(server, connect):
+    return connect(server.endpoints, dial_timeout_s=WAIT_S)

@@ -1,0 +1,144 @@
+"""Leases, locks and elections on a healthy member, also beside etcdctl."""
+
+import pytest
+
+from kvstore.client import Closed, LeaseLost, LockLost, LockTimeout, Put
+from kvstore.pb import rpc_pb2
+from tests.client.peers import WAIT_S, etcdctl, eventually
+
+
+def wait_for_contenders(client, count):
+    eventually(lambda: client.get("job/", prefix=True).count == count)
+
+
+def revoke(client, lease_id):
+    client.call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease_id))
+
+
+@pytest.mark.long
+def test_a_renewed_lease_outlives_a_longer_one(client):
+    with client.lease(5) as renewed, client.events("", prefix=True, filters=["NOPUT"]) as deleted:
+        left = client.lease(6, renew=False)
+        client.txn(then=[Put("renewed", lease=renewed), Put("left", lease=left)])
+        assert next(deleted).key == "left"
+        assert left.lost.is_set() and not renewed.lost.is_set()
+    assert client.value("renewed") is None
+
+
+def test_a_revoked_lease_is_lost(client):
+    lease = client.lease(600)
+    lease.renew()
+    revoke(client, lease.id)
+    with pytest.raises(LeaseLost, match="revoked"):
+        lease.renew()
+    assert lease.lost.wait(0)
+
+
+def test_closing_the_client_releases_what_it_renews(client, server, background):
+    lock = client.lock("job", ttl=600)
+    waiting = background(client.lock, "job", ttl=600)
+    wait_for_contenders(client, 2)
+    client.put("stays", lease=client.lease(600, renew=False))
+    client.close()
+    assert lock.lost.is_set() and isinstance(waiting.exception(WAIT_S), Closed)
+    assert [entry.key for entry in server.client().scan("")] == ["stays"]
+
+
+def test_a_lock_excludes_other_threads_of_the_same_client(client, background):
+    def count():
+        with client.lock("job", ttl=60) as lock:
+            n = int(client.value("n") or 0)
+            client.put("n", str(n + 1))
+            return lock.revision, n
+
+    turns = [background(count) for _ in range(10)]
+    assert [n for _, n in sorted(turn.result(WAIT_S) for turn in turns)] == list(range(10))
+
+
+def test_a_waiter_that_gives_up_leaves_no_key(client):
+    with client.lock("job", ttl=60, timeout_s=0) as lock:
+        for timeout_s in (0, 0.1):
+            with pytest.raises(LockTimeout, match="'job'"):
+                client.lock("job", ttl=60, timeout_s=timeout_s)
+        assert [entry.key for entry in client.scan(b"job/")] == [lock.key]
+    with pytest.raises(RuntimeError, match="held once"), lock:
+        pass
+
+
+def test_a_waiter_whose_lease_ended_queues_up_again(client, background):
+    with client.lock("job", ttl=60) as first:
+        waiting = background(client.lock, "job", ttl=60)
+        wait_for_contenders(client, 2)
+        revoke(client, next(e.lease for e in client.scan(b"job/") if e.key != first.key))
+    assert client.entry(waiting.result(WAIT_S).key)
+
+
+def test_writes_are_fenced(client):
+    writes = [
+        lambda lock: lock.put("k", "late"),
+        lambda lock: lock.delete("k"),
+        lambda lock: lock.update("k", str.upper),
+        lambda lock: lock.compare_and_swap("k", "v", "late"),
+    ]
+    for write in writes:
+        with client.lock("job", ttl=60) as lock:
+            write(lock)
+            assert lock.put("k", "v").header.revision == client.entry("k").mod_revision
+            client.delete(lock.key)
+            with pytest.raises(LockLost, match="key was deleted"):
+                write(lock)
+            assert client.value("k") == "v"
+
+
+def test_a_holder_notices_that_its_key_is_gone(client):
+    with client.lock("job", ttl=600) as lock:
+        assert not lock.lost.wait(0.2)
+        client.delete(lock.key)
+        assert lock.lost.wait(WAIT_S)
+
+
+def test_data_and_other_locks_under_the_name_do_not_block(client):
+    client.txn(then=[Put(f"job/{n}") for n in range(20)])
+    with client.lock("job/part", ttl=60), client.election("job", ttl=60).campaign("me") as term:
+        term.put("job/state")
+        assert client.election("job").leader() == "me"
+        with pytest.raises(LockTimeout):
+            client.lock("job", timeout_s=0)
+
+
+def test_a_lock_alternates_with_etcdctl(client, server, background):
+    first = client.lock("job", ttl=60)
+    with etcdctl(server, "lock", "job") as other:
+        wait_for_contenders(client, 2)
+        third = background(client.lock, "job", ttl=60)
+        wait_for_contenders(client, 3)
+        first.release()
+        key = other.stdout.readline().strip()
+        assert client.entry(key) and not third.done()
+        other.terminate()
+        assert third.result(WAIT_S).revision > first.revision
+        assert client.entry(key) is None
+
+
+def test_an_election_is_shared_with_etcdctl(client, server):
+    election = client.election("job", ttl=60)
+    leaders = election.observe()
+    assert next(leaders) is None
+    term = election.campaign("python")
+    assert next(leaders) == "python"
+    term.proclaim("python 2")
+    assert next(leaders) == "python 2"
+    with etcdctl(server, "elect", "--listen", "job") as listener:
+        assert [listener.stdout.readline() for _ in "kv"] == [
+            f"{term.key.decode()}\n",
+            "python 2\n",
+        ]
+    with etcdctl(server, "elect", "job", "go") as other:
+        wait_for_contenders(client, 2)
+        term.resign()
+        assert other.stdout.readline().startswith("job/")
+        assert next(leaders) == election.leader() == "go"
+        with pytest.raises(LockLost):
+            term.proclaim("python 3")
+        other.terminate()
+        assert next(leaders) is None

@@ -1,0 +1,93 @@
+"""What is special to threads or to asyncio: cancellation, clean-up, imports and names."""
+
+import asyncio
+import inspect
+import subprocess
+import sys
+import threading
+
+import pytest
+
+import kvstore.client
+from kvstore.client import AsyncClient, Client
+from tests.client.peers import WAIT_S, eventually
+
+
+@pytest.mark.parametrize("name", [n for n in kvstore.client.__all__ if n.startswith("Async")])
+def test_both_variants_have_the_same_methods_and_parameters(name):
+    def methods(cls):
+        return {
+            name: [(p.name, p.default) for p in inspect.signature(method).parameters.values()]
+            for name, method in inspect.getmembers(cls, inspect.isfunction)
+            if name[0] != "_" or (name == "__init__" and "Client" in cls.__name__)
+        }
+
+    blocking = getattr(kvstore.client, name.removeprefix("Async"))
+    assert methods(blocking) == methods(getattr(kvstore.client, name))
+
+
+def test_importing_the_client_loads_nothing_of_the_server():
+    script = "import sys, kvstore.client; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", script], text=True).split()
+    ours = {name.split(".")[1] for name in modules if name.startswith("kvstore.")}
+    assert ours == {"client", "errors", "go_syntax", "pb", "rpcs", "system"}
+    assert not {"raft", "jepsen", "lmdb", "cryptography"} & set(modules)
+
+
+def test_cancelled_tasks_lose_no_event_and_leave_no_key_or_task(shared_etcd):
+    client = AsyncClient(shared_etcd.endpoints, timeout_s=WAIT_S)
+
+    async def main():
+        async with client, client.lock("job", ttl=60), client.events("job/", prefix=True) as events:
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(anext(events), 0.01)
+            waiter = asyncio.create_task(client.lock("job", ttl=600))
+            assert not (await events.poll(WAIT_S)).deleted
+            waiter.cancel()
+            assert (await events.poll(WAIT_S)).deleted
+            await asyncio.wait([waiter])
+            assert waiter.cancelled()
+            await client.mirror("left open")
+        assert not [task for task in asyncio.all_tasks() if task.get_name() == "kvstore.client"]
+
+    asyncio.run(main())
+
+
+def test_an_async_client_names_the_mistake_of_a_second_loop(shared_etcd):
+    client = AsyncClient(shared_etcd.endpoints)
+    asyncio.run(client.get("k"))
+    with pytest.raises(RuntimeError, match="event loop of its first call"):
+        asyncio.run(client.get("k"))
+    asyncio.run(client.close())
+
+
+def test_a_blocking_watch_outlives_an_event_loop_in_its_thread(shared_etcd):
+    client = shared_etcd.client()
+    responses = client.watch("k")
+
+    async def main():
+        next(responses)
+        client.put("k", "v")
+
+    asyncio.run(main())
+    assert next(responses).events[0].kv.value == b"v"
+
+
+def test_finished_and_abandoned_work_leaves_no_thread(shared_etcd):
+    client = shared_etcd.client()
+    before = set(threading.enumerate())
+    with client.lock("job") as lock, client.mirror("k"):
+        next(client.events("k", start_revision=lock.put("k").header.revision))
+        next(client.watch("k"))
+        client.history("k")
+    eventually(lambda: set(threading.enumerate()) <= before)
+
+
+def test_calls_of_the_first_client_still_work(shared_etcd):
+    with Client(tuple(shared_etcd.endpoints), timeout_s=None, dial_timeout_s=0) as client:
+        client.put(key=b"k", value=None, lease=0)
+        assert client.get(b"k", range_end=None).kvs[0].value == b""
+        request = kvstore.pb.rpc_pb2.SnapshotRequest()
+        assert next(client.call("Maintenance/Snapshot", request)).blob
+    with pytest.raises(ValueError, match="closed"):
+        client.get(b"k")
