@@ -90,6 +90,16 @@ def test_a_member_that_ended_is_told_with_its_log(tmp_path: Path) -> None:
         broken.start()
 
 
+def test_members_import_nothing_from_the_working_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "raft.py").write_text("raise SystemExit('the raft.py of the application')")
+    monkeypatch.chdir(tmp_path)
+    with Cluster(1, Path("data")) as single:
+        single.start()
+        assert single.leader() == 0
+
+
 def test_a_wait_in_vain_says_for_what() -> None:
     with pytest.raises(NotInTime, match="not within 0 s: the moon"):
         wait_until(lambda: None, 0.0, "the moon")
