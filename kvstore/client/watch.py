@@ -17,7 +17,6 @@ import grpc
 
 from kvstore.client.connection import MAX_PAUSE_S, PAUSE_S, Connection, Member, log
 from kvstore.client.errors import (
-    ClientError,
     Closed,
     RolledBack,
     Unavailable,
@@ -134,26 +133,28 @@ class Watch:
         self, member: Member, metadata: Metadata, timeout_s: float
     ) -> rpc_pb2.WatchResponse:
         self._require_open()
-        try:
-            self._require_same_history(await self._read_header(member, metadata, timeout_s))
-        except grpc.RpcError as error:  # a missing permission is reported by the watch itself
-            ours = isinstance(error, ClientError)
-            if ours or is_transient(error) or self._connection.needs_login(error):
-                raise
+        await self._verify(member, metadata, timeout_s)
         request = rpc_pb2.WatchRequest(create_request=self._create)
         stream = Stream(self._connection, "Watch/Watch", request, member, metadata)
         created: rpc_pb2.WatchResponse = await stream.start(timeout_s, self._check, self._idle_s)
         if created.canceled:
             stream.close()
-            if self._connection.needs_login(refused := cancellation(created.cancel_reason, 0)):
-                raise refused
+            # Old servers report a token that has just expired as a missing permission.
+            await self._verify(member, metadata, timeout_s)
             return created
         self._create.start_revision = self._create.start_revision or created.header.revision + 1
         self._stream = stream
         self._require_open()
         return created
 
-    def _require_same_history(self, header: rpc_pb2.ResponseHeader) -> None:
+    async def _verify(self, member: Member, metadata: Metadata, timeout_s: float) -> None:
+        """Raise unless the member is current, accepts the token, and continues the same history."""
+        try:
+            header = await self._read_header(member, metadata, timeout_s)
+        except grpc.RpcError as error:
+            if is_transient(error) or self._connection.needs_login(error):
+                raise
+            return  # the watch itself reports a missing permission
         if self._cluster_id not in (0, header.cluster_id):
             raise RolledBack(f"cluster {header.cluster_id:x} has replaced {self._cluster_id:x}")
         if header.revision < self._newest_revision:

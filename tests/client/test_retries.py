@@ -10,7 +10,8 @@ from concurrent import futures
 import grpc
 import pytest
 
-from kvstore.client import Client, Tls, never_sent, open_channel, prefix_end
+from kvstore import errors
+from kvstore.client import Client, OutcomeUnknown, Tls, never_sent, open_channel, prefix_end
 from kvstore.errors import NOT_SUPPORTED_FOR_LEARNER
 from kvstore.pb import rpc_pb2
 from kvstore.rpcs import find_rpc
@@ -147,3 +148,47 @@ def test_a_learner_among_the_endpoints_is_skipped():
         with Client(learner) as client, pytest.raises(grpc.RpcError, match="learner"):
             client.get(b"k")
         assert refused == ["Put", "Range"]
+
+
+def failing(status):
+    return lambda _, context: context.abort(grpc.StatusCode[status.code.name], status.message)
+
+
+@pytest.mark.parametrize(
+    "status",
+    [
+        errors.TIMEOUT_DUE_TO_LEADER_FAIL,
+        errors.LEADER_CHANGED,
+        errors.STOPPED,
+        errors.CANCELED,
+        errors.DEADLINE_EXCEEDED,
+        errors.ANSWER_TOO_LARGE,
+        errors.Status(errors.Code.UNKNOWN, "raft: stopped"),
+        errors.Status(errors.Code.INTERNAL, "RST_STREAM"),
+    ],
+    ids=lambda status: status.message,
+)
+def test_every_doubtful_answer_to_a_write_is_an_unknown_outcome(connect, status):
+    with member(failing(status)) as (first, asked), member(empty) as (second, spared):
+        with pytest.raises(OutcomeUnknown) as raised:
+            connect([first, second], dial_timeout_s=60).compare_and_swap("k", None, "v")
+        assert (raised.value.code().name, asked, spared) == (status.code.name, ["Txn"], [])
+
+
+@pytest.mark.parametrize(
+    "status", [errors.NO_LEADER, errors.RAFT_PROPOSAL_DROPPED, errors.REQUEST_TOO_MANY_REQUESTS]
+)
+def test_a_write_that_was_not_proposed_goes_to_the_next_member(connect, status):
+    with member(failing(status)) as (first, refused), member(empty) as (second, served):
+        client = connect([first, second], dial_timeout_s=60)
+        client.put("k")
+        client.put("k")
+        assert (refused, served) == (["Put"], ["Put", "Put"])
+
+
+def test_concurrent_calls_share_one_login(connect, background):
+    with member(empty) as (endpoint, asked):
+        client = connect(endpoint, user="u", password="p")
+        for call in [background(client.get, "k") for _ in range(16)]:
+            call.result()
+        assert asked.count("Authenticate") == 1

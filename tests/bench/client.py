@@ -1,0 +1,138 @@
+"""The Python client beside raw grpcio and aetcd: ``python -m tests.bench.client``.
+
+All use one member, in short alternating rounds. A ratio is the median of the rounds' ratios.
+``--faults`` measures instead how long a watch and a read stall when their member fails.
+"""
+
+import argparse
+import asyncio
+import statistics
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+import aetcd
+import grpc
+
+from kvstore.client import AsyncClient, Client, Rpcs
+from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest
+from kvstore.testing import Cluster
+from kvstore.testing.processes import PROGRAM
+from tests.client.peers import starting_at
+
+KEY, VALUE = b"key", bytes(256)
+ROUND_S = 0.25
+
+
+class Raw:
+    """A bare stub on a default channel: no deadline and no metadata."""
+
+    def __init__(self, channel):
+        rpcs = Rpcs(channel)
+        self._put, self._range = rpcs["KV/Put"], rpcs["KV/Range"]
+
+    def put(self, key, value):
+        return self._put(PutRequest(key=key, value=value))
+
+    def get(self, key):
+        return self._range(RangeRequest(key=key))
+
+
+def on_threads(call, callers, end):
+    def caller(_):
+        done = 0
+        while time.monotonic() < end:
+            call()
+            done += 1
+        return done
+
+    with ThreadPoolExecutor(callers) as threads:
+        return sum(threads.map(caller, range(callers)))
+
+
+async def on_tasks(call, callers, end):
+    async def caller():
+        done = 0
+        while time.monotonic() < end:
+            await call()
+            done += 1
+        return done
+
+    return sum(await asyncio.gather(*(caller() for _ in range(callers))))
+
+
+def compare(title, clients, run, callers, rounds):
+    for method, arguments in (("put", (KEY, VALUE)), ("get", (KEY,))):
+        rates = {name: [] for name in clients}
+        for number in range(rounds):
+            for name in list(clients)[:: 1 if number % 2 else -1]:
+                call, start = partial(getattr(clients[name], method), *arguments), time.monotonic()
+                rates[name].append(run(call, callers, start + ROUND_S) / (time.monotonic() - start))
+        ours = rates.pop("ours")
+        ratios = ", ".join(
+            f"{statistics.median(a / b for a, b in zip(ours, theirs, strict=True)):.2f} of {name}"
+            for name, theirs in rates.items()
+        )
+        print(f"{title} {method}, {callers} at once: {statistics.median(ours):.0f}/s, {ratios}")
+
+
+def throughput(cluster, rounds):
+    endpoint = cluster.endpoints[0]
+    with Client(endpoint) as client, grpc.insecure_channel(endpoint) as channel:
+        for callers in (1, 8):
+            compare("Client", {"ours": client, "grpcio": Raw(channel)}, on_threads, callers, rounds)
+    with asyncio.Runner() as runner:
+        host, port = endpoint.split(":")
+        channel = grpc.aio.insecure_channel(endpoint)
+        ours, theirs = AsyncClient(endpoint), aetcd.Client(host, int(port))
+        clients = {"ours": ours, "grpcio": Raw(channel), "aetcd": theirs}
+        for callers in (1, 64):
+            compare("AsyncClient", clients, lambda *a: runner.run(on_tasks(*a)), callers, rounds)
+        for opened in (ours, theirs, channel):
+            runner.run(opened.close())
+
+
+def stalls(cluster, rounds):
+    def timed(call):
+        start = time.monotonic()
+        assert call()
+        return time.monotonic() - start
+
+    faults = {
+        "kill": (cluster.kill, cluster.start),
+        "pause": (cluster.pause, cluster.resume),
+        "partition": (lambda number: cluster.partition([number]), lambda _: cluster.heal()),
+    }
+    for name, (inject, undo) in faults.items():
+        reads, watches = [], []
+        for number in range(rounds):
+            cluster.wait_ready()
+            victim = cluster.followers()[0] if number % 2 else cluster.leader()
+            with Client(starting_at(cluster, victim)) as client, ThreadPoolExecutor() as threads:
+                events = client.events(KEY)
+                inject(victim)
+                watch = threads.submit(timed, partial(events.poll, 60))
+                reads.append(timed(partial(client.get, KEY)))
+                client.put(KEY)
+                watches.append(watch.result())
+            undo(victim)
+        print(f"{name}: longest read {max(reads):.1f} s, longest watch {max(watches):.1f} s")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, help="default: 21, or 6 with --faults")
+    parser.add_argument("--faults", action="store_true")
+    parser.add_argument("--binary", help="an etcd to use instead of kvstore")
+    options = parser.parse_args()
+    size, rounds, measure = (3, 6, stalls) if options.faults else (1, 21, throughput)
+    program = [options.binary] if options.binary else PROGRAM
+    with tempfile.TemporaryDirectory() as d, Cluster(size, Path(d), program=program) as cluster:
+        cluster.start()
+        measure(cluster, options.rounds or rounds)
+
+
+if __name__ == "__main__":
+    main()
