@@ -60,12 +60,23 @@ class Member:
         """See `watch.orders_progress`."""
 
 
+class _Token:
+    """The metadata of calls with one token, or with none."""
+
+    def __init__(self, runtime: Runtime, text: str = "") -> None:
+        pairs = (("token", text),) if text else ()
+        self.plain = runtime.metadata(*pairs)
+        self.needs_leader = runtime.metadata(*pairs, *_NEEDS_LEADER)
+
+
 class _Retries:
     """The time budget of one call, and the error to report if it runs out."""
 
-    def __init__(self, timeout_s: float, dial_timeout_s: float, members: list[Member]) -> None:
-        self._timeout_s, self._dial_timeout_s, self._members = timeout_s, dial_timeout_s, members
-        self._started = monotonic()
+    def __init__(
+        self, started: float, timeout_s: float, settings: Settings, members: list[Member]
+    ) -> None:
+        self._timeout_s, self._dial_timeout_s = timeout_s, settings.dial_timeout_s
+        self._started, self._members = started, members
         self._deadline = self._started + timeout_s
         self._answer: grpc.RpcError | None = None
         self.failures = 0
@@ -74,7 +85,7 @@ class _Retries:
         left = max(self._deadline - monotonic(), MIN_ATTEMPT_S)
         return min(left, self._timeout_s, MAX_ATTEMPT_S)
 
-    def failed(self, error: grpc.RpcError, *, reached: bool, refund_s: float) -> float:
+    def failed(self, error: grpc.RpcError, member: Member, refund_s: float) -> float:
         """Return how long to pause before the next attempt, or raise Unavailable.
 
         Args:
@@ -84,7 +95,7 @@ class _Retries:
         self.failures += 1
         if self.failures < len(self._members):
             self._deadline += refund_s
-        if reached:
+        if not member.disconnected:
             self._answer = error
         tried_all = self.failures % len(self._members) == 0
         if self._answer is None:
@@ -105,10 +116,12 @@ class Connection:
         self.settings, self.runtime = settings, runtime
         self._members = [Member(e, settings) for e in parse_endpoints(settings.endpoints)]
         self._current = self._members[0]
+        self._several = len(self._members) > 1
+        self._check_s = min(settings.dial_timeout_s or DIAL_TIMEOUT_S, MAX_ATTEMPT_S)
         self._channels: list[Any] = []
         self._dialing, self._logging_in = threading.RLock(), threading.Lock()
-        self._token: Metadata | None = None if settings.user else ()
-        """None: a login is due. Empty: no token is needed."""
+        self._token = None if settings.user else _Token(runtime)
+        """None while a login is due."""
         self._changed = runtime.condition()
         self.closed = False
         self._closers: set[Callable[[], None]] = set()
@@ -118,7 +131,7 @@ class Connection:
         attempt: Callable[[Member, Metadata, float], Awaitable[T]],
         policy: Policy,
         timeout_s: float | None = None,
-        attempt_s: float = math.inf,
+        attempt_s: float = MAX_ATTEMPT_S,
     ) -> T:
         """Try one member after the other. Raises ClientError.
 
@@ -127,38 +140,37 @@ class Connection:
             attempt_s: time allowed for each attempt. It grows with every timeout, in case the whole
                 cluster is slow.
         """
-        settings, several = self.settings, len(self._members) > 1
-        retries = _Retries(timeout_s or settings.timeout_s, settings.dial_timeout_s, self._members)
-        logins = 0
+        # Every call passes here, so `_Retries` exists only after a failure.
+        several, retries, logins = self._several, None, 0
+        timeout_s = timeout_s or self.settings.timeout_s
+        limit_s = timeout_s if timeout_s < attempt_s else attempt_s
+        # A read does not wait long for the first member while others may be well.
+        read_s = self._check_s if several and self._check_s < limit_s else limit_s
         while True:
             member, token, sent, began = self._current, self._token, False, monotonic()
-            limit_s = min(retries.time_left(), attempt_s)
-            check_s = min(settings.dial_timeout_s or DIAL_TIMEOUT_S, attempt_s)
-            # A read does not wait long for the first member while others may be well.
-            first = several and not retries.failures
-            read_s = min(limit_s, check_s) if first else limit_s
             try:
                 if several and began > member.fresh_until:
-                    await self.check(member, check_s)
+                    await self.check(member, min(self._check_s, attempt_s))
                 if token is None:
                     token = await self._log_in(member, read_s)
-                metadata, sent = token + _NEEDS_LEADER if policy.needs_leader else token, True
+                metadata, sent = token.needs_leader if policy.needs_leader else token.plain, True
                 result = await attempt(member, metadata, read_s if policy.repeatable else limit_s)
             except grpc.RpcError as error:
                 if self.needs_login(error) and (logins := logins + 1) <= MAX_LOGINS:
                     self._forget(token)
                     continue
+                retries = retries or _Retries(began, timeout_s, self.settings, self._members)
                 if timed_out := error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
                     attempt_s *= 1.25
-                    if sent and monotonic() - began >= retries.time_left():
+                    if sent and retries.time_left() <= MIN_ATTEMPT_S:
                         self._forget(token)  # a restored cluster waits for its index (AUT-13)
                 self._raise_if_final(error, member, wrote=sent and not policy.repeatable)
                 silent = timed_out and not sent and not member.has_answered
-                reached = not silent and not errors.never_sent(error)
-                refund_s = monotonic() - began if first or not sent else 0
-                member.disconnected = not reached
-                if pause_s := retries.failed(error, reached=reached, refund_s=refund_s):
+                member.disconnected = silent or errors.never_sent(error)
+                refund_s = 0 if sent and retries.failures else monotonic() - began
+                if pause_s := retries.failed(error, member, refund_s):
                     await self._reconnect(pause_s)
+                limit_s = read_s = min(retries.time_left(), attempt_s)
             else:
                 member.has_answered, member.fresh_until = True, monotonic() + FRESH_S
                 return result
@@ -173,7 +185,7 @@ class Connection:
         self.require_open()
         if isinstance(error, ClientError) and not transient:
             raise error
-        only_learner = len(self._members) == 1 and details == NOT_SUPPORTED_FOR_LEARNER.message
+        only_learner = not self._several and details == NOT_SUPPORTED_FOR_LEARNER.message
         if only_learner or not transient:
             raise errors.refusal(error) from error
 
@@ -228,11 +240,11 @@ class Connection:
         """Return whether a new token may cure the error."""
         return bool(self.settings.user) and error.details() in errors.NEEDS_LOGIN
 
-    def _forget(self, token: Metadata | None) -> None:
+    def _forget(self, token: _Token | None) -> None:
         if self.settings.user and self._token is token:
             self._token = None
 
-    async def _log_in(self, member: Member, timeout_s: float) -> Metadata:
+    async def _log_in(self, member: Member, timeout_s: float) -> _Token:
         """Return a token. Concurrent calls share one login, as each costs the server a bcrypt."""
         mine = await self._changed.wait_for(partial(self._logging_in.acquire, False), timeout_s)
         try:
@@ -245,7 +257,7 @@ class Connection:
                 self._logging_in.release()
                 self._changed.notify()
 
-    async def _authenticate(self, member: Member, timeout_s: float) -> Metadata:
+    async def _authenticate(self, member: Member, timeout_s: float) -> _Token:
         login = rpc_pb2.AuthenticateRequest(
             name=self.settings.user, password=self.settings.password
         )
@@ -254,8 +266,8 @@ class Connection:
         except grpc.RpcError as error:
             if error.details() != AUTH_NOT_ENABLED.message:
                 raise
-            return ()
-        return (("token", answer.token),)
+            return _Token(self.runtime)
+        return _Token(self.runtime, answer.token)
 
     async def sleep(self, seconds: float) -> None:
         """Wait. Raises Closed as soon as the client is closed."""

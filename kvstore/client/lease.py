@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
-from kvstore.client.connection import PAUSE_S, Connection, Member, log
+from kvstore.client.connection import MAX_ATTEMPT_S, PAUSE_S, Connection, Member, log
 from kvstore.client.errors import ClientError, LeaseLost
 from kvstore.client.policy import READ
 from kvstore.client.resource import Resource
@@ -177,7 +177,7 @@ def _keep_alive(connection: Connection, lease_id: int) -> _Attempt:
 
 
 async def _timed(
-    connection: Connection, attempt: _Attempt, attempt_s: float = math.inf
+    connection: Connection, attempt: _Attempt, attempt_s: float = MAX_ATTEMPT_S
 ) -> tuple[float, Any]:
     """Return when the successful attempt was sent, and its response."""
 

@@ -11,7 +11,7 @@ import contextlib
 import math
 import queue
 import threading
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import Any, Protocol, TypeVar
 
 import grpc
@@ -19,7 +19,7 @@ import grpc
 from kvstore.client.errors import Closed, Unavailable
 
 T = TypeVar("T")
-Metadata = tuple[tuple[str, str], ...]
+Metadata = Iterable[tuple[str, str]]
 
 
 class Condition(Protocol):
@@ -37,6 +37,9 @@ class Runtime(Protocol):
 
     api: Any
     """The module that makes channels."""
+
+    def metadata(self, *pairs: tuple[str, str]) -> Metadata:
+        """Return metadata in the form that grpcio need not convert for each call."""
 
     def condition(self) -> Condition: ...
 
@@ -90,6 +93,9 @@ class Threads:
 
     def condition(self) -> Condition:
         return _ThreadCondition()
+
+    def metadata(self, *pairs: tuple[str, str]) -> Metadata:
+        return pairs
 
     def spawn(self, task: Coroutine[Any, Any, None]) -> None:
         def main() -> None:
@@ -152,6 +158,10 @@ class Tasks:
 
     def condition(self) -> Condition:
         return _TaskCondition()
+
+    def metadata(self, *pairs: tuple[str, str]) -> Metadata:
+        metadata: Metadata = grpc.aio.Metadata(*pairs)
+        return metadata
 
     def spawn(self, task: Coroutine[Any, Any, None]) -> None:
         started = asyncio.create_task(task, name="kvstore.client")

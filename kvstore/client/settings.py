@@ -37,8 +37,9 @@ class Settings:
     def channel_options(self) -> Options:
         """Return each option once, because grpcio ignores all but the first of equal names."""
         merged: dict[str, int | str] = dict((*OPTIONS, *_KEEPALIVE))
+        merged["grpc.enable_channelz"] = 0  # statistics that slow every call
         if self.dial_timeout_s:  # despite its name, this limits one connection attempt
-            merged["grpc.min_reconnect_backoff_ms"] = round(self.dial_timeout_s * 1000)
+            merged["grpc.min_reconnect_backoff_ms"] = round(min(self.dial_timeout_s, 1e6) * 1000)
         return tuple((merged | dict(self.options)).items())
 
 

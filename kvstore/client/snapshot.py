@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import grpc
 
-from kvstore.client.connection import Connection, Member
+from kvstore.client.connection import MAX_ATTEMPT_S, Connection, Member
 from kvstore.client.errors import Unavailable, is_transient, refusal
 from kvstore.client.policy import LOCAL_READ
 from kvstore.client.runtime import Metadata
@@ -21,7 +21,7 @@ async def read_snapshot(connection: Connection) -> AsyncGenerator[rpc_pb2.Snapsh
     """Yield the parts. A large store takes long to prepare, so only a silent member times out."""
 
     async def check(stream: Stream, _: int) -> None:
-        await connection.check(stream.member, connection.settings.timeout_s)
+        await connection.check(stream.member, min(connection.settings.timeout_s, MAX_ATTEMPT_S))
 
     async def begin(member: Member, metadata: Metadata, _: float) -> tuple[Stream, Any]:
         request = rpc_pb2.SnapshotRequest()
