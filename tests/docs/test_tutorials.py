@@ -144,6 +144,13 @@ def test_the_commands_for_a_local_cluster_work(terminal: Terminal) -> None:
 
 
 @pytest.mark.long
+def test_the_python_examples_work(terminal: Terminal) -> None:
+    with terminal.running("make cluster", ready="Ctrl-C stops"):
+        for example in blocks("docs/python.md", "python"):
+            terminal.python(example)
+
+
+@pytest.mark.long
 def test_the_command_for_one_member_starts_it(terminal: Terminal) -> None:
     with terminal.running(blocks("docs/operating.md", "sh")[0], ready="ready to serve client"):
         terminal.shell("etcdctl member list  # prints: started, m1")
