@@ -29,8 +29,9 @@ _LOW = [bytes((n & 0x7F | 0x80, n >> 7 | 0x80)) for n in range(_SMALL)]
 
 _RANGE_HEADS = [b"\x12" + size for size in _VARINTS]
 
-_HEAD_BEFORE = [b"\0"] * (_SMALL + 3)
-"""Tag and length of field 2, by the size of all that it takes. No field takes 2 + 128 bytes."""
+_HEAD_BEFORE: list[bytes | tuple[()]] = [()] * (_SMALL + 3)
+"""Tag and length of field 2, by the size of all that it takes. No field takes 2 + 128 bytes: that
+size keeps the empty tuple, which `startswith` never matches."""
 for _size, _head in enumerate(_RANGE_HEADS):
     _HEAD_BEFORE[len(_head) + _size] = _head
 

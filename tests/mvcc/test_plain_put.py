@@ -64,3 +64,9 @@ def test_a_plain_put_is_a_put(requests: list[bytes], together: int) -> None:
 def test_the_usual_put_is_plain(key_size: int, value_size: int) -> None:
     body = PutRequest(key=b"k" * key_size, value=b"v" * value_size).SerializeToString()
     assert plain_put(HEAD + body, len(HEAD)) == len(HEAD) + 2 + key_size
+
+
+def test_a_wrong_tag_after_the_key_is_not_plain_at_any_size() -> None:
+    for size in range(300):
+        for tag in set(range(256)) - {0x12}:
+            assert not plain_put(b"\x0a\x01k" + bytes([tag]) + bytes(size)), (tag, size)
