@@ -6,7 +6,8 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from kvstore.client import Client
+from kvstore.client import AsyncClient, Client
+from kvstore.client.runtime import Tasks
 from kvstore.testing.security import ROOT, User
 
 if TYPE_CHECKING:
@@ -23,7 +24,15 @@ class Clients:
 
     def open(self, numbers: Sequence[int], options: Mapping[str, Any]) -> Client:
         """See `Cluster.client`."""
-        return self._open.enter_context(Client(**self._arguments(numbers, options)))
+        client = Client(**self._arguments(numbers, options))
+        self._open.callback(_disconnect, client._async)
+        return client
+
+    def open_async(self, numbers: Sequence[int], options: Mapping[str, Any]) -> AsyncClient:
+        """See `Cluster.async_client`."""
+        client = AsyncClient(**self._arguments(numbers, options))
+        self._open.callback(_disconnect, client)
+        return client
 
     def close(self) -> None:
         """Close all clients that were opened so far."""
@@ -35,6 +44,7 @@ class Clients:
 
     def _arguments(self, numbers: Sequence[int], options: Mapping[str, Any]) -> dict[str, Any]:
         cluster = self._cluster
+        cluster._require(*numbers)
         user = options.get("user", ROOT if cluster.root_password else "")
         password = cluster.root_password if user == ROOT else self._passwords.get(user, "")
         if user and not password and "password" not in options:
@@ -47,3 +57,22 @@ class Clients:
             "password": password,
             **options,
         }
+
+
+def _disconnect(client: AsyncClient) -> None:
+    """Close a client without revoking its leases, which would wait for a broken cluster."""
+    connection = client._connection
+
+    def close() -> None:
+        # Only the last step needs an event loop: it waits for tasks, which end by themselves.
+        with (
+            contextlib.closing(connection.close()) as steps,
+            contextlib.suppress(StopIteration, RuntimeError),
+        ):
+            steps.send(None)
+
+    loop = connection.runtime._loop if isinstance(connection.runtime, Tasks) else None
+    if loop is not None and loop.is_running():
+        loop.call_soon_threadsafe(close)
+    else:
+        close()

@@ -29,7 +29,7 @@ from typing import Any, Literal, Self
 
 import grpc
 
-from kvstore.client import Client, open_channel
+from kvstore.client import AsyncClient, Client, open_channel
 from kvstore.pb import rpc_pb2
 from kvstore.testing import membership, probes
 from kvstore.testing.admin import Admin
@@ -144,8 +144,11 @@ class Cluster:
         `options` go to `Client`. With users it logs in as root; ``user="app"`` selects another
         one, whose password is filled in, and ``user=""`` none.
         """
-        self._require(*numbers)
         return self._clients_made.open(numbers, options)
+
+    def async_client(self, *numbers: int, **options: Any) -> AsyncClient:
+        """Like `client`, for asyncio."""
+        return self._clients_made.open_async(numbers, options)
 
     def channel(self, number: int) -> grpc.Channel:
         """Return a reusable gRPC channel to one member, which bypasses any proxy for clients."""

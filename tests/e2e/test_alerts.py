@@ -141,8 +141,8 @@ def test_a_cluster_in_trouble_shows_it(tmp_path: Path) -> None:
         )
 
         survivor = cluster.leader()
-        healthy = [scrape(cluster.members[survivor].endpoint)]
         others = cluster.followers()
+        healthy = [scrape(cluster.members[survivor].endpoint)]
         cluster.kill(others[0])
         wait_until(
             lambda: members_down(healthy, [scrape(cluster.members[survivor].endpoint)]),

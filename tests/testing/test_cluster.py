@@ -182,6 +182,8 @@ def test_a_number_that_no_member_has_is_named(tmp_path: Path) -> None:
             cluster.pause,
             cluster.resume,
             cluster.status,
+            cluster.client,
+            cluster.async_client,
             cluster.promote_member,
             cluster.remove_member,
             cluster.replace_member,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import shutil
 from collections.abc import Callable, Iterator, Sequence
@@ -12,7 +13,7 @@ from typing import Any
 import grpc
 import pytest
 
-from kvstore.client import Client
+from kvstore.client import AsyncClient, Client, Closed
 from kvstore.pb import rpc_pb2
 from kvstore.testing import CLIENTS, Cluster, User, wait_until
 from kvstore.testing.lifetimes import IDLE_CLUSTERS, Pool
@@ -67,8 +68,48 @@ def test_keys_leases_alarms_and_history_are_removed(borrow: Borrow) -> None:
         assert_as_new(second)
         with pytest.raises(grpc.RpcError, match="compacted"):
             patient(second).get(b"k", revision=revision)
-        with pytest.raises(ValueError, match="closed"):
+        with pytest.raises(Closed):
             client.put(b"late")
+
+
+def test_clients_that_hold_locks_are_closed_although_no_member_answers(borrow: Borrow) -> None:
+    with borrow() as first:
+        lock = first.client(timeout_s=None).lock("held", ttl=600)
+        first.pause(0)
+    assert lock.lost
+    with borrow() as second:
+        assert_as_new(second)
+
+
+def test_the_lease_of_a_client_that_the_test_made_itself_is_revoked(borrow: Borrow) -> None:
+    with borrow() as first:
+        own = Client(first.endpoints, timeout_s=DEADLINE_S)
+        lease = own.lease(2)
+    with own, borrow() as second:
+        assert_as_new(second)
+        assert lease.lost.wait(DEADLINE_S)
+
+
+@pytest.mark.parametrize("loop", ["running", "idle", "closed"])
+def test_async_clients_are_closed_in_any_state_of_their_loop(borrow: Borrow, loop: str) -> None:
+    async def use(cluster: Cluster) -> AsyncClient:
+        client = cluster.async_client(timeout_s=DEADLINE_S)
+        await client.put("k", "v", lease=await client.lease(600))
+        assert dict(await client.mirror("k")) == {"k": "v"}
+        return client
+
+    async def borrow_and_use() -> AsyncClient:
+        with borrow() as cluster:
+            return await use(cluster)
+
+    with asyncio.Runner() as runner:
+        if loop == "running":
+            client = runner.run(borrow_and_use())
+        else:
+            with borrow() as cluster:
+                client = (runner if loop == "idle" else asyncio).run(use(cluster))
+        with pytest.raises(Closed):
+            runner.run(client.get("k"))
 
 
 @pytest.mark.parametrize("told", [True, pytest.param(False, marks=pytest.mark.long)])
