@@ -2,11 +2,7 @@
 
 A proxy stands in front of each member's peer (or client) port, and the member advertises the
 proxy's address. So every connection passes through one proxy, and its bytes in each direction
-belong to one directed *link* (from, to), whoever dialed.
-
-A member names itself in its first bytes (`greeting`). For anonymous or encrypted connections, the
-proxy asks the kernel who owns the socket (`owners`). Where the kernel does not tell, as on macOS,
-the proxy decrypts with the members' own keys, and anonymous requests count as `OUTSIDE`.
+belong to one directed *link* (from, to), whoever dialed (see `dialers`).
 
 A cut link holds its bytes back. They arrive once the link is healed, as TCP would deliver them
 after a partition. New connections are accepted and hang. The trade-off: a proxy sees streams, so it
@@ -21,17 +17,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-import ssl
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
 from kvstore.system.limits import OPEN_MAX, raise_open_files
-from kvstore.system.tcp import reset_on_close
-from kvstore.testing.greeting import Greeting
-from kvstore.testing.owners import OUTSIDE, Owners
-from kvstore.testing.peer_flags import PeerFlags, client_context
+from kvstore.testing.dialers import Connection, Dialers
+from kvstore.testing.owners import OUTSIDE
+from kvstore.testing.peer_flags import PeerFlags
 
 __all__ = ["CLIENTS", "OUTSIDE", "Link", "Links"]
 
@@ -84,11 +78,10 @@ class Links:
     def __init__(self, seed: int = 0) -> None:
         """Args: seed: for the jitter and the stalls."""
         raise_open_files(OPEN_MAX)  # each connection takes two
-        self._flags: dict[int, PeerFlags] = {}
         self._links: dict[tuple[int, int], Link] = {}
-        self._owners = Owners()
+        self._dialers = Dialers()
         self._random = random.Random(seed)
-        self._connections: set[_Connection] = set()
+        self._connections: set[Connection] = set()
         self._serving: set[asyncio.Task[Any]] = set()
         self._servers: list[asyncio.Server] = []
         self._loop = asyncio.new_event_loop()
@@ -130,11 +123,11 @@ class Links:
 
     def set_command(self, member: int, command: Sequence[str]) -> None:
         """Set a member's command line before it starts, so that it is recognised on any system."""
-        self._flags = {**self._flags, member: PeerFlags(command)}  # the proxies may be iterating
+        self._dialers.flags = {**self._dialers.flags, member: PeerFlags(command)}
 
     def set_pid(self, member: int, pid: int) -> None:
         """Set a member's current process, so that its connections are recognised as its own."""
-        self._owners.pids[member] = pid
+        self._dialers.owners.pids[member] = pid
 
     def close(self) -> None:
         """Close all proxies and end the thread."""
@@ -212,7 +205,7 @@ class Links:
 
         return self._run(apply())
 
-    def _connections_of(self, member: int) -> list[_Connection]:
+    def _connections_of(self, member: int) -> list[Connection]:
         return [c for c in self._connections if member in (c.dialer, c.member)]
 
     def cuts(self) -> set[tuple[int, int]]:
@@ -236,10 +229,10 @@ class Links:
         member: int,
         dialer: int | None,
     ) -> None:
-        connection = _Connection(OUTSIDE if dialer is None else dialer, member, writer)
+        connection = Connection(OUTSIDE if dialer is None else dialer, member, writer)
         self._connections.add(connection)
         try:
-            first = await self._identify(reader, connection) if dialer is None else b""
+            first = await self._dialers.identify(reader, connection) if dialer is None else b""
             there, back = _Chunks(_QUEUE_CHUNKS), _Chunks(_QUEUE_CHUNKS)
             async with asyncio.TaskGroup() as pumps:
                 pumps.create_task(self._receive(reader, there, connection, first, forward=True))
@@ -258,39 +251,7 @@ class Links:
             connection.abort()
             self._connections.discard(connection)
 
-    async def _identify(self, reader: asyncio.StreamReader, connection: _Connection) -> bytes:
-        """Find out who dialed; return the bytes that were read for that."""
-        first, flags = b"", self._flags.get(connection.member)
-        address = connection.near.get_extra_info("peername")
-        if flags is not None and not (flags.secure and self._owners.available):
-            if flags.secure:
-                await self._decrypt(connection, flags)
-            connection.greeting = Greeting()
-            first = await reader.read(CHUNK_BYTES)
-            self._recognise(connection, first)
-        if connection.dialer == OUTSIDE:
-            connection.dialer = await self._owners.find(address)
-        return first
-
-    async def _decrypt(self, connection: _Connection, flags: PeerFlags) -> None:
-        """Accept TLS in place of the member. Nothing may have been read from the connection."""
-        await connection.near.start_tls(flags.server_context())
-        session = connection.near.get_extra_info("ssl_object")
-        certificate = session and session.getpeercert(binary_form=True)
-        holders = (
-            each for each in self._flags.values() if certificate and each.presents(certificate)
-        )
-        connection.tls = client_context(next(holders, None))
-
-    def _recognise(self, connection: _Connection, chunk: bytes) -> None:
-        if connection.dialer == OUTSIDE and connection.greeting is not None:
-            urls = connection.greeting.feed(chunk)
-            named = (
-                member for member, flags in self._flags.items() if flags.urls.intersection(urls)
-            )
-            connection.dialer = next(named, OUTSIDE)
-
-    def _direction(self, connection: _Connection, *, forward: bool) -> Link:
+    def _direction(self, connection: Connection, *, forward: bool) -> Link:
         """Return the link from the dialer, or to it. It changes when the dialer names itself."""
         if forward:
             return self._link(connection.dialer, connection.member)
@@ -300,7 +261,7 @@ class Links:
         self,
         reader: asyncio.StreamReader,
         waiting: _Chunks,
-        connection: _Connection,
+        connection: Connection,
         first: bytes,
         *,
         forward: bool,
@@ -310,9 +271,9 @@ class Links:
         while True:
             chunk = first or await _read(reader, connection)
             if forward and not first:
-                self._recognise(connection, chunk)
+                self._dialers.recognise(connection, chunk)
             first, link = b"", self._direction(connection, forward=forward)
-            if forward and not chunk and self._gave_up(connection):
+            if forward and not chunk and self._dialers.gave_up(connection):
                 # Otherwise the attempts of a long partition would use up all descriptors.
                 raise ConnectionAbortedError
             due = loop.time() + link.delay_s + link.jitter_s * self._random.random()
@@ -320,19 +281,11 @@ class Links:
             if not chunk:
                 return
 
-    def _gave_up(self, connection: _Connection) -> bool:
-        """Return whether the end of the dialer's stream means that it has stopped waiting."""
-        if connection.answered or connection.lost:
-            return False
-        # Members wait with an open stream. Other programs may close theirs and still read.
-        may_be_member = connection.greeting is not None and not self._owners.available
-        return connection.dialer in self._flags or may_be_member
-
     async def _send(
         self,
         waiting: _Chunks,
         writer: asyncio.StreamWriter,
-        connection: _Connection,
+        connection: Connection,
         *,
         forward: bool,
     ) -> None:
@@ -372,36 +325,7 @@ class Links:
                 await asyncio.sleep(len(chunk) / link.bytes_per_s)
 
 
-class _Connection:
-    """One connection through a proxy: from `dialer` to `member`."""
-
-    __slots__ = ("answered", "dialer", "far", "greeting", "lost", "member", "near", "tls")
-
-    def __init__(self, dialer: int, member: int, near: asyncio.StreamWriter) -> None:
-        self.dialer = dialer
-        self.member = member
-        self.near = near
-        self.far: asyncio.StreamWriter | None = None
-        self.lost = False
-        self.answered = False
-        self.greeting: Greeting | None = None
-        self.tls: ssl.SSLContext | None = None
-        """For dialing the member, if the proxy decrypts this connection."""
-
-    def reset(self) -> None:
-        """End it with RST instead of FIN."""
-        for writer in (self.near, self.far):
-            if writer is not None and not writer.is_closing():
-                reset_on_close(writer.get_extra_info("socket"))
-        self.abort()
-
-    def abort(self) -> None:
-        for writer in (self.near, self.far):
-            if writer is not None:
-                writer.transport.abort()
-
-
-async def _read(reader: asyncio.StreamReader, connection: _Connection) -> bytes:
+async def _read(reader: asyncio.StreamReader, connection: Connection) -> bytes:
     try:
         return await reader.read(CHUNK_BYTES)
     except OSError:
