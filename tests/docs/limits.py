@@ -134,6 +134,10 @@ _CONNECTIONS: list[Row] = [
     ("Client connections, divided among the ports",
      f"open files minus {descriptors.OWN_DESCRIPTORS + descriptors.PEER_CONNECTIONS}", "ulimit -n",
      f"It waits, or replaces one that made no request in its first {time(listener.SILENT_S)}"),
+    (f"The same with fewer than {descriptors.LOW_LIMIT} open files; the next two shrink to a third",
+     f"open files minus {descriptors.LEAST_KEPT}, at most "
+     f"{descriptors.LOW_LIMIT - descriptors.OWN_DESCRIPTORS - descriptors.PEER_CONNECTIONS}",
+     "ulimit -n", "The same"),
     ("Connections to a metrics port", listeners.METRICS_CONNECTIONS, "", "The same"),
     ("Connections from other members", descriptors.PEER_CONNECTIONS, "", "Nothing"),
     ("Time for the TLS handshake", time(secure.HANDSHAKE_S), "", _CLOSED),
