@@ -1,11 +1,13 @@
 """A user's tests, which `test_installed` runs and type-checks outside the checkout."""
 
+import asyncio
 import json
 import urllib.request
 
 import grpc  # type: ignore[import-untyped]
 import pytest
 
+from kvstore.client import AsyncClient
 from kvstore.testing import Cluster
 
 LIMIT_S = 60
@@ -35,3 +37,21 @@ def test_the_json_gateway(etcd: Cluster) -> None:
     body = json.dumps({"success": [{"request_put": {"key": "YQ=="}}]}).encode()
     with urllib.request.urlopen(f"{etcd.client_urls[0]}/v3/kv/txn", body, LIMIT_S) as response:
         assert json.load(response)["responses"][0]["response_put"]["header"]["revision"] == "2"
+
+
+def test_a_lock_and_a_mirror(shared_etcd: Cluster) -> None:
+    client = shared_etcd.client(timeout_s=LIMIT_S, dial_timeout_s=LIMIT_S)
+    with client.mirror("jobs/") as jobs, client.lock("worker", ttl=LIMIT_S) as lock:
+        lock.put("jobs/1", "done")
+        assert jobs.wait_for(lambda: jobs.get("jobs/1") == "done", LIMIT_S)
+
+
+def test_a_lease_and_its_events_with_asyncio(shared_etcd: Cluster) -> None:
+    async def main() -> list[bool]:
+        client = AsyncClient(shared_etcd.endpoints, timeout_s=LIMIT_S, dial_timeout_s=LIMIT_S)
+        async with client, client.events("service") as events:
+            async with client.lease(LIMIT_S) as lease:
+                await client.put("service", "up", lease=lease)
+            return [(await anext(events)).deleted for _ in range(2)]
+
+    assert asyncio.run(main()) == [False, True]
