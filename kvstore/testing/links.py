@@ -30,8 +30,8 @@ from kvstore.testing.peer_flags import PeerFlags
 __all__ = ["CLIENTS", "OUTSIDE", "Link", "Links"]
 
 T = TypeVar("T")
-_Chunks = asyncio.Queue[tuple[float, bytes]]
-"""Bytes in flight, each with the time at which it is due. An empty chunk ends the stream."""
+_Chunks = asyncio.Queue[tuple[float, bytes, "Link"]]
+"""Bytes in flight, each chunk with its due time and link. An empty chunk ends the stream."""
 
 CHUNK_BYTES: Final = 64 * 1024
 QUEUE_BYTES: Final = 1024 * 1024
@@ -268,16 +268,20 @@ class Links:
     ) -> None:
         """Queue the bytes of one direction until the sender ends the stream."""
         loop = asyncio.get_running_loop()
+        link = self._direction(connection, forward=forward)
+        unknown = connection.dialer == OUTSIDE
         while True:
             chunk = first or await _read(reader, connection)
-            if forward and not first:
-                self._dialers.recognise(connection, chunk)
-            first, link = b"", self._direction(connection, forward=forward)
+            if unknown:
+                if forward and not first:
+                    self._dialers.recognise(connection, chunk)
+                link = self._direction(connection, forward=forward)
+            first = b""
             if forward and not chunk and self._dialers.gave_up(connection):
                 # Otherwise the attempts of a long partition would use up all descriptors.
                 raise ConnectionAbortedError
             due = loop.time() + link.delay_s + link.jitter_s * self._random.random()
-            await waiting.put((due, chunk))
+            await waiting.put((due, chunk, link))
             if not chunk:
                 return
 
@@ -291,8 +295,7 @@ class Links:
     ) -> None:
         loop = asyncio.get_running_loop()
         while True:
-            due, chunk = await waiting.get()
-            link = self._direction(connection, forward=forward)
+            due, chunk, link = await waiting.get()
             if link.loss and self._random.random() < link.loss:
                 due = max(due, loop.time() + STALL_S)
             wait = due - loop.time()
