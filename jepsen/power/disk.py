@@ -38,10 +38,10 @@ class DiskError(Exception):
 
 def missing() -> str:
     """Return why power cannot be cut on this machine, "" if it can."""
-    if why := needs_linux("a disk in a file"):
+    if why := needs_linux("mounting a disk"):
         return why
     if os.geteuid() != 0:
-        return "cutting the power needs root"
+        return "mounting a disk needs root"
     for program in ("mkfs.ext4", "mount", "umount", "losetup"):
         if shutil.which(program) is None:
             return f"there is no {program}"

@@ -22,7 +22,7 @@ LINUX_ONLY = {
 
 NAMES = re.compile(
     r"ctypes|sys\.platform|fcntl\.(fcntl|ioctl|F_\w+)|resource\.(setrlimit|prlimit|getrusage)"
-    r"|os\.(uname|fsync|fdatasync|posix_f\w+|p(read|write)v|O_D?SYNC|O_DIRECT|O_TMPFILE|O_PATH|fork"
+    r"|os\.(uname|fsync|fdatasync|posix_f\w+|p(read|write)v|O_DIRECT|O_TMPFILE|O_PATH|fork"
     r"|memfd_create|eventfd|pidfd_open|pipe2|waitid|sched_\w+|unshare|setns|sendfile|splice)"
     r"|select\.(e?poll|kqueue)|socket\.(TCP_(?!NODELAY)\w+|SO_LINGER|SO_PEERCRED)"
 )

@@ -31,7 +31,7 @@ from jepsen.power import disk
 from jepsen.verdict import Finding
 from kvstore.pb import rpc_pb2
 from kvstore.system import needs_linux, procfs
-from kvstore.system.files import preallocate, sync_data
+from kvstore.system.files import preallocate
 from kvstore.testing import Cluster, NotInTime, wait_until
 
 SYNC_DELAY_S = (0.02, 0.5)
@@ -124,12 +124,11 @@ class SlowDisk(Fault):
     def _write(self, path: Path) -> None:
         noise = bytes(NOISE_BYTES)
         with contextlib.suppress(OSError):  # a full disk is not a slow one
-            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT, 0o600)
+            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_DSYNC, 0o600)
             try:
                 while not self._stop.is_set():
                     for place in range(NOISE_PLACES):
                         os.pwrite(descriptor, noise, place * NOISE_BYTES)
-                        sync_data(descriptor)
                         if self._stop.is_set():
                             break
             finally:
