@@ -202,7 +202,7 @@ def _load_public(method: str, pem: bytes) -> PublicKey:
             if b"BEGIN CERTIFICATE" in pem
             else load_pem_public_key(pem)
         )
-    except (ValueError, UnsupportedAlgorithm) as error:
+    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion) as error:
         raise ValueError("pub-key is not a public key or certificate in PEM format") from error
     if not isinstance(key, _KEY_TYPES[method][1]):
         raise ValueError(f"pub-key has the wrong type of key for sign-method {method}")

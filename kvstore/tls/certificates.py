@@ -59,7 +59,7 @@ class Authority:
     def __init__(self, pair: Pair) -> None:
         """Use an existing authority. Raises ValueError if the two do not belong together."""
         self.pair = pair
-        self._certificate = x509.load_pem_x509_certificate(pair.certificate)
+        self._certificate = _load(pair.certificate)
         key = serialization.load_pem_private_key(pair.key, None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise ValueError("the key of the authority is not an elliptic-curve key")
@@ -82,7 +82,7 @@ class Authority:
     def has_signed(self, pem: bytes) -> bool:
         """Return whether a certificate comes from this authority."""
         try:
-            x509.load_pem_x509_certificate(pem).verify_directly_issued_by(self._certificate)
+            _load(pem).verify_directly_issued_by(self._certificate)
         except (InvalidSignature, TypeError, ValueError):
             return False
         return True
@@ -158,12 +158,12 @@ def expires_soon(pem: bytes, now: datetime) -> bool:
 
 def valid_until(pem: bytes) -> datetime:
     """Return when the first certificate of a PEM file ends. Raises ValueError."""
-    return x509.load_pem_x509_certificate(pem).not_valid_after_utc
+    return _load(pem).not_valid_after_utc
 
 
 def hosts_of(pem: bytes) -> tuple[str, ...]:
     """Return the host names and IP addresses of a certificate. Raises ValueError."""
-    extensions = x509.load_pem_x509_certificate(pem).extensions
+    extensions = _load(pem).extensions
     try:
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
@@ -177,6 +177,13 @@ def make_private_directory(path: Path) -> None:
         make_private_directory(path.absolute().parent)
         path.mkdir(mode=0o700)
         sync_directory(path.absolute().parent)
+
+
+def _load(pem: bytes) -> x509.Certificate:
+    try:
+        return x509.load_pem_x509_certificate(pem)
+    except x509.InvalidVersion as error:
+        raise ValueError(str(error)) from error
 
 
 def _name(kind: x509.ObjectIdentifier, text: str) -> x509.Name:

@@ -66,8 +66,11 @@ def _address(address: str | bytes) -> str:
 
 def read_revoked(data: bytes) -> frozenset[int]:
     """Return the serials in all revocation lists of a PEM or DER file. Raises ValueError."""
-    lists = [x509.load_pem_x509_crl(_PEM + block) for block in data.split(_PEM)[1:]]
-    lists = lists or [x509.load_der_x509_crl(data)]
+    try:
+        lists = [x509.load_pem_x509_crl(_PEM + block) for block in data.split(_PEM)[1:]]
+        lists = lists or [x509.load_der_x509_crl(data)]
+    except x509.InvalidVersion as error:
+        raise ValueError(str(error)) from error
     return frozenset(entry.serial_number for revoked in lists for entry in revoked)
 
 

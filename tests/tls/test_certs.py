@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 import subprocess
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -173,3 +174,10 @@ def test_force_names_the_clients_that_it_does_not_renew(tmp_path, capsys):
     assert capsys.readouterr().err == ""
     main([f"--dir={tmp_path}", "--force"])
     assert capsys.readouterr().err.endswith("not renewed: shop\n")
+
+
+def test_a_certificate_of_an_unknown_version_is_a_value_error() -> None:
+    pem = Authority.create("ca", datetime.now(UTC)).pair.certificate.decode()
+    der = ssl.PEM_cert_to_DER_cert(pem).replace(b"\xa0\3\2\1\2", b"\xa0\3\2\1\7", 1)
+    with pytest.raises(ValueError, match="version"):
+        valid_until(ssl.DER_cert_to_PEM_cert(der).encode())
