@@ -82,9 +82,14 @@ class AsyncClient(AsyncKV, Resource):
 
         Other streaming calls return grpcio's own iterator, which does not fail over.
         """
-        rpc, connection = find_rpc(name), self._connection
+        try:
+            rpc, connection = find_rpc(name), self._connection
+        except KeyError:
+            raise KeyError(f"there is no RPC {name!r}; names look like 'KV/Put'") from None
         if name == "Lease/LeaseKeepAlive" and isinstance(request, rpc.request):
             send: Any = partial(first_response, connection, name, request)
+        elif rpc.client_streaming and isinstance(request, Message):
+            raise TypeError(f"{name} is a stream: use events() or watch()")
         elif rpc.server_streaming:
 
             async def attempt(member: Member, metadata: Metadata, limit_s: float) -> Any:

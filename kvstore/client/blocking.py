@@ -6,6 +6,7 @@ The wrapped objects run on the `Threads` runtime, in the caller's thread.
 from __future__ import annotations
 
 import functools
+import os
 import sys
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Sequence
 from typing import Any, AnyStr, Concatenate, Generic, ParamSpec, Self, TypeVar
@@ -65,6 +66,7 @@ def _iterate(items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
 
 class _Resource:
     _async: Resource
+    _pid: int | None = None
 
     def close(self) -> None:
         """Release what this holds, as the end of a ``with`` block does."""
@@ -72,10 +74,12 @@ class _Resource:
 
     def __enter__(self) -> Self:
         run(self._async.__aenter__())
+        self._pid = os.getpid()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.close()
+        if self._pid in (None, os.getpid()):  # a forked child must not release its parent's locks
+            self.close()
 
 
 class KV:

@@ -84,6 +84,8 @@ def load_credentials(endpoint: Endpoint, tls: Tls | None) -> grpc.ChannelCredent
     if not (endpoint.secure or (tls and endpoint.secure is None)):
         return None
     files = tls or Tls()
+    if not hasattr(files, "cacert"):
+        raise TypeError(f"tls must be Tls(cacert, cert, key), not {tls!r}")
     pem = [_read_pem(path) for path in (files.cacert, files.key, files.cert)]
     if bool(files.cert) != bool(files.key):  # grpcio would abort the process
         raise InvalidSetting("a client certificate needs both files: cert and key")

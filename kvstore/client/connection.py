@@ -51,7 +51,8 @@ class Member:
     def __init__(self, endpoint: Endpoint, settings: Settings) -> None:
         self.target = endpoint.target
         self.credentials = load_credentials(endpoint, settings.tls)
-        self.rpcs: Rpcs | None = None
+        self.rpcs: dict[bool, Rpcs] = {}
+        """See `Connection.stub`."""
         self.has_answered = self.disconnected = False
         self.fresh_until = -math.inf
         self.current_at = -math.inf
@@ -105,7 +106,14 @@ class _Retries:
         if over:
             kind, cause = (Unavailable, self._answer) if self._answer else (Unreachable, error)
             targets = ", ".join(member.target for member in self._members)
-            raise kind(str(cause.details()), cause.code(), f"endpoints: {targets}") from cause
+            hint = f"endpoints: {targets}"
+            if (
+                kind is Unreachable
+                and "Socket closed" in cause.details()
+                and not member.credentials
+            ):
+                hint += "; the server may speak only TLS"
+            raise kind(str(cause.details()), cause.code(), hint) from cause
         return min(PAUSE_S + (now - self._started) / 20, MAX_PAUSE_S) if tried_all else 0
 
 
@@ -118,7 +126,7 @@ class Connection:
         self._current = self._members[0]
         self._several = len(self._members) > 1
         self._check_s = min(settings.dial_timeout_s or DIAL_TIMEOUT_S, MAX_ATTEMPT_S)
-        self._channels: list[Any] = []
+        self._channels: dict[tuple[Member, bool], Any] = {}
         self._dialing, self._logging_in = threading.RLock(), threading.Lock()
         self._token = None if settings.user else _Token(runtime)
         """None while a login is due."""
@@ -171,6 +179,10 @@ class Connection:
                 if pause_s := retries.failed(error, member, refund_s):
                     await self._reconnect(pause_s)
                 limit_s = read_s = min(retries.time_left(), attempt_s)
+            except BaseException:
+                if self.runtime.interruptible():
+                    self._drop_interrupted_channels()
+                raise
             else:
                 member.has_answered, member.fresh_until = True, monotonic() + FRESH_S
                 return result
@@ -197,24 +209,36 @@ class Connection:
             log.debug("%s failed: %s", member.target, error.details())
             self._current = self._members[(self._members.index(member) + 1) % len(self._members)]
 
-    def stub(self, member: Member, name: str) -> Any:
-        """Return grpcio's callable for an RPC. Channels open late, as asyncio's need a loop."""
-        if member.rpcs is None or name not in member.rpcs or self.closed:
-            with self._dialing:
-                self.require_open()
-                if member.rpcs is None:
-                    options = self.settings.channel_options()
-                    channel = dial(self.runtime.api, member.target, member.credentials, options)
-                    self._channels.append(channel)
-                    member.rpcs = Rpcs(channel)
-                return member.rpcs[name]
-        return member.rpcs[name]
+    def stub(self, member: Member, name: str, interruptible: bool = False) -> Any:
+        """Return grpcio's callable for an RPC. Channels open late, as asyncio's need a loop.
+
+        An exception from a signal handler, such as Ctrl-C, can leave a grpcio channel locked for
+        good. So the main thread's unary calls have a channel of their own, which is then dropped.
+        """
+        rpcs = member.rpcs.get(interruptible)
+        if rpcs is not None and name in rpcs and not self.closed:
+            return rpcs[name]
+        with self._dialing:
+            self.require_open()
+            if interruptible not in member.rpcs:
+                options = self.settings.channel_options()
+                channel = dial(self.runtime.api, member.target, member.credentials, options)
+                self._channels[member, interruptible] = channel
+                member.rpcs[interruptible] = Rpcs(channel)
+            return member.rpcs[interruptible][name]
+
+    def _drop_interrupted_channels(self) -> None:
+        with self._dialing:
+            for member in self._members:
+                member.rpcs.pop(True, None)
+                self._channels.pop((member, True), None)  # closing it could hang
 
     def unary(
         self, name: str, request: Any, member: Member, metadata: Metadata, timeout_s: float
     ) -> Awaitable[Any]:
         """Call one member once. Raises grpc.RpcError."""
-        return self.runtime.unary(self.stub(member, name), request, metadata, timeout_s)
+        stub = self.stub(member, name, self.runtime.interruptible())
+        return self.runtime.unary(stub, request, metadata, timeout_s)
 
     async def check(self, member: Member, timeout_s: float) -> None:
         """Raise grpc.RpcError unless the member answers. A frozen one keeps its connections."""
@@ -229,9 +253,12 @@ class Connection:
     async def _reconnect(self, pause_s: float) -> None:
         """Pause. Before grpcio 1.80, a channel reconnects promptly only if a call waits on it."""
         end = monotonic() + pause_s
-        down = [member for member in self._members if member.disconnected]
-        for member in down:
-            stub = partial(self.stub(member, _CHECK), wait_for_ready=True)
+        kinds = {False, self.runtime.interruptible()}
+        down = [
+            (m, kind) for m in self._members for kind in kinds if m.disconnected and kind in m.rpcs
+        ]
+        for member, kind in down:
+            stub = partial(self.stub(member, _CHECK, kind), wait_for_ready=True)
             with contextlib.suppress(grpc.RpcError):
                 await self.runtime.unary(stub, _CHECK_REQUEST, (), pause_s / len(down))
         await self.sleep(end - monotonic())
@@ -292,7 +319,7 @@ class Connection:
         """End all calls, streams and background tasks."""
         with self._dialing:
             self.closed = True
-            channels, self._channels = self._channels, []
+            channels, self._channels = list(self._channels.values()), {}
         self._changed.notify()
         for close in self._closers.copy():
             close()

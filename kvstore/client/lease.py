@@ -9,16 +9,18 @@ from __future__ import annotations
 import contextlib
 import math
 import threading
+from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
-from kvstore.client.connection import MAX_ATTEMPT_S, PAUSE_S, Connection, Member, log
-from kvstore.client.errors import ClientError, LeaseLost
+from kvstore.client.connection import MAX_PAUSE_S, PAUSE_S, Connection, Member, log
+from kvstore.client.errors import ClientError, Closed, LeaseLost, PermissionDenied, Unavailable
 from kvstore.client.policy import READ
 from kvstore.client.resource import Resource
 from kvstore.client.runtime import Metadata
-from kvstore.client.stream import first_response
+from kvstore.client.settings import DIAL_TIMEOUT_S
+from kvstore.client.stream import Stream, first_response, time_out
 from kvstore.pb import rpc_pb2
 from kvstore.system.clock import uptime
 
@@ -30,6 +32,7 @@ ATTEMPT: Final = 1 / 10
 """Shares of the TTL. They leave time for an election and for trying several members."""
 WAKE_S: Final = 1.0
 """Waiters check the deadline this often, because timers stand still while a machine sleeps."""
+_RENEW: Final = "Lease/LeaseKeepAlive"
 
 
 class AsyncLoss:
@@ -63,10 +66,12 @@ class AsyncLoss:
             await self._changed.wait_for(self.is_set, min(end, self._deadline, now + WAKE_S) - now)
         return self.is_set()
 
-    def _extend(self, deadline: float) -> None:
+    def _renewed(self, sent_at: float, ttl: int) -> None:
+        if ttl <= 0:
+            self._set("the lease has expired or was revoked")
         with self._lock:
             if not self.is_set():
-                self._deadline = max(self._deadline, deadline)
+                self._deadline = max(self._deadline, sent_at + TRUSTED * ttl)
 
     def _set(self, reason: str) -> None:
         with self._lock:
@@ -77,13 +82,13 @@ class AsyncLoss:
 class AsyncLease(Resource):
     """A granted lease. Pass it as ``lease=`` to attach keys to it."""
 
-    def __init__(self, connection: Connection, lease_id: int, ttl: int, sent_at: float) -> None:
-        self._connection, self._renewed_at = connection, sent_at
+    def __init__(self, leases: Leases, lease_id: int, ttl: int, sent_at: float) -> None:
+        self._leases = leases
         self._revoked = False
         self.id = lease_id
         self.ttl = ttl
         """Seconds, as granted: the server raises a TTL that is below its minimum."""
-        self.lost = AsyncLoss(connection, sent_at + TRUSTED * ttl)
+        self.lost = AsyncLoss(leases.connection, sent_at + TRUSTED * ttl)
 
     def __index__(self) -> int:
         return self.id
@@ -91,97 +96,151 @@ class AsyncLease(Resource):
     async def renew(self) -> None:
         """Renew the lease once. Raises LeaseLost."""
         if not self.lost:
-            attempt = _keep_alive(self._connection, self.id)
-            attempt_s = min(ATTEMPT * self.ttl, self._connection.settings.timeout_s)
-            sent_at, response = await _timed(self._connection, attempt, attempt_s)
-            if response.TTL <= 0:
-                self.lost._set("the lease has expired or was revoked")
-            self._renewed_at = sent_at
-            self.lost._extend(sent_at + TRUSTED * response.TTL)
+            await self._leases.renew(deque([self]))
         if self.lost:
             raise LeaseLost(self.lost.reason)
 
     async def revoke(self) -> None:
-        """End the lease and delete its keys."""
-        self._give_up()
+        """End the lease and delete its keys. After Unavailable, the client keeps trying."""
         if not self._revoked:
-            request = rpc_pb2.LeaseRevokeRequest(ID=self.id)
-            attempt = partial(self._connection.unary, "Lease/LeaseRevoke", request)
-            with contextlib.suppress(LeaseLost):  # so a repetition changes nothing
-                await self._connection.fail_over(attempt, READ)
+            await self._leases.revoke(self)
             self._revoked = True
 
     async def close(self) -> None:
-        """Revoke the lease. If that fails, leave it to expire."""
+        """Like `revoke`, but a failure is only logged: at worst, the lease expires."""
         try:
             await self.revoke()
         except ClientError as error:
-            log.info("lease %x is left to expire: %s", self.id, error)
-
-    def _give_up(self) -> None:
-        self.lost._set("it was released")
-
-    async def _keep(self, held: set[AsyncLease]) -> None:
-        self._connection.add_closer(self._give_up)
-        try:
-            while True:
-                due_s = self._renewed_at + RENEW_AFTER * self.ttl - uptime()
-                if await self.lost.wait(max(due_s, PAUSE_S)):
-                    return
-                try:
-                    await self.renew()
-                except ClientError as error:
-                    log.info("lease %x was not renewed: %s", self.id, error)
-                    await self.lost.wait(min(ATTEMPT * self.ttl, WAKE_S) / 2)
-        finally:
-            self._connection.remove_closer(self._give_up)
-            held.discard(self)
+            log.info("lease %x is not revoked yet: %s", self.id, error)
 
 
 class Leases:
-    """Grants the leases of one client."""
+    """Grants, renews and revokes the leases of one client.
+
+    Leases of equal TTL are renewed together, by one task on one stream.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
-        self._held: set[AsyncLease] = set()
+        self._lock = threading.RLock()
+        self._renewing: dict[int, list[AsyncLease]] = {}
+        self._revoking: set[AsyncLease] = set()
+        self._closed = False
 
     async def grant(self, ttl: float, *, renew: bool = True) -> AsyncLease:
         """Return a new lease. If an answer is lost, it asks for another: the first has no keys."""
         if not 0 < ttl < math.inf:
             raise ValueError(f"ttl must be a positive number of seconds, not {ttl!r}")
         connection, request = self.connection, rpc_pb2.LeaseGrantRequest(TTL=math.ceil(ttl))
-        attempt = partial(connection.unary, "Lease/LeaseGrant", request)
-        sent_at, granted = await _timed(connection, attempt)
+        sent_at, granted = await self._timed(partial(connection.unary, "Lease/LeaseGrant", request))
         if uptime() > sent_at + RENEW_AFTER * granted.TTL:  # it waited, perhaps for an election
-            renewed_at, renewal = await _timed(connection, _keep_alive(connection, granted.ID))
-            sent_at = renewed_at if renewal.TTL > 0 else -math.inf
-        lease = AsyncLease(connection, granted.ID, granted.TTL, sent_at)
+            again = rpc_pb2.LeaseKeepAliveRequest(ID=granted.ID)
+            sent_at, renewal = await self._timed(partial(first_response, connection, _RENEW, again))
+            sent_at = sent_at if renewal.TTL > 0 else -math.inf
+        lease = AsyncLease(self, granted.ID, granted.TTL, sent_at)
         if renew:
-            self._held.add(lease)
-            connection.runtime.spawn(lease._keep(self._held))
+            with self._lock:
+                if self._closed:
+                    raise Closed("the client is closed")
+                if lease.ttl not in self._renewing:
+                    self._renewing[lease.ttl] = []
+                    connection.runtime.spawn(self._keep_alive(lease.ttl, sent_at))
+                self._renewing[lease.ttl].append(lease)
         return lease
+
+    async def _timed(
+        self, attempt: Callable[[Member, Metadata, float], Awaitable[Any]]
+    ) -> tuple[float, Any]:
+        """Return when the successful attempt was sent, and its response."""
+
+        async def timed(member: Member, metadata: Metadata, timeout_s: float) -> tuple[float, Any]:
+            return uptime(), await attempt(member, metadata, timeout_s)
+
+        return await self.connection.fail_over(timed, READ)
+
+    async def renew(self, pending: deque[AsyncLease]) -> None:
+        """Renew leases of one TTL. Each leaves `pending` when it is answered (LSE-05)."""
+
+        async def attempt(member: Member, metadata: Metadata, timeout_s: float) -> None:
+            first, *rest = (rpc_pb2.LeaseKeepAliveRequest(ID=lease.id) for lease in pending)
+            sent_at, stream = uptime(), Stream(self.connection, _RENEW, first, member, metadata)
+            with contextlib.closing(stream):
+                for request in rest:
+                    stream.send(request)
+                response = await stream.start(timeout_s, time_out, timeout_s)
+                while response is not None:
+                    # etcd's proxy may change the order.
+                    if lease := next((x for x in pending if x.id == response.ID), None):
+                        pending.remove(lease)
+                        lease.lost._renewed(sent_at, response.TTL)
+                    if not pending:
+                        return
+                    response = await stream.read()
+            raise Unavailable("the server ended the stream")
+
+        await self.connection.fail_over(
+            attempt, READ, attempt_s=min(ATTEMPT * pending[0].ttl, DIAL_TIMEOUT_S)
+        )
+
+    async def _keep_alive(self, ttl: int, renewed_at: float) -> None:
+        due_at = renewed_at + RENEW_AFTER * ttl
+        with contextlib.suppress(Closed):
+            while True:
+                await self.connection.sleep(max(min(due_at - uptime(), WAKE_S), PAUSE_S))
+                with self._lock:
+                    alive = self._renewing[ttl] = [x for x in self._renewing[ttl] if not x.lost]
+                    if not alive:
+                        del self._renewing[ttl]
+                        return
+                    pending = deque(alive)
+                if (now := uptime()) >= due_at and await self._renew_all(pending):
+                    due_at = now + RENEW_AFTER * ttl
+
+    async def _renew_all(self, pending: deque[AsyncLease]) -> bool:
+        """Return False if the cluster was unavailable."""
+        while pending:
+            try:
+                await self.renew(pending)
+            except ClientError as error:
+                log.info("lease %x was not renewed: %s", pending.popleft().id, error)
+                if not isinstance(error, PermissionDenied):  # which concerns only that lease
+                    return not isinstance(error, Unavailable)
+        return True
+
+    async def revoke(self, lease: AsyncLease) -> None:
+        """Revoke a lease. After an interruption or in an outage, a task takes over."""
+        first = lease not in self._revoking
+        self._revoking.add(lease)
+        try:
+            await self._revoke(lease)
+        finally:
+            if first and lease in self._revoking and not self.connection.closed:
+                self.connection.runtime.spawn(self._revoke_later(lease))
+
+    async def _revoke(self, lease: AsyncLease) -> None:
+        lease.lost._set("it was released")
+        request = rpc_pb2.LeaseRevokeRequest(ID=lease.id)
+        attempt = partial(self.connection.unary, "Lease/LeaseRevoke", request)
+        with contextlib.suppress(LeaseLost):  # so a repetition changes nothing
+            await self.connection.fail_over(attempt, READ)
+        self._revoking.discard(lease)
+
+    async def _revoke_later(self, lease: AsyncLease) -> None:
+        with contextlib.suppress(ClientError):
+            while lease in self._revoking:
+                try:
+                    await self._revoke(lease)
+                except Unavailable:
+                    await self.connection.sleep(MAX_PAUSE_S)
+        self._revoking.discard(lease)
 
     async def close(self) -> None:
         """Revoke the leases that are being renewed. After a failure, leave the rest to expire."""
+        with self._lock:
+            self._closed = True
+            held = [x for group in self._renewing.values() for x in group if not x.lost]
+        for lease in held:
+            lease.lost._set("the client was closed")
         with contextlib.suppress(ClientError):
-            for lease in self._held.copy():
-                await lease.revoke()
-
-
-_Attempt = Callable[[Member, Metadata, float], Awaitable[Any]]
-
-
-def _keep_alive(connection: Connection, lease_id: int) -> _Attempt:
-    request = rpc_pb2.LeaseKeepAliveRequest(ID=lease_id)
-    return partial(first_response, connection, "Lease/LeaseKeepAlive", request)
-
-
-async def _timed(
-    connection: Connection, attempt: _Attempt, attempt_s: float = MAX_ATTEMPT_S
-) -> tuple[float, Any]:
-    """Return when the successful attempt was sent, and its response."""
-
-    async def timed(member: Member, metadata: Metadata, timeout_s: float) -> tuple[float, Any]:
-        return uptime(), await attempt(member, metadata, timeout_s)
-
-    return await connection.fail_over(timed, READ, attempt_s=attempt_s)
+            for lease in (*held, *self._revoking.copy()):
+                await self._revoke(lease)

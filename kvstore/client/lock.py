@@ -73,7 +73,7 @@ class AsyncLock(AsyncKV, Resource):
         """A fencing token for other systems: every later holder has a higher one."""
 
     async def release(self) -> None:
-        """Release the lock. If the cluster cannot be reached, it ends with its lease."""
+        """Release the lock. In an outage, the client keeps trying in the background."""
         await self.lease.close()
 
     async def close(self) -> None:

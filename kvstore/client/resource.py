@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any, ParamSpec, Self, TypeVar
+from typing import Any, NoReturn, ParamSpec, Self, TypeVar
 
 P = ParamSpec("P")
 
@@ -43,6 +43,10 @@ class Opening(Coroutine[Any, Any, R]):
 
     def close(self) -> None:
         self._coroutine.close()
+
+    def __aiter__(self) -> NoReturn:
+        self.close()
+        raise TypeError("use `async with` or `await` first, then loop over the result")
 
     async def __aenter__(self) -> R:
         self._resource = await self._coroutine

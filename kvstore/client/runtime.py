@@ -41,6 +41,9 @@ class Runtime(Protocol):
     def metadata(self, *pairs: tuple[str, str]) -> Metadata:
         """Return metadata in the form that grpcio need not convert for each call."""
 
+    def interruptible(self) -> bool:
+        """Return whether a signal handler can raise an exception in the middle of a call."""
+
     def condition(self) -> Condition: ...
 
     def spawn(self, task: Coroutine[Any, Any, None]) -> None:
@@ -90,12 +93,16 @@ class Threads:
 
     def __init__(self) -> None:
         self._threads: set[threading.Thread] = set()
+        self._main = threading.main_thread().ident
 
     def condition(self) -> Condition:
         return _ThreadCondition()
 
     def metadata(self, *pairs: tuple[str, str]) -> Metadata:
         return pairs
+
+    def interruptible(self) -> bool:
+        return threading.get_ident() == self._main
 
     def spawn(self, task: Coroutine[Any, Any, None]) -> None:
         def main() -> None:
@@ -162,6 +169,9 @@ class Tasks:
     def metadata(self, *pairs: tuple[str, str]) -> Metadata:
         metadata: Metadata = grpc.aio.Metadata(*pairs)
         return metadata
+
+    def interruptible(self) -> bool:
+        return False
 
     def spawn(self, task: Coroutine[Any, Any, None]) -> None:
         started = asyncio.create_task(task, name="kvstore.client")

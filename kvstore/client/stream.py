@@ -87,7 +87,7 @@ class Stream:
             if timeout_s and not await self._changed.wait_for(
                 lambda: self._closed or self._received, timeout_s
             ):
-                raise Unavailable("Deadline Exceeded", grpc.StatusCode.DEADLINE_EXCEEDED)
+                await time_out()
             seen, periods = self._received, 0
             while on_idle and not await self._changed.wait_for(lambda: self._closed, idle_s):
                 periods = periods + 1 if seen == self._received else 0
@@ -97,6 +97,11 @@ class Stream:
         except grpc.RpcError as error:
             self._error = error
             self.close()
+
+
+async def time_out(*_: object) -> None:
+    """Fail as a call does at its deadline."""
+    raise Unavailable("Deadline Exceeded", grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
 async def first_response(

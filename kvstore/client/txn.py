@@ -49,13 +49,19 @@ class _Field(Generic[V]):
     def __gt__(self, other: V) -> Condition:
         return self._compare("GREATER", other)
 
-
-class _Number(_Field[SupportsIndex]):
     def __le__(self, other: int) -> Condition:
-        return self < other + 1
+        return self._compare("LESS", self._number(other) + 1)
 
     def __ge__(self, other: int) -> Condition:
-        return self > other - 1
+        return self._compare("GREATER", self._number(other) - 1)
+
+    def _number(self, other: int) -> int:
+        if self._name == "value":
+            raise TypeError("etcd compares values only with ==, !=, < and >")
+        return operator.index(other)
+
+
+_Number = _Field[SupportsIndex]
 
 
 class Key:

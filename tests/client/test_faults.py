@@ -182,3 +182,11 @@ def test_starting_a_stream_on_a_frozen_member_has_a_time_limit(start, connect):
         for stream in (client.watch("k"), client.snapshot()):
             with pytest.raises(Unavailable):
                 next(stream)
+
+
+def test_a_release_during_an_outage_takes_effect_afterwards(start, connect):
+    cluster = start(1)
+    with connect(cluster.endpoints, timeout_s=3).lock("job", ttl=600):
+        cluster.kill()
+    cluster.start()
+    assert cluster.client().lock("job", timeout_s=WAIT_S).revision

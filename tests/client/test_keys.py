@@ -135,6 +135,8 @@ def test_mistakes_are_named_and_change_nothing(client):
         (lambda: client.transact(["x"], lambda values: values.update(k="")), "not among"),
         (lambda: client.transact(["k"], asynchronous), "not async"),
         (lambda: client.call("KV/Put", {"key": "k"}), "takes a PutRequest"),
+        (lambda: client.call("Watch/Watch", rpc_pb2.WatchRequest()), "use events"),
+        (lambda: Key("k").value >= "a", "only with"),
         (lambda: client.lease(0), "positive"),
         (lambda: client.lock(""), "empty"),
     ]:

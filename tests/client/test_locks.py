@@ -25,6 +25,15 @@ def test_a_renewed_lease_outlives_a_longer_one(client):
     assert client.value("renewed") is None
 
 
+@pytest.mark.long
+def test_one_revoked_lease_does_not_harm_those_renewed_with_it(client):
+    leases = [client.lease(6) for _ in range(100)]
+    revoke(client, leases[50].id)
+    assert client.lease(7, renew=False).lost.wait(WAIT_S)
+    assert [n for n, lease in enumerate(leases) if lease.lost.is_set()] == [50]
+    assert "revoked" in leases[50].lost.reason
+
+
 def test_a_revoked_lease_is_lost(client):
     lease = client.lease(600)
     lease.renew()

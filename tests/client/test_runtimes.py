@@ -91,3 +91,55 @@ def test_calls_of_the_first_client_still_work(shared_etcd):
         assert next(client.call("Maintenance/Snapshot", request)).blob
     with pytest.raises(ValueError, match="closed"):
         client.get(b"k")
+
+
+def test_a_task_that_is_cancelled_while_it_releases_still_releases(shared_etcd):
+    async def hold(client):
+        async with client.lock("job", ttl=600, timeout_s=WAIT_S):
+            asyncio.current_task().cancel()
+
+    async def main():
+        async with AsyncClient(shared_etcd.endpoints, timeout_s=WAIT_S) as client:
+            for _ in range(2):
+                with pytest.raises(asyncio.CancelledError):
+                    await asyncio.create_task(hold(client))
+
+    asyncio.run(main())
+    assert shared_etcd.client().get("job/", prefix=True).count == 0
+
+
+def run_script(cluster, script):
+    start = f"import os, sys, kvstore.client as k\netcd = k.Client({cluster.endpoints})\nif True:"
+    return subprocess.check_output([sys.executable, "-c", start + script], timeout=WAIT_S)
+
+
+def test_ctrl_c_inside_grpcio_stops_neither_streams_nor_closing(shared_etcd):
+    """The interrupt comes just as grpcio is about to unlock its channel."""
+    script = """
+        def interrupt(frame, event, _):
+            if frame.f_code.co_name == "__exit__" and "grpc" in frame.f_back.f_code.co_filename:
+                raise KeyboardInterrupt
+        with etcd, etcd.events("k") as events:
+            try:
+                sys.settrace(interrupt)
+                etcd.get("k")
+            except KeyboardInterrupt:
+                for value in "12":
+                    etcd.put("k", value)
+                    print(next(events).value)
+    """
+    assert run_script(shared_etcd, script).split() == [b"1", b"2"]
+
+
+def test_a_forked_child_leaves_its_parents_lock_alone(shared_etcd):
+    script = """
+        try:
+            with etcd, etcd.lock("job", ttl=60) as lock:
+                if os.fork() == 0:
+                    sys.exit()
+                os.wait()
+                print(etcd.get(lock.key).count)
+        except SystemExit:
+            os._exit(0)
+    """
+    assert run_script(shared_etcd, script) == b"1\n"
