@@ -216,7 +216,7 @@ class Connection:
         good. So the main thread's unary calls have a channel of their own, which is then dropped.
         """
         rpcs = member.rpcs.get(interruptible)
-        if rpcs is not None and name in rpcs and not self.closed:
+        if rpcs is not None and name in rpcs:
             return rpcs[name]
         with self._dialing:
             self.require_open()
@@ -320,6 +320,8 @@ class Connection:
         with self._dialing:
             self.closed = True
             channels, self._channels = list(self._channels.values()), {}
+            for member in self._members:
+                member.rpcs.clear()
         self._changed.notify()
         for close in self._closers.copy():
             close()

@@ -16,7 +16,7 @@ HTTPS_PORT: Final = 443
 
 _SECURE: Final = {"": None, "http": False, "https": True, "unix": None, "unixs": True}
 _SOCKET: Final = re.compile(r"(unixs?):(?://)?(.*)", re.IGNORECASE)
-_GRPC_TARGET: Final = re.compile(r"(?:dns|ipv4|ipv6):[^/].*:\d+|unix-abstract:.+")
+_GRPC_TARGET: Final = re.compile(r"(?:dns|ipv4|ipv6):[^/].*:\d+|unix(?:-abstract)?:.+")
 _ADDRESS: Final = re.compile(r"(\[[^\]]+\]|[\w.-]*)(?::([^:]*))?")
 
 
@@ -71,12 +71,12 @@ def _parse(word: str) -> Endpoint:
         if not socket[2]:
             raise ValueError("the socket's path is missing")
         return Endpoint(f"unix:{socket[2]}", _SECURE[socket[1].lower()])
-    if _GRPC_TARGET.fullmatch(word):
-        return Endpoint(word, None)
     scheme, _, address = word.rpartition("://")
     if scheme.lower() not in _SECURE:
         raise ValueError(f"unknown scheme {scheme!r}; use http, https, unix or unixs")
     secure = _SECURE[scheme.lower()]
+    if _GRPC_TARGET.fullmatch(address):
+        return Endpoint(address, secure)
     host, port = _split(address.rstrip("/"))
     return Endpoint(f"{host}:{port or (HTTPS_PORT if secure else DEFAULT_PORT)}", secure)
 

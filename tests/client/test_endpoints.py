@@ -26,6 +26,7 @@ from kvstore.testing.processes import free_ports
         ("[fe80::1%Eth0]:7", [("[fe80::1%Eth0]:7", None)]),
         ("UNIX:///My Files/s", [("unix:/My Files/s", None)]),
         ("unix://a:1, unixs:b", [("unix:a:1", None), ("unix:b", True)]),
+        ("https://dns:a:7, https://unix:/s", [("dns:a:7", True), ("unix:/s", True)]),
         ("ipv4:127.0.0.1:7", [("ipv4:127.0.0.1:7", None)]),
     ],
 )
