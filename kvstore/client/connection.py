@@ -106,13 +106,7 @@ class _Retries:
         if over:
             kind, cause = (Unavailable, self._answer) if self._answer else (Unreachable, error)
             targets = ", ".join(member.target for member in self._members)
-            hint = f"endpoints: {targets}"
-            if (
-                kind is Unreachable
-                and "Socket closed" in cause.details()
-                and not member.credentials
-            ):
-                hint += "; the server may speak only TLS"
+            hint = f"endpoints: {targets}{errors.tls_hint(cause, bool(member.credentials))}"
             raise kind(str(cause.details()), cause.code(), hint) from cause
         return min(PAUSE_S + (now - self._started) / 20, MAX_PAUSE_S) if tried_all else 0
 

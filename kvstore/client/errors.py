@@ -207,6 +207,14 @@ def may_have_applied(error: grpc.RpcError) -> bool:
     return is_transient(error) and details not in NOT_PROPOSED and not never_sent(error)
 
 
+def tls_hint(error: grpc.RpcError, secure: bool) -> str:
+    """Return a likely cause if the server hung up while the client connected, or ""."""
+    signs = ("Socket closed", "Unwrap failed", "TSI_DATA_CORRUPTED")
+    if not never_sent(error) or not any(sign in error.details() for sign in signs):
+        return ""
+    return f"; the server may require {'a valid client certificate' if secure else 'TLS'}"
+
+
 def refusal(error: grpc.RpcError) -> ClientError:
     """Return the exception for a server's definite answer."""
     details, code = str(error.details()), error.code()

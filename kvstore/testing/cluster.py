@@ -81,13 +81,13 @@ class Cluster:
         users: enable authentication with these users. A password alone gives access to all keys, a
             `User` to some. Root is always added, by default with the password "root".
         """
-        if not 1 <= size <= 9:
-            raise ValueError(f"size: {size} is not in 1..9")
+        if size not in range(1, 10):
+            raise ValueError(f"size: {size!r} is not in 1..9")
         for option, words in (("program", program), ("flags", flags)):
             if isinstance(words, str | Path) and words:
                 raise ValueError(f"{option}: expected a list, such as [{str(words)!r}]")
-        self.program = tuple(program)
-        self.flags = tuple(flags)
+        self.program = tuple(map(str, program))
+        self.flags = tuple(map(str, flags))
         self._channels: dict[int, grpc.Channel] = {}
         self.directory = directory
         parsed = parse_users(users or {})
@@ -284,6 +284,8 @@ class Cluster:
 
     def partition(self, *groups: Iterable[int]) -> None:
         """Cut all links between groups. Members that are in no group form one more group."""
+        if any(isinstance(group, int) for group in groups):
+            raise TypeError("groups: each is a list of members, as in partition([0], [1, 2])")
         sides = [set(group) for group in groups]
         self._require(*set().union(*sides))
         sides.append(set(range(len(self.members))) - set().union(*sides))
@@ -316,7 +318,7 @@ class Cluster:
 
     @contextlib.contextmanager
     def partitioned(self, *groups: Iterable[int]) -> Iterator[None]:
-        """Keep groups apart while the context is open; see `partition`."""
+        """Keep groups apart while the context is open, then `heal` all links; see `partition`."""
         self.partition(*groups)
         try:
             yield

@@ -194,3 +194,10 @@ def test_a_number_that_no_member_has_is_named(tmp_path: Path) -> None:
         ):
             with pytest.raises(ValueError, match="there is no member 7, only 0 to 1"):
                 call(7)  # type: ignore[operator]
+
+
+def test_numbers_among_flags_work_and_a_bare_member_is_no_group(tmp_path):
+    with Cluster(3, tmp_path, flags=["--snapshot-count", 5]) as cluster:
+        assert cluster.command(0)[-2:] == ["--snapshot-count", "5"]
+        with pytest.raises(TypeError, match="list of members"):
+            cluster.partition(0)
