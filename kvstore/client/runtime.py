@@ -12,7 +12,7 @@ import math
 import queue
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import grpc
 
@@ -20,6 +20,10 @@ from kvstore.client.errors import Closed, Unavailable
 
 T = TypeVar("T")
 Metadata = Iterable[tuple[str, str]]
+
+CLOSING_S: Final = 0.01
+"""grpc.aio finishes cancelled calls later, offers no way to wait for that, and logs an error if
+their loop has ended by then."""
 
 
 class Condition(Protocol):
@@ -216,6 +220,8 @@ class Tasks:
             await channel.close()
         if self._tasks:
             await asyncio.wait(self._tasks)
+        if channels:
+            await asyncio.sleep(CLOSING_S)
 
 
 def _call_cancelled() -> Unavailable:
