@@ -8,10 +8,8 @@ also finds zombies, which many containers never reap.
 from __future__ import annotations
 
 import contextlib
-import errno
 import fcntl
 import os
-import shutil
 import signal
 import subprocess
 import threading
@@ -22,8 +20,8 @@ from typing import Final
 
 from kvstore.testing.watchdog import WATCHDOG
 
-_AFTER_A_LINE: Final = ("/bin/sh", "-c", 'read _ && exec "$@" </dev/null', "sh")
-"""Holds the command back until the watchdog knows of it, and exits if this process dies first."""
+_PLACEHOLDER: Final = ("/bin/sh", "-c", "read _")
+"""Creates the group, so that the watchdog knows of it before the command starts."""
 _POLL_S: Final = 0.005
 
 
@@ -32,33 +30,36 @@ class ProcessGroup(subprocess.Popen[bytes]):
 
     def __init__(self, command: Sequence[str], log_path: Path, env: Mapping[str, str]) -> None:
         """Start the command with its output appended to a log. Raises OSError."""
-        if shutil.which(command[0], path=env.get("PATH")) is None:
-            code = errno.EACCES if os.path.exists(command[0]) else errno.ENOENT
-            raise OSError(code, os.strerror(code), command[0])
         self._log_path = log_path.absolute()
         self._ended = False
         self._polling = threading.RLock()
-        with log_path.open("ab") as log:
+        with (
+            log_path.open("ab") as log,
+            subprocess.Popen(_PLACEHOLDER, stdin=subprocess.PIPE, process_group=0) as placeholder,
+        ):
             fcntl.flock(log, fcntl.LOCK_SH)
-            super().__init__(
-                [*_AFTER_A_LINE, *command],
-                stdin=subprocess.PIPE,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                env=env,
-                process_group=0,
-            )
-        pipe, self.stdin, self.args = self.stdin, None, command
-        assert pipe is not None
-        with pipe:
-            WATCHDOG.add(self.pid)
-            pipe.write(b"\n")
+            self._group = placeholder.pid
+            WATCHDOG.add(self._group)
+            try:
+                super().__init__(
+                    command,
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=subprocess.STDOUT,
+                    env=env,
+                    process_group=self._group,
+                )
+            except Exception:
+                WATCHDOG.discard(self._group)
+                raise
+            finally:
+                placeholder.kill()
 
     def poll(self) -> int | None:
         with self._polling:
             if not self._ended and super().poll() is not None and not self._log_is_open():
                 self._signal_group(signal.SIGKILL)  # children that write elsewhere
-                WATCHDOG.discard(self.pid)  # the id may be reused from now on
+                WATCHDOG.discard(self._group)  # the id may be reused from now on
                 self._ended = True
             return self.returncode if self._ended else None
 
@@ -76,7 +77,7 @@ class ProcessGroup(subprocess.Popen[bytes]):
 
     def _signal_group(self, number: int) -> None:
         with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS, for zombies
-            os.killpg(self.pid, number)
+            os.killpg(self._group, number)
 
     def _log_is_open(self) -> bool:
         try:
