@@ -153,6 +153,7 @@ def test_scenario_20271_defragmentation_beside_the_receipt_of_a_snapshot(tmp_pat
         # More messages than may be on their way to a member that does not answer.
         for number in range(MISSED):
             revision = cluster.client(others[0]).put(b"missed", b"%d" % number).header.revision
+        cluster.lose_log(cluster.leader(), cluster.status(others[0]).raftIndex)
         stop = threading.Event()
         done: list[int] = []
 
