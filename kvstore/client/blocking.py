@@ -8,8 +8,9 @@ from __future__ import annotations
 import functools
 import os
 import sys
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Sequence
-from typing import Any, AnyStr, Concatenate, Generic, ParamSpec, Self, TypeVar
+import weakref
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Sequence
+from typing import Any, AnyStr, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
 
 from kvstore.client.async_client import AsyncClient
 from kvstore.client.channels import Options, Tls
@@ -211,6 +212,21 @@ class Mirror(MirrorBase[AnyStr]):
 
 class _OnThreads(AsyncClient):
     _runtime = Threads
+    client: weakref.ref[Client]
+
+    def _send(self, name: str, request: Any) -> Awaitable[Any]:
+        """Go through `Client.call` if a program has overridden or patched it."""
+        client = self.client()
+        if client is None or getattr(client.call, "__func__", None) is _CALL:
+            return super()._send(name, request)
+        return _returning(client.call(name, request))
+
+
+async def _returning(value: T) -> T:
+    return value
+
+
+_CALL: Final = _blocking(AsyncClient.call)
 
 
 class Client(KV, _Resource):
@@ -227,7 +243,7 @@ class Client(KV, _Resource):
         dial_timeout_s: float = UNSET,
         options: Options = (),
     ) -> None:
-        self._async: AsyncClient = _OnThreads(
+        self._async: _OnThreads = _OnThreads(
             endpoints,
             tls=tls,
             user=user,
@@ -236,10 +252,11 @@ class Client(KV, _Resource):
             dial_timeout_s=dial_timeout_s,
             options=options,
         )
+        self._async.client = weakref.ref(self)
 
     __init__.__doc__ = AsyncClient.__init__.__doc__
 
-    call = _blocking(AsyncClient.call)
+    call = _CALL
     watch = _iterating(AsyncClient.watch)
     history = _blocking(AsyncClient.history)
     status = _blocking(AsyncClient.status)

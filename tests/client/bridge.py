@@ -23,7 +23,9 @@ def running_loop():
         thread.join()
         loop.close()
     # On a busy machine, grpcio's poller can still meet a cancelled call of an earlier test's loop.
-    assert all("PollerCompletionQueue" in problem["message"] for problem in problems), problems
+    for problem in problems:
+        assert "PollerCompletionQueue" in problem["message"], problem
+        assert str(problem["exception"]) == "Event loop is closed", problem
 
 
 class Bridge:
