@@ -46,7 +46,7 @@ class Layout:
         self._between_members, self._to_clients = links, client_links
         self._tls_flags: dict[str, list[str]] = {}
         self.scheme = "https" if tls else "http"
-        self.certificates = Certificates(directory / "tls", mutual=tls == "mutual") if tls else None
+        self.certificates = self._certificates(mutual=tls == "mutual") if tls else None
         self.links: Links | Namespaces | None = None
         if network == "namespaces":
             self.links = Namespaces()
@@ -55,7 +55,7 @@ class Layout:
 
     def member(self, number: int, flags: Sequence[str]) -> Member:
         """Return a new member that will run with `flags`."""
-        name, place = f"m{number}", self._place(number)
+        name, place = self._name(number), self._place(number)
         if self.certificates is not None:
             self._tls_flags[name] = self.certificates.issue_to_member(name, place.host)
         kind = _SecureMember if any(flag.startswith(_PEER_TLS) for flag in flags) else Member
@@ -77,14 +77,32 @@ class Layout:
             *self._tls_flags.get(member.name, ()),
         ]
 
+    def _name(self, number: int) -> str:
+        return f"m{number}"
+
+    def _certificates(self, *, mutual: bool) -> Certificates:
+        return Certificates(self._directory / "tls", mutual=mutual)
+
+    def _public_ports(self, number: int) -> tuple[int, int]:
+        """Return the client and peer port that others dial, with or without proxies; 0 for any."""
+        return 0, 0
+
+    def _private_ports(self, count: int) -> list[int]:
+        """Return free ports that are not among the public ones."""
+        return free_ports(count)
+
     def _place(self, number: int) -> Place:
         if isinstance(self.links, Namespaces):
             return self.links.place(number)
-        client, peer = free_ports(2)
-        advertised, dialed = peer, client
+        client, peer = self._private_ports(2)
+        dialed, advertised = self._public_ports(number)
         if self.links is not None and self._between_members:
-            advertised = self.links.listen(("127.0.0.1", 0), ("127.0.0.1", peer), number)
+            advertised = self.links.listen(("127.0.0.1", advertised), ("127.0.0.1", peer), number)
+        else:
+            advertised = peer = advertised or peer
         if self.links is not None and self._to_clients:
             target = ("127.0.0.1", client)
-            dialed = self.links.listen(("127.0.0.1", 0), target, number, dialer=CLIENTS)
+            dialed = self.links.listen(("127.0.0.1", dialed), target, number, dialer=CLIENTS)
+        else:
+            dialed = client = dialed or client
         return Place("127.0.0.1", client, peer, advertised, dialed)
