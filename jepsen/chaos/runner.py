@@ -12,38 +12,28 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 from typing import Literal
 
-import grpc
-
 from jepsen import history
 from jepsen.chaos.client import Connection, Failed
-from jepsen.chaos.faults import FAULTS, Done, Fault
-from jepsen.chaos.faults.clients import ClientFault
+from jepsen.chaos.faults import FAULTS, Fault
 from jepsen.chaos.judging import judge
 from jepsen.chaos.last_look import compare_hashes, faults_found, scan_logs
+from jepsen.chaos.nemesis import Nemesis, NotStarted, start_cluster
+from jepsen.chaos.progress import LinesOnly, Progress
 from jepsen.chaos.recorder import Recorder
-from jepsen.history import Sample
+from jepsen.chaos.sampling import sample_forever
 from jepsen.verdict import Finding, Validity, Verdict, worst
 from jepsen.workloads import WORKLOADS, Workload
-from kvstore.storage.errors import StorageError
-from kvstore.testing import Cluster, MemberEnded, NotInTime
-from kvstore.testing.namespaces import NamespaceError
+from kvstore.testing import Cluster
 from kvstore.testing.processes import PROGRAM
 
-RECOVERY_S = 60.0
-"""Time in which every member must serve again after healing."""
 CLIENTS_S = 60.0
 """Longest time that a client's operation may take after healing. Longer than any lease lives."""
-SAMPLE_S = 0.5
 HISTORY = "history.jsonl"
-ENDED = "a member ended by itself"
-_NOT_DONE = (NotInTime, MemberEnded, RuntimeError, OSError, StorageError, grpc.RpcError)
-"""Errors of a fault that could not be started or ended."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,10 +66,6 @@ class Plan:
     in_order: bool = False
 
 
-class NotStarted(Exception):
-    """The members did not start to serve, so nothing was tested."""
-
-
 @dataclass(slots=True)
 class Result:
     """Result of a run. ``left_out``: fault -> why it could not be injected here."""
@@ -94,46 +80,34 @@ class Result:
         return worst(self.verdicts)
 
 
-def run(plan: Plan, say: Callable[[str], None] = print) -> Result:
+def run(
+    plan: Plan, say: Callable[[str], None] = print, *, progress: Progress | None = None
+) -> Result:
     """Run a plan. Raises NotStarted.
 
-    Writes ``<directory>/history.jsonl``, even if the run is interrupted.
+    Writes ``<directory>/history.jsonl``, even if the run is interrupted. Each fault is
+    announced through `progress`, or without one through `say`.
     """
     plan.directory.mkdir(parents=True, exist_ok=True)
     kinds = [FAULTS[name] for name in plan.faults]
-    with ExitStack() as disks, ExitStack() as stack:
-        try:
-            cluster = stack.enter_context(
-                Cluster(
-                    plan.size,
-                    plan.directory / "members",
-                    program=plan.program,
-                    flags=plan.flags,
-                    network=plan.network,
-                    client_links=any(issubclass(kind, ClientFault) for kind in kinds),
-                )
-            )
-            for kind in kinds:
-                kind.prepare(cluster, disks)  # before `stack`, as disks must outlive the members
-            cluster.start()
-        except (MemberEnded, NotInTime, NamespaceError, OSError) as error:
-            raise NotStarted(str(error)) from error
-        return asyncio.run(_Run(plan, cluster, say).run())
+    progress = progress or LinesOnly(say)
+    progress.phase("starting the cluster")
+    options = {"program": plan.program, "flags": plan.flags, "network": plan.network}
+    with start_cluster(plan.size, plan.directory / "members", kinds, **options) as cluster:
+        return asyncio.run(_Run(plan, cluster, progress).run())
 
 
 class _Run:
-    def __init__(self, plan: Plan, cluster: Cluster, say: Callable[[str], None]) -> None:
+    def __init__(self, plan: Plan, cluster: Cluster, progress: Progress) -> None:
         self.plan = plan
         self.cluster = cluster
-        self.say = say
+        self.progress = progress
         self.random = Random(plan.seed)
         self.recorder = Recorder()
         self.workloads = [
             WORKLOADS[name](self.recorder, Random(f"{plan.seed}/{name}")) for name in plan.workloads
         ]
-        self.left_out: dict[str, str] = {}
-        self.done: list[Done] = []
-        self.ended: list[Finding] = []
+        self.nemesis = Nemesis(cluster, self.recorder, progress, self._follow_members)
         self.connections: list[Connection] = []
         """Connections to the current voters."""
         self.all_connections: list[Connection] = []
@@ -163,17 +137,20 @@ class _Run:
             asyncio.create_task(self._client(number, workload, connections, stop))
             for number, workload in self._clients()
         ]
-        tasks += [*clients, asyncio.create_task(self._sample_forever(connections))]
+        tasks += [*clients, asyncio.create_task(sample_forever(self.cluster, self.recorder))]
         await self._break_things()
-        verdicts = await self._recover()
+        self.progress.phase("healing")
+        verdicts = await self.nemesis.recover()
         stop.set()
         verdicts += await _clients_end(clients)
+        self.progress.phase("final reads")
         for workload in self.workloads:
             with contextlib.suppress(Failed):
                 await workload.end(connections)
         verdicts.append(await compare_hashes(connections))
+        self.progress.phase("judging")
         verdicts += self._judge()
-        return Result(self.plan, verdicts, self.recorder.records, self.left_out)
+        return Result(self.plan, verdicts, self.recorder.records, self.nemesis.left_out)
 
     def _follow_members(self) -> None:
         """Update the clients' connections to the current voters. Old connections are closed only at
@@ -210,38 +187,11 @@ class _Run:
                     async with asyncio.timeout(wait):
                         await stop.wait()
 
-    async def _sample_forever(self, connections: Sequence[Connection]) -> None:
-        async def ask(connection: Connection) -> dict[str, object]:
-            try:
-                status = await connection.call("status", timeout_s=SAMPLE_S)
-            except Failed as failure:
-                return {"error": str(failure)}
-            return {
-                "leader": f"{status.leader:x}",
-                "id": f"{status.header.member_id:x}",
-                "term": status.raftTerm,
-                "revision": status.header.revision,
-                "applied": status.raftAppliedIndex,
-            }
-
-        while True:
-            now = self.recorder.now()
-            names = [connection.name for connection in connections]
-            answers = await asyncio.gather(*map(ask, connections))
-            self.recorder.records.append(Sample(now, dict(zip(names, answers, strict=True))))
-            await asyncio.sleep(SAMPLE_S)
-
     # Faults.
 
     async def _break_things(self) -> None:
-        kinds = []
-        for name in self.plan.faults:
-            why = FAULTS[name].available(self.cluster)
-            if why:
-                self.left_out[name] = why
-                self.say(f"left out: {name} ({why})")
-            else:
-                kinds.append(FAULTS[name])
+        kinds = self.nemesis.available(FAULTS[name] for name in self.plan.faults)
+        self.progress.phase("faults", None if self.plan.in_order else self.plan.seconds)
         loop = asyncio.get_running_loop()
         end = loop.time() + self.plan.seconds
         queue: list[type[Fault]] = []
@@ -264,72 +214,13 @@ class _Run:
         await asyncio.sleep(self.random.uniform(0.5, 1.5) * self.plan.pause_s)
 
     async def _one_fault(self, kind: type[Fault]) -> None:
-        self._look_for_ends()
-        fault = kind(self.cluster, self.random)
-        record = self.recorder.fault(kind.name, [])
-        record.may_miss = kind.may_miss
-        done = Done([])
-        try:
-            done = await asyncio.to_thread(fault.begin)
-            record.targets, record.detail = done.targets, done.detail
-            told = f"{kind.name} {' '.join(done.targets)} {done.detail}"
-            self.say(f"{record.start / 1e9:7.1f} s  {told}")
-            self._follow_members()
-            await asyncio.sleep(self.random.uniform(0.5, 1.5) * self.plan.fault_s)
-            await asyncio.to_thread(fault.end, done)
-        except _NOT_DONE as error:
-            done.targets = record.targets = done.targets or fault.hit
-            if isinstance(error, StorageError):  # files must stay readable after a kill
-                done.findings.append(Finding("unreadable files", str(error)))
-            elif isinstance(error, MemberEnded):  # not one that the fault expected
-                done.findings.append(Finding(ENDED, str(error)))
-            done.detail = f"{done.detail} did not work: {str(error).partition(chr(10))[0]}"
-            self.say(f"           {kind.name}: {done.detail}")
-            self._look_for_ends(done.targets if kind.ends_members else ())
-            await asyncio.to_thread(self._mend)
-        finally:
-            fault.abandon()
-        self._follow_members()
-        self.done.append(done)
-        record.end, record.effect, record.detail = self.recorder.now(), done.effect, done.detail
-        with contextlib.suppress(NotInTime, MemberEnded):  # checked again at the end
-            await asyncio.to_thread(self.cluster.wait_ready)
-
-    def _mend(self) -> None:
-        """Restart and reconnect all members. Check for members that ended by themselves first."""
-        self.cluster.heal()
-        for number in self.cluster.numbers:
-            if not self.cluster.members[number].running:
-                self.cluster.start(number, wait=False)
-
-    def _look_for_ends(self, but: Sequence[str] = ()) -> None:
-        """Find members that ended by themselves: between faults all of them should run.
-
-        Args:
-            but: names of members that a fault has ended.
-        """
-        for number in self.cluster.numbers:
-            member = self.cluster.members[number]
-            if not member.running and member.process is not None and member.name not in but:
-                text = f"{member.name} ended with {member.process.returncode}"
-                self.ended.append(Finding(ENDED, text))
-                self.cluster.start(number, wait=False)
-
-    # The end.
-
-    async def _recover(self) -> list[Verdict]:
-        self._look_for_ends()
-        self._mend()
-        try:
-            await asyncio.to_thread(self.cluster.wait_ready, timeout_s=RECOVERY_S)
-        except (NotInTime, MemberEnded) as error:
-            finding = Finding("no recovery", str(error))
-            return [Verdict("recovery", Validity.INVALID, 0, [finding])]
-        return [Verdict("recovery", Validity.VALID, len(self.cluster.numbers))]
+        seconds = self.random.uniform(0.5, 1.5) * self.plan.fault_s
+        await self.nemesis.inject(kind(self.cluster, self.random), seconds)
 
     def _judge(self) -> list[Verdict]:
-        looks = [scan_logs(self.cluster, self.done, self.ended), *faults_found(self.done)]
-        if self.plan.faults and not self.done:
+        done = self.nemesis.done
+        looks = [scan_logs(self.cluster, done, self.nemesis.ended), *faults_found(done)]
+        if self.plan.faults and not done:
             looks.append(Verdict("faults", Validity.UNKNOWN, note="no requested fault came"))
         return [*looks, *judge(self.recorder.records, self.workloads)]
 
@@ -347,4 +238,4 @@ async def _clients_end(clients: Sequence[asyncio.Task[None]]) -> list[Verdict]:
     return [Verdict("clients", Validity.INVALID, len(clients), [finding])]
 
 
-__all__ = ["Plan", "Result", "run"]
+__all__ = ["NotStarted", "Plan", "Result", "run"]

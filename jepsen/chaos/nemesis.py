@@ -1,0 +1,174 @@
+"""Start a cluster, inject faults one at a time, record them, and heal it.
+
+The caller decides which fault comes when: `runner` for the workloads, `program` for a command.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, Final
+
+import grpc
+
+from jepsen import history
+from jepsen.chaos.faults import Done, Fault
+from jepsen.chaos.faults.clients import ClientFault
+from jepsen.chaos.progress import Progress
+from jepsen.chaos.recorder import Recorder
+from jepsen.verdict import Finding, Validity, Verdict
+from kvstore.storage.errors import StorageError
+from kvstore.testing import Cluster, MemberEnded, NotInTime
+from kvstore.testing.namespaces import NamespaceError
+
+RECOVERY_S: Final = 60.0
+"""Time in which every member must serve again after healing."""
+ENDED: Final = "a member ended by itself"
+_NOT_DONE: Final = (NotInTime, MemberEnded, RuntimeError, OSError, StorageError, grpc.RpcError)
+"""Errors of a fault that could not be started or ended."""
+
+
+class NotStarted(Exception):
+    """The members did not start to serve, so nothing was tested."""
+
+
+@contextlib.contextmanager
+def start_cluster(
+    size: int, directory: Path, kinds: Sequence[type[Fault]], **options: Any
+) -> Iterator[Cluster]:
+    """Run a cluster that is prepared for these faults. `options` go to `Cluster`.
+
+    Raises NotStarted.
+    """
+    needed = {"client_links": any(issubclass(kind, ClientFault) for kind in kinds)}
+    with ExitStack() as disks, ExitStack() as stack:
+        try:
+            cluster = stack.enter_context(Cluster(size, directory, **(needed | options)))
+            for kind in kinds:
+                kind.prepare(cluster, disks)  # before `stack`, as disks must outlive the members
+            cluster.start()
+        except (MemberEnded, NotInTime, NamespaceError, OSError) as error:
+            raise NotStarted(str(error)) from error
+        yield cluster
+
+
+class Nemesis:
+    """Injects the faults of one run.
+
+    Attributes:
+        done: what each fault did.
+        ended: findings about members that ended by themselves.
+        left_out: fault -> why it cannot be injected here.
+        stop: set it to end the current fault early.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        recorder: Recorder,
+        progress: Progress,
+        on_change: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Args: on_change: called whenever a fault may have added or removed members."""
+        self.done: list[Done] = []
+        self.ended: list[Finding] = []
+        self.left_out: dict[str, str] = {}
+        self.stop = asyncio.Event()
+        self._cluster = cluster
+        self._recorder = recorder
+        self._progress = progress
+        self._on_change = on_change
+
+    def available(self, kinds: Iterable[type[Fault]]) -> list[type[Fault]]:
+        """Return the kinds that are possible on this cluster; say why the others are not."""
+        possible = []
+        for kind in kinds:
+            if why := kind.available(self._cluster):
+                self.left_out[kind.name] = why
+                self._progress.say(f"left out: {kind.name} ({why})")
+            else:
+                possible.append(kind)
+        return possible
+
+    async def inject(self, fault: Fault, seconds: float) -> history.Fault | None:
+        """Begin a fault, hold it for `seconds`, end it, and wait until the members serve.
+
+        Returns its record, or None at once if there was nothing to hit. That is recorded too.
+        """
+        self._look_for_ends()
+        record = self._recorder.fault(fault.name, [])
+        record.may_miss = fault.may_miss
+        done = Done([])
+        self._progress.fault(fault.name)
+        try:
+            done = await asyncio.to_thread(fault.begin)
+            record.targets, record.detail = done.targets, done.detail
+            told = " ".join([fault.name, *done.targets, done.detail]).rstrip()
+            self._progress.say(f"{record.start / 1e9:7.1f} s  {told}")
+            self._progress.fault(told)
+            self._on_change()
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self.stop.wait(), seconds)
+            await asyncio.to_thread(fault.end, done)
+            if not done.effect:
+                self._progress.say(f"           {fault.name} missed: it had no effect")
+        except _NOT_DONE as error:
+            done.targets = record.targets = done.targets or fault.hit
+            await self._failed(fault, done, error)
+        finally:
+            fault.abandon()
+            record.end, record.effect = self._recorder.now(), done.effect
+            record.detail = done.detail
+            self._progress.fault("")
+        self._on_change()
+        self.done.append(done)
+        if not self.stop.is_set():
+            self._progress.fault(f"recovering from {fault.name}")
+            with contextlib.suppress(NotInTime, MemberEnded):  # `recover` checks again
+                await asyncio.to_thread(self._cluster.wait_ready)
+            self._progress.fault("")
+        return record
+
+    async def recover(self) -> list[Verdict]:
+        """Heal everything, and return the verdict on whether every member serves again."""
+        self._look_for_ends()
+        await asyncio.to_thread(self._heal)
+        try:
+            await asyncio.to_thread(self._cluster.wait_ready, timeout_s=RECOVERY_S)
+        except (NotInTime, MemberEnded) as error:
+            finding = Finding("no recovery", str(error))
+            return [Verdict("recovery", Validity.INVALID, 0, [finding])]
+        return [Verdict("recovery", Validity.VALID, len(self._cluster.numbers))]
+
+    async def _failed(self, fault: Fault, done: Done, error: Exception) -> None:
+        if isinstance(error, StorageError):  # files must stay readable after a kill
+            done.findings.append(Finding("unreadable files", str(error)))
+        elif isinstance(error, MemberEnded):  # not one that the fault expected
+            done.findings.append(Finding(ENDED, str(error)))
+        done.detail = f"{done.detail} did not work: {str(error).partition(chr(10))[0]}".strip()
+        self._progress.say(f"           {fault.name}: {done.detail}")
+        self._look_for_ends(done.targets if fault.ends_members else ())
+        await asyncio.to_thread(self._heal)
+
+    def _heal(self) -> None:
+        """Restart and reconnect all members. Check for members that ended by themselves first."""
+        self._cluster.heal()
+        for number in self._cluster.numbers:
+            if not self._cluster.members[number].running:
+                self._cluster.start(number, wait=False)
+
+    def _look_for_ends(self, but: Sequence[str] = ()) -> None:
+        """Find members that ended by themselves: between faults all of them should run.
+
+        Args:
+            but: names of members that a fault has ended.
+        """
+        for number in self._cluster.numbers:
+            member = self._cluster.members[number]
+            if not member.running and member.process is not None and member.name not in but:
+                text = f"{member.name} ended with {member.process.returncode}"
+                self.ended.append(Finding(ENDED, text))
+                self._cluster.start(number, wait=False)

@@ -1,0 +1,45 @@
+"""Record each member's status during a run, so that the report can show who led."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+import grpc
+
+from jepsen.chaos.client import failed
+from jepsen.chaos.recorder import Recorder
+from jepsen.history import Sample
+from kvstore.testing import Cluster
+
+SAMPLE_S: Final = 0.5
+
+
+async def sample_forever(cluster: Cluster, recorder: Recorder) -> None:
+    """Record a `Sample` of the voters every `SAMPLE_S` until cancelled. Bypasses client proxies."""
+    loop = asyncio.get_running_loop()
+    # Not the default executor: members that do not answer would delay the faults, which run there.
+    with ThreadPoolExecutor(len(cluster.members) + 1, "sample") as threads:
+        while True:
+            now = recorder.now()
+            voters = [i for i in cluster.numbers if not cluster.members[i].learner]
+            answers = [loop.run_in_executor(threads, _status, cluster, i) for i in voters]
+            names = [cluster.members[i].name for i in voters]
+            members = dict(zip(names, await asyncio.gather(*answers), strict=True))
+            recorder.records.append(Sample(now, members))
+            await asyncio.sleep(SAMPLE_S - (recorder.now() - now) / 1e9)
+
+
+def _status(cluster: Cluster, number: int) -> dict[str, object]:
+    try:
+        status = cluster.status(number, SAMPLE_S)
+    except grpc.RpcError as error:
+        return {"error": str(failed(error))}
+    return {
+        "leader": f"{status.leader:x}",
+        "id": f"{status.header.member_id:x}",
+        "term": status.raftTerm,
+        "revision": status.header.revision,
+        "applied": status.raftAppliedIndex,
+    }
