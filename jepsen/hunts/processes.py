@@ -89,7 +89,7 @@ class Processes(Cluster):
         found = _COMPACTED_LOG.findall(self.members[number].log_path.read_bytes())
         return int(found[-1]) if found else 0
 
-    def restart(self, number: int) -> None:
+    def restart(self, number: int) -> None:  # type: ignore[override]
         """SIGKILL a member and start it again."""
         self.kill(number)
         self.start(number)

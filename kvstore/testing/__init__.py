@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 _EXPORTS = {
     "cluster": ("Cluster",),
+    "faults.injection": ("FaultMissed", "FaultUnavailable", "Injection"),
     "links": ("CLIENTS", "Link", "Links"),
     "processes": ("Member", "MemberEnded", "NotInTime", "wait_until"),
     "security": ("User",),
@@ -16,6 +17,7 @@ _EXPORTS = {
 
 if TYPE_CHECKING:
     from kvstore.testing.cluster import Cluster
+    from kvstore.testing.faults.injection import FaultMissed, FaultUnavailable, Injection
     from kvstore.testing.links import CLIENTS, Link, Links
     from kvstore.testing.processes import Member, MemberEnded, NotInTime, wait_until
     from kvstore.testing.security import User
@@ -36,6 +38,9 @@ else:
 __all__ = [
     "CLIENTS",
     "Cluster",
+    "FaultMissed",
+    "FaultUnavailable",
+    "Injection",
     "Link",
     "Links",
     "Member",

@@ -80,11 +80,11 @@ class Baseline:
         cluster = self.cluster
         if cluster.to_clients:
             self._break_connections(CLIENTS)  # or healing would deliver requests that were held
-        cluster.heal()
         for number in cluster.numbers:
             if cluster.members[number].running:
                 cluster.resume(number)
         cluster.start(wait=False)
+        cluster.heal()
         if not all(probes.serves(cluster, number) for number in cluster.numbers):
             with contextlib.suppress(grpc.RpcError):
                 self._check_membership()  # a voter that was added but never started

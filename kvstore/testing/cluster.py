@@ -22,7 +22,6 @@ import contextlib
 import signal
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import permutations
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Literal, Self
@@ -34,9 +33,16 @@ from kvstore.pb import rpc_pb2
 from kvstore.testing import membership, probes
 from kvstore.testing.admin import Admin
 from kvstore.testing.clients import Clients
-from kvstore.testing.journal import Journal, names
+from kvstore.testing.faults.healing import heal
+from kvstore.testing.faults.injection import FaultUnavailable, Injection, Injections, Target
+from kvstore.testing.faults.links import LinkFaults, cut, partition, slow
+from kvstore.testing.faults.members import kill, kill_together, pause, restart
+from kvstore.testing.faults.rollback import rollback, snapshot
+from kvstore.testing.faults.store import expire_lease, nospace
+from kvstore.testing.faults.targets import resolve
+from kvstore.testing.journal import Journal
 from kvstore.testing.layout import Layout
-from kvstore.testing.links import Link, Links
+from kvstore.testing.links import Links
 from kvstore.testing.network import Network
 from kvstore.testing.probes import ASK_S
 from kvstore.testing.processes import PROGRAM, START_S, STOP_S, Member, NotInTime, wait_until
@@ -105,6 +111,8 @@ class Cluster:
                 self.links.close()
             raise
         self._journal = Journal(self.members)
+        self._injections = Injections(self)
+        self._link_faults = LinkFaults(self)
 
     def _member(self, number: int) -> Member:
         return self._layout.member(number, self.flags)
@@ -119,7 +127,7 @@ class Cluster:
     def _begin(self, operation: str, *numbers: int) -> None:
         """Check the members of an operation, and record it for `report`."""
         self._require(*numbers)
-        self._journal.record(f"{operation} {names(numbers)}".rstrip())
+        self._journal.record(" ".join([operation, *(self.members[i].name for i in numbers)]))
 
     @property
     def numbers(self) -> list[int]:
@@ -171,9 +179,9 @@ class Cluster:
 
     # Processes.
 
-    def start(self, *numbers: int, wait: bool = True, timeout_s: float = START_S) -> None:
+    def start(self, *numbers: Target, wait: bool = True, timeout_s: float = START_S) -> None:
         """Start members (by default all that are not running) and wait until they serve."""
-        chosen = numbers or [i for i in self.numbers if not self.members[i].running]
+        chosen = self.resolve(*numbers) or [i for i in self.numbers if not self.members[i].running]
         self._begin("start", *chosen)
         for number in chosen:
             command = self.command(number)
@@ -185,41 +193,28 @@ class Cluster:
         if wait:
             self.wait_ready(*chosen, timeout_s=timeout_s)
 
-    def kill(self, *numbers: int) -> None:
-        """Send SIGKILL to members (by default all), then wait until all have ended."""
-        self._begin("kill", *(numbers or self.numbers))
-        chosen = [self.members[i] for i in numbers] if numbers else self.members
-        for member in chosen:
-            with contextlib.suppress(RuntimeError):  # it has ended, perhaps just now
-                member.signal(signal.SIGKILL)
-        for member in chosen:
-            if member.process is not None:
-                member.wait_exit()
-
-    def stop(self, number: int, timeout_s: float = STOP_S) -> int:
+    def stop(self, number: Target, timeout_s: float = STOP_S) -> int:
         """Send SIGTERM to a member, wait until it ends and return its exit code."""
-        self._begin("stop", number)
-        self.members[number].signal(signal.SIGTERM)
-        return self.members[number].wait_exit(timeout_s)
+        [chosen] = self.resolve(number)
+        self._begin("stop", chosen)
+        self.members[chosen].signal(signal.SIGTERM)
+        return self.members[chosen].wait_exit(timeout_s)
 
-    def pause(self, number: int) -> None:
-        """Pause a member with SIGSTOP: it keeps its sockets but answers nothing."""
-        self._begin("pause", number)
-        self.members[number].signal(signal.SIGSTOP)
-
-    def resume(self, number: int) -> None:
+    def resume(self, number: Target) -> None:
         """Resume a paused member with SIGCONT."""
-        self._begin("resume", number)
-        self.members[number].signal(signal.SIGCONT)
+        [chosen] = self.resolve(number)
+        self._begin("resume", chosen)
+        self.members[chosen].signal(signal.SIGCONT)
 
     @contextlib.contextmanager
-    def paused(self, number: int) -> Iterator[None]:
+    def paused(self, number: Target) -> Iterator[None]:
         """Keep a member paused while the context is open."""
-        self.pause(number)
+        [chosen] = self.resolve(number)
+        self.pause(chosen)
         try:
             yield
         finally:
-            self.resume(number)
+            self.resume(chosen)
 
     # Members that come and go.
 
@@ -280,45 +275,30 @@ class Cluster:
         membership.add(self, number, learner, timeout_s)
         self.start(number, timeout_s=timeout_s)
 
-    # Links.
+    # Faults. Each returns an `Injection`, which counts what it hit and heals it.
 
-    def partition(self, *groups: Iterable[int]) -> None:
-        """Cut all links between groups. Members that are in no group form one more group."""
-        if any(isinstance(group, int) for group in groups):
-            raise TypeError("groups: each is a list of members, as in partition([0], [1, 2])")
-        sides = [set(group) for group in groups]
-        self._require(*set().union(*sides))
-        sides.append(set(range(len(self.members))) - set().union(*sides))
-        self._begin("partition " + " | ".join(names(sorted(side)) for side in sides if side))
-        pairs = [(a, b) for one, other in permutations(sides, 2) for a in one for b in other]
-        self._links.change(pairs, _cut)
+    kill = kill
+    restart = restart
+    pause = pause
+    partition = partition
+    cut = cut
+    slow = slow
+    expire_lease = expire_lease
+    nospace = nospace
+    rollback = rollback
 
-    def cut(self, from_: int, to: int) -> None:
-        """Cut one direction between two members."""
-        self._require(from_, to)
-        self._begin(f"cut m{from_} -> m{to}")
-        self._links.change([(from_, to)], _cut)
+    heal = heal
+    resolve = resolve
+    snapshot = snapshot
 
-    def slow(self, number: int, delay_s: float, jitter_s: float = 0.0) -> None:
-        """Delay all traffic from and to a member."""
-
-        def delay(link: Link) -> None:
-            link.delay_s, link.jitter_s = delay_s, jitter_s
-
-        self._require(number)
-        self._begin(f"slow m{number} by {delay_s:g} s, jitter {jitter_s:g} s")
-        others = [i for i in range(len(self.members)) if i != number]
-        self._links.change([(number, i) for i in others] + [(i, number) for i in others], delay)
-
-    def heal(self) -> None:
-        """Restore all links. Paused and killed members stay as they are."""
-        self._begin("heal")
-        if self.links is not None:
-            self.links.heal()
+    @property
+    def faults(self) -> list[Injection]:
+        """The faults in force, oldest first."""
+        return self._injections.active()
 
     @contextlib.contextmanager
-    def partitioned(self, *groups: Iterable[int]) -> Iterator[None]:
-        """Keep groups apart while the context is open, then `heal` all links; see `partition`."""
+    def partitioned(self, *groups: Iterable[Target]) -> Iterator[None]:
+        """Keep groups apart while the context is open, then `heal`; see `partition`."""
         self.partition(*groups)
         try:
             yield
@@ -328,7 +308,7 @@ class Cluster:
     @property
     def _links(self) -> Network:
         if self.links is None:
-            raise RuntimeError("this cluster was made with links=False")
+            raise FaultUnavailable("links")
         return self.links
 
     # Questions.
@@ -389,7 +369,7 @@ class Cluster:
             for channel in self._channels.values():
                 channel.close()
             self._channels.clear()
-            self.kill()
+            kill_together(self.members)
             if self.links is not None:
                 self.links.close()
                 self.links = None
@@ -406,7 +386,3 @@ class Cluster:
         if isinstance(error, Exception):  # not for Ctrl-C, which is not a failure
             print(self.report())
         self.close()
-
-
-def _cut(link: Link) -> None:
-    link.cut = True

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from kvstore.testing.processes import Member
@@ -18,11 +18,6 @@ class _Event(NamedTuple):
     text: str
     log_sizes: dict[str, int]
     """By member name. They place the event in logs of any format."""
-
-
-def names(numbers: Iterable[int]) -> str:
-    """Return members' names, such as "m0 m2"."""
-    return " ".join(f"m{number}" for number in numbers)
 
 
 class Journal:

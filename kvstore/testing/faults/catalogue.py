@@ -1,0 +1,22 @@
+"""All faults by name. ``kvstore fault`` and the reference read their signatures and docstrings."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from kvstore.testing.faults import links, members, rollback, store
+from kvstore.testing.faults.injection import Injection
+
+_FAULTS: Final[tuple[Callable[..., Injection], ...]] = (
+    members.kill,
+    members.restart,
+    members.pause,
+    links.partition,
+    links.cut,
+    links.slow,
+    store.expire_lease,
+    store.nospace,
+    rollback.rollback,
+)
+CATALOGUE: Final = {fault.__name__.replace("_", "-"): fault for fault in _FAULTS}

@@ -1,0 +1,162 @@
+"""A fault that was injected: what it has hit, and how to heal it."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Final, Self
+
+from kvstore.testing.processes import NotInTime, wait_until
+
+if TYPE_CHECKING:
+    from kvstore.testing.cluster import Cluster
+
+Target = int | str
+"""A member's number or name, "leader" or "follower"."""
+
+HIT_S: Final = 10.0
+"""Default wait for the first hit, seconds."""
+
+
+class FaultMissed(AssertionError):
+    """A fault had nothing to hit, or no effect."""
+
+
+class FaultUnavailable(RuntimeError):
+    """The cluster lacks the proxies for a fault. `option` is the argument that adds them."""
+
+    def __init__(self, option: str) -> None:
+        super().__init__(option)
+        self.option = option
+
+    def __str__(self) -> str:
+        return (
+            f"this cluster was made with {self.option}=False, and the fault needs proxies:"
+            f" pass {self.option}=True to Cluster or to pytest.mark.etcd"
+        )
+
+
+class Injection:
+    """One fault. Leaving its context heals it, and raises FaultMissed if it has hit nothing.
+
+    Attributes:
+        name: the fault's name in the catalogue.
+        targets: names of the members that it was aimed at.
+        detail: its other arguments or results, in words.
+        unit: what `hits` counts, in the singular.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        targets: Sequence[str],
+        detail: str,
+        unit: str,
+        hits: Callable[[], int],
+        undo: Callable[[], object] | None,
+        lasts: Callable[[], bool] | None,
+    ) -> None:
+        self.name, self.targets, self.detail, self.unit = name, list(targets), detail, unit
+        self._hits, self._undo, self._lasts = hits, undo, lasts
+        self._healing = threading.RLock()
+
+    def __str__(self) -> str:
+        return " ".join(filter(None, [self.name, *self.targets, self.detail]))
+
+    def __repr__(self) -> str:
+        return f"<Injection {self}: {self.proof}>"
+
+    @property
+    def hits(self) -> int:
+        """How many calls, leases, members or bytes the fault has hit so far."""
+        return self._hits()
+
+    @property
+    def proof(self) -> str:
+        """`hits` in words, such as "3 calls"."""
+        hits, plural = self.hits, "es" if self.unit.endswith("ch") else "s"
+        return f"{hits:,} {self.unit}{'' if hits == 1 else plural}"
+
+    @property
+    def active(self) -> bool:
+        """Whether the fault is still in force."""
+        return self._undo is not None and (self._lasts is None or self._lasts())
+
+    def heal(self) -> None:
+        """End this fault and leave the others. After an error, it may be called again."""
+        with self._healing:
+            if self._undo is not None:
+                self._undo()
+                self._undo = None
+
+    def wait(self, timeout_s: float = HIT_S) -> Self:
+        """Wait for the first hit. Raises FaultMissed."""
+        try:
+            wait_until(lambda: self.hits > 0 or not self.active, timeout_s, str(self))
+        except NotInTime:
+            raise FaultMissed(f"{self} hit no {self.unit} within {timeout_s:g} s") from None
+        if not self.hits:
+            raise FaultMissed(f"{self} hit no {self.unit}")
+        return self
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.heal()
+        if kind is None:
+            self.wait(0)
+
+
+class Injections:
+    """The faults of one cluster that are not healed yet."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._lock = threading.Lock()
+        self._unhealed: list[Injection] = []
+
+    def add(
+        self,
+        name: str,
+        numbers: Iterable[int],
+        detail: str = "",
+        *,
+        unit: str,
+        hits: Callable[[], int],
+        undo: Callable[[], object] | None = None,
+        lasts: Callable[[], bool] | None = None,
+    ) -> Injection:
+        """Register a fault, and record it for the cluster's report.
+
+        Args:
+            undo: heals it. Without one, the fault is over at once.
+            lasts: returns False once it has ended in another way. `undo` may still be called.
+        """
+
+        def heal() -> None:
+            assert undo is not None
+            if injection.active:
+                self._cluster._journal.record(f"heal {injection}")
+            undo()
+            with self._lock:
+                self._unhealed.remove(injection)
+
+        targets = [self._cluster.members[number].name for number in numbers]
+        injection = Injection(name, targets, detail, unit, hits, heal if undo else None, lasts)
+        self._cluster._journal.record(str(injection))
+        if undo is not None:
+            with self._lock:
+                self._unhealed.append(injection)
+        return injection
+
+    def active(self) -> list[Injection]:
+        """Return the faults in force, oldest first."""
+        return [injection for injection in self._unhealed.copy() if injection.active]
+
+    def heal(self, chosen: Callable[[Injection], bool]) -> None:
+        """Heal some faults. An error does not keep the others from healing."""
+        with ExitStack() as stack:
+            for injection in filter(chosen, self._unhealed.copy()):
+                stack.callback(injection.heal)

@@ -1,0 +1,77 @@
+"""Faults that etcd's public API can cause. They need a leader, and root's password if any."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import grpc
+
+from kvstore import errors
+from kvstore.client import prefix_end
+from kvstore.pb import rpc_pb2
+from kvstore.testing.faults.injection import FaultMissed, Injection
+from kvstore.testing.faults.targets import require_leader
+from kvstore.testing.processes import START_S
+from kvstore.testing.rpc_errors import ignoring, retry
+
+if TYPE_CHECKING:
+    from kvstore.testing.cluster import Cluster
+
+
+def expire_lease(self: Cluster, *leases: int, prefix: str | bytes = "") -> Injection:
+    """Expire leases now: their keys are deleted, and renewals find them gone.
+
+    Args:
+        leases: their ids. By default, all leases expire.
+        prefix: expire only leases that have a key with this prefix.
+    """
+    if wrong := [lease for lease in leases if not isinstance(lease, int)]:
+        raise ValueError(f"leases: {wrong[0]!r} is not an id; use prefix= to select by key")
+    call = partial(self._admin.call, require_leader(self))
+    chosen = {lease.ID for lease in call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest()).leases}
+    if unknown := set(leases) - chosen:
+        raise FaultMissed(f"there is no lease {min(unknown):016x}")
+    chosen = set(leases) or chosen
+    if prefix:
+        key = prefix.encode(errors="surrogateescape") if isinstance(prefix, str) else prefix
+        request = rpc_pb2.RangeRequest(key=key, range_end=prefix_end(key), keys_only=True)
+        chosen &= {pair.lease for pair in call("KV/Range", request).kvs}
+    expired = []
+    for lease in sorted(chosen):
+        with ignoring(errors.LEASE_NOT_FOUND):
+            call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease))
+            expired.append(f"{lease:016x}")
+    if not expired:
+        where = f" on a key with the prefix {prefix!r}" if prefix else ""
+        raise FaultMissed(f"there is no lease{where}")
+    detail = expired[0] + (f" and {len(expired) - 1:,} more" if expired[1:] else "")
+    return self._injections.add("expire-lease", [], detail, unit="lease", hits=lambda: len(expired))
+
+
+def nospace(self: Cluster) -> Injection:
+    """Raise the NOSPACE alarm: puts and lease grants fail, while reads and deletes work."""
+    leader = require_leader(self)
+    member_id = self.status(leader, START_S).header.member_id
+
+    def alarm(number: int, action: str) -> Any:
+        request = rpc_pb2.AlarmRequest(action=action, memberID=member_id, alarm="NOSPACE")
+        return self._admin.call(number, "Maintenance/Alarm", request).alarms
+
+    def disarm() -> None:
+        alarm(self.leader(), "DEACTIVATE")
+
+    def undo() -> None:
+        retry(disarm, START_S, "the NOSPACE alarm is disarmed")
+
+    raised: list[Any] = []
+    register = partial(
+        self._injections.add, "nospace", [], unit="alarm", hits=lambda: len(raised), undo=undo
+    )
+    try:
+        raised += alarm(leader, "ACTIVATE")
+    except grpc.RpcError as error:
+        if error.code() in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE):
+            register()  # the alarm may be raised all the same
+        raise
+    return register().wait(0)
