@@ -3,7 +3,11 @@
 A fault that lacks a privilege or tool is left out, and the run prints why.
 """
 
+from collections.abc import Iterable
+from typing import Any
+
 from jepsen.chaos.faults import (
+    catalogue,
     clients,
     clocks,
     damage,
@@ -58,5 +62,37 @@ FAULTS: dict[str, type[Fault]] = {
         snapshots.SnapshotRestore,
     )
 }
+"""The default mix for the built-in workloads. It has no faults on calls, whose proxy would stand
+between the workloads and the HTTP/2 server that they test."""
 
-__all__ = ["FAULTS", "Done", "Fault"]
+_FOR_PROGRAMS = (
+    catalogue.Restart,
+    catalogue.Partition,
+    catalogue.Cut,
+    catalogue.Slow,
+    catalogue.LoseAnswer,
+    catalogue.Fail,
+    catalogue.Delay,
+    catalogue.SilenceWatch,
+    catalogue.CompactWatch,
+    catalogue.ExpireLease,
+    catalogue.ExpireTokens,
+    catalogue.NoSpace,
+)
+PROGRAM_MIX = ("kill", "pause", *(kind.name for kind in _FOR_PROGRAMS))
+"""The default mix for a command: the whole catalogue except rollback, which discards data."""
+
+ALL_FAULTS: dict[str, type[Fault]] = {
+    **FAULTS,
+    **{kind.name: kind for kind in _FOR_PROGRAMS},
+    catalogue.Rollback.name: catalogue.Rollback,
+}
+
+
+def cluster_options(kinds: Iterable[type[Fault]]) -> dict[str, Any]:
+    """Return the arguments of `Cluster` that add the proxies for these faults."""
+    needs = {"client_links": clients.ClientFault, "call_faults": catalogue.CallFault}
+    return {name: True for kind in kinds for name, base in needs.items() if issubclass(kind, base)}
+
+
+__all__ = ["ALL_FAULTS", "FAULTS", "PROGRAM_MIX", "Done", "Fault", "cluster_options"]

@@ -51,6 +51,8 @@ class Fault(ABC):
     Such a fault must call `hits` before it acts."""
     may_miss: ClassVar[bool] = False
     """Whether the machine decides if the fault has an effect. A run may then do without it."""
+    misleads: ClassVar[tuple[str, ...]] = ()
+    """Workloads whose checks would blame the server for what the fault does on purpose."""
 
     def __init__(self, cluster: Cluster, random: Random) -> None:
         self.cluster = cluster
