@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
+_PR_SET_CHILD_SUBREAPER = 36
 _MCL_CURRENT, _MCL_FUTURE, _MCL_ONFAULT = 1, 2, 4
 """Linux's values, on all architectures for which our dependencies have wheels."""
 
@@ -35,6 +36,11 @@ def lock_touched_pages() -> bool:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
     return True
+
+
+def adopt_orphans() -> bool:
+    """Become the parent of every descendant whose parent ends. Returns False except on Linux."""
+    return hasattr(_libc, "prctl") and not _libc.prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
 
 
 def remove_lmdb_semaphores(data_dir: Path) -> None:

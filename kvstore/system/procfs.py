@@ -6,7 +6,7 @@ import contextlib
 import os
 import socket
 import sys
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import NamedTuple
 
 # Positions in /proc/PID/stat after the command's closing parenthesis.
@@ -83,16 +83,10 @@ def socket_owners(pids: Iterable[int]) -> dict[tuple[str, int], int]:
     A process also owns the sockets of its descendants, because it may be a wrapper script.
     """
     roots = set(pids)
-    children: dict[int, list[int]] = {}
-    for name in filter(str.isdigit, _list("")):
-        if int(name) not in roots and (fields := _stat(name)):
-            children.setdefault(int(fields[_PARENT]), []).append(int(name))
+    children = _children(without=roots)
     owners: dict[str, int] = {}
     for root in roots:
-        family = [root]
-        while family:
-            pid = family.pop()
-            family += children.pop(pid, ())
+        for pid in _family(root, children):
             for name in _list(f"{pid}/fd"):
                 with contextlib.suppress(OSError):
                     owners[os.readlink(f"/proc/{pid}/fd/{name}")] = root
@@ -103,6 +97,26 @@ def socket_owners(pids: Iterable[int]) -> dict[tuple[str, int], int]:
             host, _, port = fields[1].partition(":")
             found[socket.inet_ntoa(bytes.fromhex(host)[::-1]), int(port, 16)] = owner
     return found
+
+
+def descendants(pid: int) -> list[int]:
+    """Return the children of a process, their children, and so on."""
+    return _family(pid, _children())[1:]
+
+
+def _children(without: Container[int] = ()) -> dict[int, list[int]]:
+    children: dict[int, list[int]] = {}
+    for name in filter(str.isdigit, _list("")):
+        if int(name) not in without and (fields := _stat(name)):
+            children.setdefault(int(fields[_PARENT]), []).append(int(name))
+    return children
+
+
+def _family(root: int, children: dict[int, list[int]]) -> list[int]:
+    family = [root]
+    for pid in family:
+        family += children.pop(pid, ())
+    return family
 
 
 def _stat(process: str) -> list[str]:
