@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import contextlib
 import signal
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -57,6 +57,8 @@ class Cluster:
         root_password: for `client`, `status` and membership changes. Set it if the test enables
             authentication itself; the other methods need no password.
     """
+
+    _new_layout: Callable[..., Layout] = Layout
 
     def __init__(
         self,
@@ -99,7 +101,7 @@ class Cluster:
         parsed = parse_users(users or {})
         self.root_password = parsed[ROOT].password if parsed else ""
         self._admin = Admin(self, parsed)
-        self._layout = layout = Layout(directory, links, client_links, network, tls)
+        self._layout = layout = self._new_layout(directory, links, client_links, network, tls)
         self._clients_made = Clients(self, layout.scheme, parsed)
         self.tls = layout.certificates.client if layout.certificates else None
         self.links = layout.links

@@ -37,11 +37,7 @@ class Layout:
         if tls not in (False, True, "mutual"):
             raise ValueError(f"tls: expected False, True or 'mutual', not {tls!r}")
         directory.mkdir(parents=True, exist_ok=True)
-        if used := next(directory.glob("m*.etcd"), None):
-            raise ValueError(
-                f"directory: {directory} holds the data of an earlier cluster ({used.name}), whose"
-                " members had other addresses; use an empty one"
-            )
+        self._require_unused(directory)
         self._directory = directory
         self._between_members, self._to_clients = links, client_links
         self._tls_flags: dict[str, list[str]] = {}
@@ -76,6 +72,13 @@ class Layout:
             f"--initial-cluster-state={'existing' if member.joins else 'new'}",
             *self._tls_flags.get(member.name, ()),
         ]
+
+    def _require_unused(self, directory: Path) -> None:
+        if used := next(directory.glob("m*.etcd"), None):
+            raise ValueError(
+                f"directory: {directory} holds the data of an earlier cluster ({used.name}), whose"
+                " members had other addresses; use an empty one"
+            )
 
     def _name(self, number: int) -> str:
         return f"m{number}"

@@ -48,7 +48,7 @@ def find_leader(cluster: Cluster, timeout_s: float) -> int:
     reads: dict[int, grpc.Future] = {}
 
     def leads(number: int) -> bool:
-        if not cluster.members[number].active or not _claims_to_lead(cluster, number):
+        if not cluster.members[number].active or not claims_to_lead(cluster, number):
             return False
         if number not in reads:
             reads[number] = _read(cluster, number, _CONFIRM_S)
@@ -59,7 +59,7 @@ def find_leader(cluster: Cluster, timeout_s: float) -> int:
         del reads[number]
         # A CORRUPT alarm, too, refuses the read only after the majority has answered.
         answered = error is None or needs_login(error) or error.code() is grpc.StatusCode.DATA_LOSS
-        return answered and _claims_to_lead(cluster, number)
+        return answered and claims_to_lead(cluster, number)
 
     def leader() -> int | None:
         return next(filter(leads, range(len(cluster.members))), None)
@@ -80,7 +80,8 @@ def _read(
     return call.future(request, timeout=timeout_s, wait_for_ready=True)
 
 
-def _claims_to_lead(cluster: Cluster, number: int) -> bool:
+def claims_to_lead(cluster: Cluster, number: int) -> bool:
+    """Return whether a member takes itself for the leader; False if it does not answer."""
     call = Rpcs(cluster.channel(number))["Maintenance/Status"]
     try:
         status = call(rpc_pb2.StatusRequest(), timeout=ASK_S, wait_for_ready=True)
