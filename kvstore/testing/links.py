@@ -9,6 +9,10 @@ after a partition. New connections are accepted and hang. The trade-off: a proxy
 cannot lose, duplicate or reorder packets. A lossy link stalls now and then for the time of a
 retransmission instead, which is how TCP shows loss.
 
+A proxy refuses connections while its member does not listen. No refusal or reset crosses a cut
+link, with one exception: all peers dial the same port, so it refuses all if one of them can reach
+it.
+
 The proxies run on an event loop in their own thread. All methods may be called from any thread.
 """
 
@@ -17,6 +21,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import socket
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -24,6 +29,7 @@ from typing import Any, Final, TypeVar
 
 from kvstore.system.limits import OPEN_MAX, raise_open_files
 from kvstore.testing.dialers import Connection, Dialers
+from kvstore.testing.listener import Listener, Probe
 from kvstore.testing.owners import OUTSIDE
 from kvstore.testing.peer_flags import PeerFlags
 
@@ -71,6 +77,11 @@ class Link:
         self.cut = False
         self.delay_s = self.jitter_s = self.loss = self.bytes_per_s = 0.0
 
+    async def _wait_open(self) -> None:
+        while self.cut:
+            self._open.clear()
+            await self._open.wait()
+
 
 class Links:
     """All proxies of a cluster. Members are known by their numbers, clients by `OUTSIDE`."""
@@ -83,7 +94,8 @@ class Links:
         self._random = random.Random(seed)
         self._connections: set[Connection] = set()
         self._serving: set[asyncio.Task[Any]] = set()
-        self._servers: list[asyncio.Server] = []
+        self._listeners: dict[int, list[Listener]] = {}
+        self._peers: dict[int, Probe] = {}
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="links", daemon=True)
         self._thread.start()
@@ -107,19 +119,40 @@ class Links:
     async def _listen(
         self, address: tuple[str, int], target: tuple[str, int], member: int, dialer: int | None
     ) -> int:
-        async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            task = asyncio.current_task()
-            assert task is not None
-            self._serving.add(task)  # an event loop has only weak references to its tasks
-            task.add_done_callback(self._serving.discard)
-            # The task is cancelled at the end; asyncio would print a traceback if it ended as
-            # cancelled.
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._serve(reader, writer, target, member, dialer)
+        def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            self._spawn(self._serve(reader, writer, target, member, dialer))
 
-        server = await asyncio.start_server(serve, *address, limit=CHUNK_BYTES)
-        self._servers.append(server)
-        return int(server.sockets[0].getsockname()[1])
+        def accepted(sock: socket.socket) -> None:
+            protocol = asyncio.StreamReaderProtocol(asyncio.StreamReader(CHUNK_BYTES), serve)
+            self._spawn(self._loop.connect_accepted_socket(lambda: protocol, sock))
+
+        listens = Probe(target)
+        if dialer is None:
+            self._peers[member] = listens
+        listener = Listener(address, lambda: listens() or self.isolated(member, dialer), accepted)
+        self._listeners.setdefault(member, []).append(listener)
+        return listener.address[1]
+
+    def _spawn(self, work: Coroutine[Any, Any, Any]) -> None:
+        task = self._loop.create_task(work)
+        self._serving.add(task)  # an event loop has only weak references to its tasks
+        task.add_done_callback(self._serving.discard)
+
+    def isolated(self, member: int, dialer: int | None = None) -> bool:
+        """Return whether cuts separate a member from a dialer, by default from all live peers."""
+        peers = [i for i, probe in self._peers.copy().items() if i != member and probe.listening]
+        dialers = (peers or [OUTSIDE]) if dialer is None else [dialer]
+        cuts = self.cuts()
+        return all((i, member) in cuts or (member, i) in cuts for i in dialers)
+
+    def refresh(self) -> None:
+        """Make the proxies notice now, instead of within milliseconds, which members listen."""
+        self.change((), Link.heal)
+
+    def _refresh(self, *members: int) -> None:
+        for member in members:
+            for listener in self._listeners.get(member, ()):
+                listener.refresh()
 
     def set_command(self, member: int, command: Sequence[str]) -> None:
         """Set a member's command line before it starts, so that it is recognised on any system."""
@@ -137,8 +170,9 @@ class Links:
         self._loop.close()
 
     async def _close(self) -> None:
-        for server in self._servers:
-            server.close()
+        for listeners in self._listeners.values():
+            for listener in listeners:
+                listener.close()
         for connection in list(self._connections):
             connection.abort()
         tasks = asyncio.all_tasks() - {asyncio.current_task()}
@@ -160,6 +194,7 @@ class Links:
                 link = self._link(*pair)
                 change(link)
                 link._open.set()
+            self._refresh(*self._listeners)
 
         self._run(apply())
 
@@ -214,7 +249,7 @@ class Links:
 
     def held(self) -> Mapping[tuple[int, int], int]:
         """Return the bytes that each directed link has held back or delayed so far."""
-        return {pair: link.held for pair, link in self._links.items() if link.held}
+        return {pair: link.held for pair, link in self._links.copy().items() if link.held}
 
     def _link(self, from_: int, to: int) -> Link:
         return self._links.get((from_, to)) or self._links.setdefault((from_, to), Link())
@@ -236,18 +271,21 @@ class Links:
             there, back = _Chunks(_QUEUE_CHUNKS), _Chunks(_QUEUE_CHUNKS)
             async with asyncio.TaskGroup() as pumps:
                 pumps.create_task(self._receive(reader, there, connection, first, forward=True))
-                while (link := self._direction(connection, forward=True)).cut:  # a lost SYN
-                    link._open.clear()
-                    await link._open.wait()
-                far_reader, connection.far = await asyncio.open_connection(
-                    *target, limit=CHUNK_BYTES, ssl=connection.tls
-                )
+                await self._direction(connection, forward=True)._wait_open()  # a lost SYN
+                try:
+                    far_reader, connection.far = await asyncio.open_connection(
+                        *target, limit=CHUNK_BYTES, ssl=connection.tls
+                    )
+                except OSError:
+                    await self._direction(connection, forward=False)._wait_open()
+                    raise
                 pumps.create_task(self._receive(far_reader, back, connection, b"", forward=False))
                 pumps.create_task(self._send(back, writer, connection, forward=False))
                 await self._send(there, connection.far, connection, forward=True)
         except* OSError:
             pass  # one end has gone, and the connection with it
         finally:
+            self._refresh(member, connection.dialer)
             connection.abort()
             self._connections.discard(connection)
 
@@ -271,7 +309,12 @@ class Links:
         link = self._direction(connection, forward=forward)
         unknown = connection.dialer == OUTSIDE
         while True:
-            chunk = first or await _read(reader, connection)
+            try:
+                chunk = first or await _read(reader, connection)
+            except OSError:
+                if connection.answered or not forward:
+                    await link._wait_open()
+                raise
             if unknown:
                 if forward and not first:
                     self._dialers.recognise(connection, chunk)
@@ -304,15 +347,14 @@ class Links:
                 await asyncio.sleep(wait)
             if link.cut:
                 link.held += len(chunk)
-                while link.cut:
-                    link._open.clear()
-                    await link._open.wait()
+                await link._wait_open()
             if connection.lost:
                 link.held += len(chunk)
                 if not chunk:  # this end has noticed, but the other one must not
                     return
                 continue
             if not chunk:
+                self._refresh(connection.member, connection.dialer)
                 with contextlib.suppress(OSError, RuntimeError):
                     if connection.tls is None:
                         writer.write_eof()
@@ -322,7 +364,11 @@ class Links:
                 return
             connection.answered |= not forward
             writer.write(chunk)
-            await writer.drain()
+            try:
+                await writer.drain()
+            except OSError:
+                await self._direction(connection, forward=not forward)._wait_open()
+                raise
             if link.bytes_per_s:
                 link.held += len(chunk)
                 await asyncio.sleep(len(chunk) / link.bytes_per_s)
