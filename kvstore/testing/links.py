@@ -22,20 +22,19 @@ import asyncio
 import contextlib
 import random
 import socket
-import threading
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Final
 
 from kvstore.system.limits import OPEN_MAX, raise_open_files
 from kvstore.testing.dialers import Connection, Dialers
 from kvstore.testing.listener import Listener, Probe
+from kvstore.testing.loop_thread import LoopThread
 from kvstore.testing.owners import OUTSIDE
 from kvstore.testing.peer_flags import PeerFlags
 
 __all__ = ["CLIENTS", "OUTSIDE", "Link", "Links"]
 
-T = TypeVar("T")
 _Chunks = asyncio.Queue[tuple[float, bytes, "Link"]]
 """Bytes in flight, each chunk with its due time and link. An empty chunk ends the stream."""
 
@@ -93,12 +92,10 @@ class Links:
         self._dialers = Dialers()
         self._random = random.Random(seed)
         self._connections: set[Connection] = set()
-        self._serving: set[asyncio.Task[Any]] = set()
         self._listeners: dict[int, list[Listener]] = {}
         self._peers: dict[int, Probe] = {}
-        self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="links", daemon=True)
-        self._thread.start()
+        self._thread = LoopThread("links")
+        self._loop, self._run, self._spawn = self._thread.loop, self._thread.run, self._thread.spawn
 
     # Set-up.
 
@@ -133,11 +130,6 @@ class Links:
         self._listeners.setdefault(member, []).append(listener)
         return listener.address[1]
 
-    def _spawn(self, work: Coroutine[Any, Any, Any]) -> None:
-        task = self._loop.create_task(work)
-        self._serving.add(task)  # an event loop has only weak references to its tasks
-        task.add_done_callback(self._serving.discard)
-
     def isolated(self, member: int, dialer: int | None = None) -> bool:
         """Return whether cuts separate a member from a dialer, by default from all live peers."""
         peers = [i for i, probe in self._peers.copy().items() if i != member and probe.listening]
@@ -164,24 +156,15 @@ class Links:
 
     def close(self) -> None:
         """Close all proxies and end the thread."""
-        self._run(self._close())
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join()
-        self._loop.close()
+        self._thread.call(self._close)
+        self._thread.close()
 
-    async def _close(self) -> None:
+    def _close(self) -> None:
         for listeners in self._listeners.values():
             for listener in listeners:
                 listener.close()
         for connection in list(self._connections):
             connection.abort()
-        tasks = asyncio.all_tasks() - {asyncio.current_task()}
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
     # Faults.
 

@@ -1,0 +1,52 @@
+"""An event loop in a thread of its own, so that proxies work while their owner blocks."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+
+class LoopThread:
+    """Starts at once, and runs until `close`."""
+
+    def __init__(self, name: str) -> None:
+        self.loop = asyncio.new_event_loop()
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._thread = threading.Thread(target=self.loop.run_forever, name=name, daemon=True)
+        self._thread.start()
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine on the loop and return its result. For other threads."""
+        return asyncio.run_coroutine_threadsafe(work, self.loop).result()
+
+    def call(self, function: Callable[[], T]) -> T:
+        """Like `run`, for a plain function."""
+
+        async def work() -> T:
+            return function()
+
+        return self.run(work())
+
+    def spawn(self, work: Coroutine[Any, Any, Any]) -> None:
+        """Start a task. For the loop's own thread."""
+        task = self.loop.create_task(work)
+        self._tasks.add(task)  # an event loop has only weak references to its tasks
+        task.add_done_callback(self._tasks.discard)
+
+    def close(self) -> None:
+        """Cancel all tasks and end the thread."""
+        self.run(_cancel_others())
+        self.loop.call_soon_threadsafe(self.loop.stop)
+        self._thread.join()
+        self.loop.close()
+
+
+async def _cancel_others() -> None:
+    tasks = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
