@@ -78,6 +78,8 @@ class Baseline:
 
     def _heal(self) -> None:
         cluster = self.cluster
+        if cluster.calls is not None:
+            cluster.calls.reset()
         if cluster.to_clients:
             self._break_connections(CLIENTS)  # or healing would deliver requests that were held
         for number in cluster.numbers:

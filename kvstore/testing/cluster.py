@@ -33,6 +33,14 @@ from kvstore.pb import rpc_pb2
 from kvstore.testing import membership, probes
 from kvstore.testing.admin import Admin
 from kvstore.testing.clients import Clients
+from kvstore.testing.faults.calls import (
+    compact_watch,
+    delay,
+    expire_tokens,
+    fail,
+    lose_answer,
+    silence_watch,
+)
 from kvstore.testing.faults.healing import heal
 from kvstore.testing.faults.injection import FaultUnavailable, Injection, Injections, Target
 from kvstore.testing.faults.links import LinkFaults, cut, partition, slow
@@ -43,6 +51,7 @@ from kvstore.testing.faults.targets import resolve
 from kvstore.testing.journal import Journal
 from kvstore.testing.layout import Layout
 from kvstore.testing.links import Links
+from kvstore.testing.namespaces import Namespaces
 from kvstore.testing.network import Network
 from kvstore.testing.probes import ASK_S
 from kvstore.testing.processes import PROGRAM, START_S, STOP_S, Member, NotInTime, wait_until
@@ -69,6 +78,7 @@ class Cluster:
         flags: Sequence[str] = (),
         links: bool = True,
         client_links: bool = False,
+        call_faults: bool = False,
         network: Literal["proxies", "namespaces"] = "proxies",
         tls: bool | Literal["mutual"] = False,
         users: Mapping[str, str | User] | None = None,
@@ -82,6 +92,8 @@ class Cluster:
         links: put proxies between the members.
         client_links: also put proxies between the members and clients that dial `endpoints` (this
             class itself bypasses them).
+        call_faults: put a proxy there that understands etcd's calls, for `lose_answer`, `fail`,
+            `delay`, `silence_watch`, `compact_watch` and `expire_tokens`.
         network: "namespaces" gives each member its own address in a kernel network, which includes
             all links; this class then uses the links to clients, too. Needs root and
             `unshare.enter`; raises NamespaceError (see `kvstore.testing.namespaces`).
@@ -101,16 +113,17 @@ class Cluster:
         parsed = parse_users(users or {})
         self.root_password = parsed[ROOT].password if parsed else ""
         self._admin = Admin(self, parsed)
-        self._layout = layout = self._new_layout(directory, links, client_links, network, tls)
+        self._layout = layout = self._new_layout(
+            directory, links, client_links, network, tls, call_faults
+        )
         self._clients_made = Clients(self, layout.scheme, parsed)
         self.tls = layout.certificates.client if layout.certificates else None
-        self.links = layout.links
+        self.links, self.calls = layout.links, layout.calls
         self.to_clients = client_links or network == "namespaces"
         try:
             self.members = [self._member(i) for i in range(size)]
         except BaseException:
-            if self.links is not None:
-                self.links.close()
+            self._close_proxies()
             raise
         self._journal = Journal(self.members)
         self._injections = Injections(self)
@@ -285,6 +298,12 @@ class Cluster:
     partition = partition
     cut = cut
     slow = slow
+    lose_answer = lose_answer
+    fail = fail
+    delay = delay
+    silence_watch = silence_watch
+    compact_watch = compact_watch
+    expire_tokens = expire_tokens
     expire_lease = expire_lease
     nospace = nospace
     rollback = rollback
@@ -353,6 +372,9 @@ class Cluster:
         if self._admin.users_pending and chosen:
             self._admin.add_users(chosen[0], timeout_s)
             self.wait_ready(*chosen, timeout_s=timeout_s)  # until all have applied that
+        for proxy in (self.links, self.calls):
+            if proxy is not None and not isinstance(proxy, Namespaces):
+                proxy.refresh()  # or it might refuse the caller's next connection
 
     def _serves(self, number: int) -> bool:
         return probes.serves(self, number)
@@ -372,9 +394,13 @@ class Cluster:
                 channel.close()
             self._channels.clear()
             kill_together(self.members)
-            if self.links is not None:
-                self.links.close()
-                self.links = None
+            self._close_proxies()
+
+    def _close_proxies(self) -> None:
+        for proxy in (self.calls, self.links):
+            if proxy is not None:
+                proxy.close()
+        self.links = self.calls = None
 
     def __enter__(self) -> Self:
         return self

@@ -6,7 +6,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from kvstore.testing.calls.proxy import CallProxy
 from kvstore.testing.links import CLIENTS, Links
+from kvstore.testing.listener import Probe
 from kvstore.testing.namespaces import Namespaces
 from kvstore.testing.processes import Member, Place, free_ports
 from kvstore.testing.security import Certificates
@@ -29,11 +31,20 @@ class Layout:
     Attributes:
         scheme: of the members' client URLs.
         links: the network, if there is one. The caller closes it.
+        calls: the proxy for faults on calls, if there is one. The caller closes it.
     """
 
     def __init__(
-        self, directory: Path, links: bool, client_links: bool, network: str, tls: bool | str
+        self,
+        directory: Path,
+        links: bool,
+        client_links: bool,
+        network: str,
+        tls: bool | str,
+        call_faults: bool = False,
     ) -> None:
+        if call_faults and network == "namespaces":
+            raise ValueError("call_faults: faults on calls need network='proxies'")
         if tls not in (False, True, "mutual"):
             raise ValueError(f"tls: expected False, True or 'mutual', not {tls!r}")
         directory.mkdir(parents=True, exist_ok=True)
@@ -48,6 +59,7 @@ class Layout:
             self.links = Namespaces()
         elif links or client_links:
             self.links = Links()
+        self.calls = CallProxy(self.certificates) if call_faults else None
 
     def member(self, number: int, flags: Sequence[str]) -> Member:
         """Return a new member that will run with `flags`."""
@@ -103,9 +115,18 @@ class Layout:
             advertised = self.links.listen(("127.0.0.1", advertised), ("127.0.0.1", peer), number)
         else:
             advertised = peer = advertised or peer
-        if self.links is not None and self._to_clients:
-            target = ("127.0.0.1", client)
-            dialed = self.links.listen(("127.0.0.1", dialed), target, number, dialer=CLIENTS)
-        else:
-            dialed = client = dialed or client
-        return Place("127.0.0.1", client, peer, advertised, dialed)
+        links = self.links if self._to_clients else None
+        if links is None and self.calls is None:
+            client = dialed or client
+        # Calls pass through the proxy for calls, then through the link, then reach the member.
+        port, listens = client, Probe(("127.0.0.1", client))
+        if links is not None:
+            address = ("127.0.0.1", dialed if self.calls is None else 0)
+            port = links.listen(address, ("127.0.0.1", port), number, dialer=CLIENTS)
+        if self.calls is not None:
+
+            def accepts() -> bool:
+                return listens() or (links is not None and links.isolated(number, CLIENTS))
+
+            port = self.calls.listen(dialed, self._name(number), ("127.0.0.1", port), accepts)
+        return Place("127.0.0.1", client, peer, advertised, port)

@@ -25,7 +25,16 @@ if TYPE_CHECKING:
     from kvstore.testing.cluster import Cluster
     from kvstore.testing.lifetimes import Pool
 
-OPTIONS: Final = ("size", "flags", "program", "links", "client_links", "tls", "users")
+OPTIONS: Final = (
+    "size",
+    "flags",
+    "program",
+    "links",
+    "client_links",
+    "call_faults",
+    "tls",
+    "users",
+)
 """Options of the marker; see `Cluster`."""
 
 _REPORTS: Final = pytest.StashKey[dict[str, Callable[[], str]]]()

@@ -84,14 +84,15 @@ class Certificates:
 
     Attributes:
         client: the files that a client needs.
+        authority: has signed them all.
     """
 
     def __init__(self, directory: Path, *, mutual: bool) -> None:
         directory.mkdir(mode=0o700, exist_ok=True)
         self._directory = directory
-        self._authority = Authority.create("kvstore test authority", datetime.now(UTC))
+        self.authority = Authority.create("kvstore test authority", datetime.now(UTC))
         cacert = directory / "ca.crt"
-        cacert.write_bytes(self._authority.pair.certificate)
+        cacert.write_bytes(self.authority.pair.certificate)
         identity = self._issue("kvstore-test-client", ()) if mutual else ()
         self.client = Tls(str(cacert), *identity)
 
@@ -103,8 +104,12 @@ class Certificates:
             flags += ["--client-cert-auth", f"--trusted-ca-file={self.client.cacert}"]
         return flags
 
+    def member_files(self, name: str) -> tuple[str, str]:
+        """Return the certificate and key that a member shows to clients."""
+        return str(self._directory / f"{name}.crt"), str(self._directory / f"{name}.key")
+
     def _issue(self, name: str, hosts: Sequence[str]) -> tuple[str, str]:
-        cert, key = self._directory / f"{name}.crt", self._directory / f"{name}.key"
+        cert, key = map(Path, self.member_files(name))
         usages = BOTH if hosts else CALLS
-        self._authority.issue(name, hosts, usages, datetime.now(UTC), years=1).write(cert, key)
+        self.authority.issue(name, hosts, usages, datetime.now(UTC), years=1).write(cert, key)
         return str(cert), str(key)

@@ -98,7 +98,7 @@ class Authority:
         """Make a certificate, which never outlives the authority.
 
         Args:
-            common_name: of a client: its user name, with ``--client-cert-auth``.
+            common_name: of a client: its user name, with ``--client-cert-auth``. May be empty.
             hosts: names and IP addresses at which the owner is reached.
             usages: `CALLS`, `CALLED` or `BOTH`.
 
@@ -107,7 +107,8 @@ class Authority:
         """
         key = ec.generate_private_key(ec.SECP256R1())
         issuer = self._certificate
-        name = _name(NameOID.COMMON_NAME, common_name)
+        kind = NameOID.COMMON_NAME if common_name else NameOID.ORGANIZATION_NAME
+        name = _name(kind, common_name or "kvstore")
         identifier = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
         builder = _leaf(
             _builder(name, issuer.subject, key, now, years, issuer.not_valid_after_utc),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvstore.testing.faults import links, members, rollback, store
+from kvstore.testing.faults import calls, links, members, rollback, store
 from kvstore.testing.faults.injection import Injection
 
 _FAULTS: Final[tuple[Callable[..., Injection], ...]] = (
@@ -15,6 +15,12 @@ _FAULTS: Final[tuple[Callable[..., Injection], ...]] = (
     links.partition,
     links.cut,
     links.slow,
+    calls.lose_answer,
+    calls.fail,
+    calls.delay,
+    calls.silence_watch,
+    calls.compact_watch,
+    calls.expire_tokens,
     store.expire_lease,
     store.nospace,
     rollback.rollback,

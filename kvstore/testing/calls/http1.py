@@ -1,0 +1,170 @@
+"""Relays an HTTP/1.1 connection request by request. Websockets pass as plain bytes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import http.client
+from typing import Final
+
+import h11
+
+from kvstore.testing.calls.streams import (
+    READ_BYTES,
+    End,
+    Head,
+    Part,
+    Reset,
+    Socket,
+    StartCall,
+    Stream,
+)
+
+_HEADER_BYTES: Final = 1024 * 1024
+_NOT_FORWARDED: Final = (b"expect", b"upgrade", b"http2-settings")
+
+
+class _Side(Stream):
+    """The connection to the client or to the member. It carries one exchange at a time."""
+
+    def __init__(self, socket: Socket, role: type[h11.CLIENT] | type[h11.SERVER]) -> None:
+        super().__init__()
+        self.reader, self.writer = socket
+        self.http = h11.Connection(role, _HEADER_BYTES)
+        self.received_all = False
+        self.reusable = True
+        self.other = self
+        self._may_read = asyncio.Event()
+
+    async def read(self) -> None:
+        """Deliver what arrives, until the connection ends."""
+        with contextlib.suppress(OSError, h11.ProtocolError):
+            while not isinstance(event := self.http.next_event(), h11.ConnectionClosed):
+                if event is h11.NEED_DATA and self._inbox.empty():
+                    self.http.receive_data(await self.reader.read(READ_BYTES))
+                elif event is h11.NEED_DATA or event is h11.PAUSED:
+                    self._may_read.clear()
+                    await self._may_read.wait()
+                else:
+                    self._take(event)
+        self.deliver(Reset())
+
+    def _take(self, event: object) -> None:
+        if isinstance(event, h11.Request):
+            if self.http.they_are_waiting_for_100_continue:
+                self._write(h11.InformationalResponse(status_code=100, headers=[]))
+            fields = [(b":method", event.method), (b":path", event.target)]
+            self.deliver(Head([*fields, *event.headers.raw_items()]))
+        elif isinstance(event, h11.Response):
+            self.deliver(
+                Head([(b":status", b"%d" % event.status_code), *event.headers.raw_items()])
+            )
+        elif isinstance(event, h11.Data):
+            self.deliver(bytes(event.data))
+        elif isinstance(event, h11.EndOfMessage):
+            self.deliver(End(event.headers.raw_items()))
+
+    def _consumed(self, part: Part) -> None:
+        self.received_all = isinstance(part, End | Reset)
+        self._may_read.set()
+
+    async def send(self, part: Part) -> None:
+        if self.request is not None:
+            self._write(self._request(self.request))
+            self.request = None
+        if isinstance(part, Head):
+            status = int(part.get(b":status"))
+            fields = _plain(part) + [(b"connection", b"close")] * (not self.other.reusable)
+            reason = http.client.responses.get(status, "")
+            self._write(h11.Response(status_code=status, headers=fields, reason=reason))
+        elif isinstance(part, bytes):
+            self._write(h11.Data(data=part))
+        elif isinstance(part, End):
+            self._write(h11.EndOfMessage())
+        await self.writer.drain()
+
+    def _request(self, head: Head) -> h11.Request:
+        fields = [field for field in _plain(head) if field[0].lower() not in _NOT_FORWARDED]
+        if not head.get(b"host"):  # HTTP/1.0 needs none
+            fields.append((b"host", b"127.0.0.1"))
+        return h11.Request(method=head.get(b":method"), target=head.get(b":path"), headers=fields)
+
+    def _write(self, event: h11.Event) -> None:
+        try:
+            self.writer.write(self.http.send(event) or b"")
+        except h11.ProtocolError as error:
+            raise ConnectionAbortedError(str(error)) from None
+
+    def cancel(self) -> None:
+        self.request = None
+        if self.http.our_state is not h11.IDLE and not self.received_all:
+            self.reusable = False
+
+    def next_exchange(self) -> bool:
+        """Prepare for another exchange; return whether the connection allows one."""
+        if set(self.http.states.values()) == {h11.DONE}:
+            self.http.start_next_cycle()
+            self._may_read.set()
+        self.received_all = False
+        return set(self.http.states.values()) == {h11.IDLE}
+
+
+async def relay(client: Socket, member: Socket, start: StartCall, first: bytes) -> None:
+    """Relay until one side closes. `first` has been read from the client."""
+    near, far = _Side(client, h11.SERVER), _Side(member, h11.CLIENT)
+    near.other = far
+    near.http.receive_data(first)
+    readers = [asyncio.create_task(near.read()), asyncio.create_task(far.read())]
+    work: asyncio.Task[Part | None] = asyncio.create_task(near.receive())
+    try:
+        while True:
+            await asyncio.wait([work, *readers], return_when=asyncio.FIRST_COMPLETED)
+            if not work.done() or not isinstance(head := work.result(), Head):
+                return None
+            if head.get(b"upgrade").lower() == b"websocket":
+                await _stop(readers)
+                return await _tunnel(near, far, head)
+            work = asyncio.create_task(_exchange(near, far, head, start))
+            # The member's end is not a reason to stop: its answer may still be on the way.
+            await asyncio.wait([work, readers[0]], return_when=asyncio.FIRST_COMPLETED)
+            if not (work.done() and near.next_exchange() and far.next_exchange()):
+                return None
+            work = asyncio.create_task(near.receive())
+    finally:
+        await _stop([work, *readers])
+
+
+async def _exchange(near: _Side, far: _Side, head: Head, start: StartCall) -> None:
+    await start(head, near, far)
+    # Closing with unread bytes would reset the connection, and the client might miss the answer.
+    while near.http.our_state in (h11.DONE, h11.MUST_CLOSE) and not near.received_all:
+        await near.receive()
+
+
+async def _tunnel(near: _Side, far: _Side, head: Head) -> None:
+    request = h11.Request(
+        method=head.get(b":method"), target=head.get(b":path"), headers=_plain(head)
+    )
+    far.writer.write((far.http.send(request) or b"") + near.http.trailing_data[0])
+
+    async def copy(source: _Side, target: _Side) -> None:
+        with contextlib.suppress(OSError):
+            while data := await source.reader.read(READ_BYTES):
+                target.writer.write(data)
+                await target.writer.drain()
+
+    copies = [asyncio.create_task(copy(near, far)), asyncio.create_task(copy(far, near))]
+    try:
+        await asyncio.wait(copies, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        await _stop(copies)
+
+
+async def _stop(tasks: list[asyncio.Task[Part | None]] | list[asyncio.Task[None]]) -> None:
+    for task in tasks:
+        task.cancel()
+    await asyncio.wait(tasks)
+
+
+def _plain(head: Head) -> list[tuple[bytes, bytes]]:
+    return [field for field in head.fields if not field[0].startswith(b":")]

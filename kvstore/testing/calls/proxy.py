@@ -1,0 +1,188 @@
+"""The ports of the proxy, and the state that faults change."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from kvstore.http2.frames import PREFACE
+from kvstore.system.limits import OPEN_MAX, raise_open_files
+from kvstore.system.tcp import reset_on_close
+from kvstore.testing.calls import http1, http2
+from kvstore.testing.calls.call import Call, Record, Shared
+from kvstore.testing.calls.rules import Rule, touches
+from kvstore.testing.calls.streams import Head, Socket, Stream
+from kvstore.testing.calls.tls import Contexts
+from kvstore.testing.calls.watches import Watch
+from kvstore.testing.listener import Listener
+from kvstore.testing.loop_thread import LoopThread
+from kvstore.testing.owners import Address
+from kvstore.testing.security import Certificates
+
+
+@dataclass(frozen=True, slots=True)
+class _Member:
+    name: str
+    address: Address
+    accepts: Callable[[], bool]
+
+
+class CallProxy:
+    """One port for each member. All public methods may be called from any other thread."""
+
+    def __init__(self, certificates: Certificates | None) -> None:
+        raise_open_files(OPEN_MAX)  # each connection takes two
+        self._tls = Contexts(certificates) if certificates is not None else None
+        self._shared = Shared()
+        self._members: list[_Member] = []
+        self._listeners: list[Listener] = []
+        self._clients: set[asyncio.StreamWriter] = set()
+        self._thread = LoopThread("calls")
+
+    def listen(self, port: int, name: str, address: Address, accepts: Callable[[], bool]) -> int:
+        """Open a port (0: any) for the member at `address`; return it.
+
+        Args:
+            accepts: tells whether the member listens. Otherwise the proxy refuses connections.
+        """
+        self._members.append(_Member(name, address, accepts))
+        return self._thread.call(partial(self._listen, port, self._members[-1], ""))
+
+    def endpoints(self, caller: str) -> list[str]:
+        """Open another port for each member, whose calls are recorded under a name."""
+        ports = [self._thread.call(partial(self._listen, 0, m, caller)) for m in self._members]
+        return [f"127.0.0.1:{port}" for port in ports]
+
+    def observe(self, observer: Callable[[Record], None]) -> None:
+        """Pass each call's record to a function when the call begins. Its end completes it."""
+        self._shared.observe = observer
+
+    def refresh(self) -> None:
+        """Notice now, instead of within milliseconds, which members listen."""
+        self._thread.call(self._refresh)
+
+    def reset(self) -> None:
+        """Break all connections, and drop what faults hold back."""
+        self._thread.call(self._reset_all)
+
+    def close(self) -> None:
+        """Close all ports and connections, and end the thread."""
+        for listener in self._listeners:
+            self._thread.call(listener.close)
+        self.reset()
+        self._thread.close()
+
+    # Faults.
+
+    def add(self, rule: Rule) -> Callable[[], None]:
+        """Put a rule in force; return the function that ends it."""
+
+        def remove() -> None:
+            self._shared.rules.remove(rule)
+            rule.healed.set()
+
+        self._thread.call(partial(self._shared.rules.append, rule))
+        return partial(self._heal, remove)
+
+    def silence(self, name: str, prefix: bytes) -> tuple[list[Watch], Callable[[], None]]:
+        """Silence the open watches on a prefix; return them and the function that resumes them."""
+        watches: list[Watch] = []
+        fault = object()
+
+        def begin() -> None:
+            for stream in self._shared.watch_streams:
+                watches.extend(w for w in stream.watches() if touches([w.range], prefix))
+            for watch in watches:
+                watch.stream.silence(watch, fault, name)
+
+        def resume() -> None:
+            for watch in watches:
+                watch.stream.resume(watch, fault)
+
+        self._thread.call(begin)
+        return watches, partial(self._heal, resume)
+
+    def compact(self, watches: list[Watch], revision: int) -> int:
+        """End silent watches as compacted; return how many were still open."""
+        streams = self._shared.watch_streams
+        return self._thread.call(
+            lambda: sum(w.stream in streams and w.stream.compact(w, revision) for w in watches)
+        )
+
+    def expire_tokens(self) -> int:
+        """Expire all tokens that clients have; return how many."""
+        return self._thread.call(self._shared.tokens.expire)
+
+    def _heal(self, undo: Callable[[], None]) -> None:
+        if not self._thread.loop.is_closed():
+            self._thread.call(undo)
+
+    # Connections.
+
+    def _listen(self, port: int, member: _Member, caller: str) -> int:
+        def accepted(sock: socket.socket) -> None:
+            self._thread.spawn(self._serve(sock, member, caller))
+
+        self._listeners.append(Listener(("127.0.0.1", port), member.accepts, accepted))
+        return self._listeners[-1].address[1]
+
+    def _refresh(self) -> None:
+        for listener in self._listeners:
+            listener.refresh()
+
+    def _reset_all(self) -> None:
+        for client in self._clients:
+            _reset(client)
+
+    async def _serve(self, sock: socket.socket, member: _Member, caller: str) -> None:
+        with contextlib.suppress(OSError):
+            reader, writer = await self._accept(sock, member)
+            self._clients.add(writer)
+            try:
+                with contextlib.suppress(OSError, EOFError):
+                    await self._relay((reader, writer), member, caller)
+                self._refresh()  # first, so that a client that dials again is refused
+                writer.close()
+                await writer.wait_closed()
+            finally:
+                self._clients.discard(writer)
+                writer.transport.abort()
+
+    async def _relay(self, client: Socket, member: _Member, caller: str) -> None:
+        reader, writer = client
+
+        def start(head: Head, near: Stream, far: Stream) -> Coroutine[Any, Any, None]:
+            reset = partial(_reset, writer)
+            return Call(self._shared, caller, member.name, reset, head, near, far).run()
+
+        session = writer.get_extra_info("ssl_object")
+        context = self._tls.for_dialing(session) if self._tls and session else None
+        first = await reader.readexactly(4)
+        far = await asyncio.open_connection(*member.address, ssl=context)
+        try:
+            if not PREFACE.startswith(first):
+                await http1.relay(client, far, start, first)
+            elif first + await reader.readexactly(len(PREFACE) - len(first)) == PREFACE:
+                await http2.relay(client, far, start)
+        finally:
+            far[1].transport.abort()
+
+    async def _accept(self, sock: socket.socket, member: _Member) -> Socket:
+        loop, reader = self._thread.loop, asyncio.StreamReader()
+        transport, protocol = await loop.connect_accepted_socket(
+            lambda: asyncio.StreamReaderProtocol(reader),
+            sock,
+            ssl=self._tls.for_accepting(member.name) if self._tls is not None else None,
+        )
+        return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
+
+
+def _reset(client: asyncio.StreamWriter) -> None:
+    if not client.is_closing():
+        reset_on_close(client.get_extra_info("socket"))
+    client.transport.abort()

@@ -1,0 +1,89 @@
+"""One HTTP exchange with a client or a member, in the same form for HTTP/1.1 and HTTP/2."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+Fields = Sequence[tuple[bytes, bytes]]
+Socket = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+READ_BYTES: Final = 64 * 1024
+
+
+@dataclass(frozen=True, slots=True)
+class Head:
+    """Headers, with HTTP/2's pseudo-headers. `last`: HTTP/2's stream ends with them."""
+
+    fields: Fields
+    last: bool = False
+
+    def get(self, name: bytes) -> bytes:
+        """Return a header's value, or b"" if there is none. `name` is in lower case."""
+        return next((value for key, value in self.fields if key.lower() == name), b"")
+
+
+@dataclass(frozen=True, slots=True)
+class End:
+    """The end of a body."""
+
+    trailers: Fields = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Reset:
+    """The exchange broke off: with HTTP/2's error code, or with None if the connection ended."""
+
+    code: int | None = None
+
+
+Part = Head | bytes | End | Reset
+
+
+def is_last(part: Part) -> bool:
+    """Return whether nothing follows a part."""
+    return part.last if isinstance(part, Head) else not isinstance(part, bytes)
+
+
+class Stream(ABC):
+    """The proxy's end of an exchange.
+
+    Attributes:
+        request: for a member, the head that goes out with the first `send`. So the member never
+            hears of most calls that the proxy refuses.
+        arrived: when the part that `receive` returned last arrived, on the monotonic clock.
+    """
+
+    def __init__(self) -> None:
+        self.request: Head | None = None
+        self.arrived = 0.0
+        self._inbox: asyncio.Queue[tuple[float, Part]] = asyncio.Queue()
+
+    def deliver(self, part: Part) -> None:
+        """Queue a part for `receive`. Empty bytes only wake the receiver."""
+        self._inbox.put_nowait((time.monotonic(), part))
+
+    async def receive(self) -> Part:
+        """Return the next part, and let the sender continue."""
+        self.arrived, part = await self._inbox.get()
+        self._consumed(part)
+        return part
+
+    @abstractmethod
+    def _consumed(self, part: Part) -> None: ...
+
+    @abstractmethod
+    async def send(self, part: Part) -> None:
+        """Send a part, waiting while the receiver is behind. Raises OSError."""
+
+    @abstractmethod
+    def cancel(self) -> None:
+        """Abandon the exchange, unless it is complete."""
+
+
+StartCall = Callable[[Head, Stream, Stream], Coroutine[Any, Any, None]]
+"""Takes a request's head, its client and its member. Sets the member's `request` at once."""

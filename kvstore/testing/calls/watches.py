@@ -1,0 +1,146 @@
+"""The watches of one stream, so that a fault can hit some and leave the others.
+
+A client sees only what etcd could send: events come late or end in a compaction, but never with a
+gap, and no progress notification overtakes them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from kvstore.pb import rpc_pb2
+from kvstore.testing.calls.codecs import Codec
+from kvstore.testing.calls.rules import Range
+
+HELD_BYTES: Final = 16 * 1024 * 1024
+"""Above this, the proxy stops reading a stream, which silences all its watches."""
+_ALL_WATCHES: Final = -1
+
+
+@dataclass(slots=True, eq=False)
+class Watch:
+    """One watch.
+
+    Attributes:
+        created: the member's first response.
+        silenced_by: the faults that hold back its responses.
+    """
+
+    stream: WatchStream
+    range: Range
+    created: Any = None
+    silenced_by: set[object] = field(default_factory=set)
+    held: list[bytes] = field(default_factory=list)
+    compacted: bool = False
+
+
+class WatchStream:
+    """Decides which responses the client gets now.
+
+    Args:
+        wake: called when a fault has made responses ready, with its name if it is a new one.
+    """
+
+    def __init__(self, codec: Codec, wake: Callable[[str], None]) -> None:
+        self._codec, self._wake = codec, wake
+        self._creating: deque[Watch] = deque()
+        self._open: dict[int, Watch] = {}
+        self._silent: set[Watch] = set()
+        self._ready: list[bytes] = []
+        self._fragments: list[bytes] = []
+        self._progress = b""
+        self._held_bytes = 0
+        self._released = asyncio.Event()
+
+    def watches(self) -> list[Watch]:
+        """Return the watches that can still get events."""
+        return [watch for watch in self._open.values() if not watch.compacted]
+
+    def on_request(self, request: Any) -> None:
+        """Note a request that the member will get."""
+        if request.HasField("create_request"):
+            create = request.create_request
+            self._creating.append(Watch(self, (create.key, create.range_end)))
+        elif request.HasField("cancel_request") and request.cancel_request.watch_id in self._open:
+            self._release(self._open[request.cancel_request.watch_id])
+
+    def on_response(self, framed: bytes) -> None:
+        """Take a response of the member. It becomes ready, is held back, or is dropped."""
+        response = self._codec.response(framed)
+        self._fragments.append(framed)
+        if response is not None and response.fragment:
+            return
+        whole, self._fragments = self._fragments, []
+        if response is None:
+            self._ready += whole
+        elif response.created:
+            self._ready += whole
+            if self._creating:
+                created = self._creating.popleft()
+                created.created = response
+                if not response.canceled:
+                    self._open[response.watch_id] = created
+        elif response.watch_id == _ALL_WATCHES and self._silent:
+            self._progress = framed
+        else:
+            self._route(response, whole)
+
+    def _route(self, response: Any, whole: list[bytes]) -> None:
+        watch = self._open.get(response.watch_id)
+        if watch is not None and response.canceled:
+            del self._open[response.watch_id]
+        if watch is not None and watch in self._silent:
+            watch.held += whole
+            self._held_bytes += sum(map(len, whole))
+        elif watch is None or not watch.compacted or response.canceled:
+            self._ready += whole
+
+    async def ready(self) -> list[bytes]:
+        """Return the responses to send. Waits while too many are held back."""
+        while self._held_bytes > HELD_BYTES and not self._ready:
+            self._released.clear()
+            await self._released.wait()
+        ready, self._ready = self._ready, []
+        return ready
+
+    def silence(self, watch: Watch, fault: object, name: str) -> None:
+        """Hold back a watch's responses until `resume` with the same `fault`."""
+        watch.silenced_by.add(fault)
+        self._silent.add(watch)
+        self._wake(name)
+
+    def resume(self, watch: Watch, fault: object) -> None:
+        """Undo `silence`."""
+        watch.silenced_by.discard(fault)
+        if not watch.silenced_by:
+            self._release(watch)
+
+    def compact(self, watch: Watch, revision: int) -> bool:
+        """End a silent watch as etcd does after a compaction (WCH-14); False if it has ended."""
+        if watch not in self._silent:
+            return False
+        response = rpc_pb2.WatchResponse(
+            header=watch.created.header,
+            watch_id=watch.created.watch_id,
+            canceled=True,
+            compact_revision=revision,
+        )
+        response.header.revision = 0
+        watch.compacted = True
+        self._release(watch, [self._codec.frame(response)])
+        return True
+
+    def _release(self, watch: Watch, instead: list[bytes] | None = None) -> None:
+        self._silent.discard(watch)
+        self._ready += instead or watch.held
+        self._held_bytes -= sum(map(len, watch.held))
+        watch.held = []
+        if self._progress and not self._silent:
+            self._ready.append(self._progress)
+            self._progress = b""
+        self._released.set()
+        self._wake("")

@@ -1,0 +1,211 @@
+"""Faults on clients' calls. They sit in the proxy of `kvstore.testing.calls`."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from kvstore import errors
+from kvstore.pb import rpc_pb2
+from kvstore.testing.calls import rules
+from kvstore.testing.faults.injection import FaultMissed, FaultUnavailable, Injection
+from kvstore.testing.faults.targets import require_leader
+from kvstore.testing.rpc_errors import ignoring
+
+if TYPE_CHECKING:
+    from kvstore.testing.calls.proxy import CallProxy
+    from kvstore.testing.cluster import Cluster
+
+SCRATCH_KEY: Final = b"/kvstore-fault/compact-watch"
+
+
+def lose_answer(
+    self: Cluster,
+    *,
+    method: str = "",
+    prefix: str | bytes = "",
+    count: int | None = None,
+    rate: float = 1.0,
+    seed: int = 0,
+    error: str = "timeout",
+) -> Injection:
+    """Apply writes, but give the client an error instead of the answer.
+
+    Args:
+        method: such as Put or Put,Txn. By default, all writes of keys, leases and locks.
+        prefix: hit only calls that touch a key with this prefix.
+        count: stop after this many calls.
+        rate: the share of the calls to hit, up to 1.
+        seed: selects that share.
+        error: timeout, timeout-leader-fail, timeout-connection-lost, stopped, reset (break the
+            connection) or hang (do not answer).
+    """
+    _require_error(error, rules.UNKNOWN_OUTCOMES)
+    selection = (method, rules.WRITES, prefix, count, rate, seed)
+    return _add(self, "lose-answer", f"with {error}", *selection, error=error)
+
+
+def fail(
+    self: Cluster,
+    error: str,
+    *,
+    method: str = "",
+    prefix: str | bytes = "",
+    count: int | None = None,
+    rate: float = 1.0,
+    seed: int = 0,
+) -> Injection:
+    """Answer calls with one of etcd's errors, without applying them.
+
+    Args:
+        error: no-leader, leader-changed, too-many-requests, no-space, request-too-large, compacted,
+            future-revision, lease-not-found, invalid-auth-token, auth-old-revision,
+            permission-denied, corrupt, or any error of lose-answer.
+        method: such as Put or Put,Txn. By default, all but streams. A stream ends at its next
+            request.
+        prefix: hit only calls that touch a key with this prefix.
+        count: stop after this many calls.
+        rate: the share of the calls to hit, up to 1.
+        seed: selects that share.
+    """
+    _require_error(error, rules.ERRORS)
+    selection = (method, rules.UNARY, prefix, count, rate, seed)
+    return _add(self, "fail", f"with {error}", *selection, error=error)
+
+
+def delay(
+    self: Cluster,
+    delay_s: float,
+    *,
+    method: str = "",
+    prefix: str | bytes = "",
+    count: int | None = None,
+    rate: float = 1.0,
+    seed: int = 0,
+) -> Injection:
+    """Apply calls at once, but delay their answers. Healing delivers them.
+
+    Args:
+        delay_s: the delay.
+        method: such as Put or Put,Txn. By default, all but streams. In a stream, each response
+            counts as a call.
+        prefix: hit only calls that touch a key with this prefix.
+        count: stop after this many calls.
+        rate: the share of the calls to hit, up to 1.
+        seed: selects that share.
+    """
+    if not 0 < delay_s < math.inf:
+        raise ValueError(f"the delay must be above 0, not {delay_s}")
+    selection = (method, rules.UNARY, prefix, count, rate, seed)
+    return _add(self, "delay", f"by {delay_s:g} s", *selection, delay_s=delay_s)
+
+
+def silence_watch(self: Cluster, *, prefix: str | bytes = "") -> Injection:
+    """Hold back the events of open watches. Pings and new watches work; healing delivers the rest.
+
+    Args:
+        prefix: hit only watches that cover a key with this prefix.
+    """
+    watches, resume = _proxy(self).silence("silence-watch", _encoded(prefix))
+    if not watches:
+        raise _no_watch(prefix)
+    return self._injections.add(
+        "silence-watch", [], _under(prefix), unit="watch", hits=lambda: len(watches), undo=resume
+    )
+
+
+def compact_watch(self: Cluster, *, prefix: str | bytes = "") -> Injection:
+    """Compact the history under open watches, which end as if they had fallen behind.
+
+    To get ahead of them, it puts and deletes the key /kvstore-fault/compact-watch. Compaction
+    discards the older revisions of all keys.
+
+    Args:
+        prefix: hit only watches that cover a key with this prefix.
+    """
+    proxy = _proxy(self)
+    call = partial(self._admin.call, require_leader(self))
+    watches, resume = proxy.silence("compact-watch", _encoded(prefix))
+    try:
+        if not watches:
+            raise _no_watch(prefix)
+        call("KV/Put", rpc_pb2.PutRequest(key=SCRATCH_KEY))
+        deleted = call("KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=SCRATCH_KEY))
+        revision = deleted.header.revision
+        with ignoring(errors.COMPACTED):
+            call("KV/Compact", rpc_pb2.CompactionRequest(revision=revision))
+        if not (hits := proxy.compact(watches, revision)):
+            raise _no_watch(prefix)
+    finally:
+        resume()
+    detail = f"{_under(prefix)} at revision {revision}".lstrip()
+    return self._injections.add("compact-watch", [], detail, unit="watch", hits=lambda: hits)
+
+
+def expire_tokens(self: Cluster) -> Injection:
+    """Expire all tokens that clients have. They must log in again; open streams continue."""
+    if not (hits := _proxy(self).expire_tokens()):
+        raise FaultMissed("no client has a token: none has logged in since tokens last expired")
+    return self._injections.add("expire-tokens", [], unit="token", hits=lambda: hits)
+
+
+def _add(
+    cluster: Cluster,
+    name: str,
+    effect: str,
+    method: str,
+    default: frozenset[str],
+    prefix: str | bytes,
+    count: int | None,
+    rate: float,
+    seed: int,
+    *,
+    error: str = "",
+    delay_s: float = 0.0,
+) -> Injection:
+    named = rules.methods(method)
+    rule = rules.Rule(
+        name, named or default, _encoded(prefix), count, rate, seed, error=error, delay_s=delay_s
+    )
+    words = [
+        ",".join(sorted(named)),
+        _under(prefix),
+        effect,
+        f"for {rate * 100:g} % of calls" if rate < 1 else "",
+        f"at most {count} time{'s' * (count > 1)}" if count else "",
+    ]
+    return cluster._injections.add(
+        name,
+        [],
+        " ".join(filter(None, words)),
+        unit="call",
+        hits=lambda: rule.hits,
+        undo=_proxy(cluster).add(rule),
+        lasts=lambda: rule.active,
+    )
+
+
+def _proxy(cluster: Cluster) -> CallProxy:
+    if cluster.calls is None:
+        raise FaultUnavailable("call_faults")
+    return cluster.calls
+
+
+def _require_error(error: str, known: Mapping[str, object]) -> None:
+    if error not in known:
+        why = "promises that nothing was applied" if error in rules.ERRORS else "is unknown"
+        raise ValueError(f"error: {error!r} {why}; use one of {', '.join(known)}")
+
+
+def _encoded(prefix: str | bytes) -> bytes:
+    return prefix.encode(errors="surrogateescape") if isinstance(prefix, str) else bytes(prefix)
+
+
+def _under(prefix: str | bytes) -> str:
+    return f"under {prefix!r}" if prefix else ""
+
+
+def _no_watch(prefix: str | bytes) -> FaultMissed:
+    return FaultMissed(f"no client has an open watch {_under(prefix)}".rstrip())
