@@ -30,6 +30,14 @@ class Finding:
     """Short and fixed, such as ``stale read`` or ``lost write``."""
     text: str
     ops: list[Op] = field(default_factory=list)
+    """The operation with the wrong answer comes last."""
+    cycle: bool = False
+    """Whether the operations contradict each other, so that no single one is to blame."""
+
+    @property
+    def wrong(self) -> Op | None:
+        """The operation whose answer cannot be right, if there is one."""
+        return self.ops[-1] if self.ops and not self.cycle else None
 
 
 @dataclass(slots=True)

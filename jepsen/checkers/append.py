@@ -218,7 +218,8 @@ class _Analysis:
         kinds = [edges[a][b] for a, b in zip(cycle, cycle[1:] + cycle[:1], strict=True)]
         shown = [self.ops[node] for node in cycle if node < len(self.ops)]
         words = " ".join(kind for kind, _ in groupby(kinds)) if RT in kinds else " ".join(kinds)
-        self._find(_anomaly(kinds), f"a cycle of dependencies: {words}", *shown)
+        text = f"no order of {len(shown)} transactions fits their results; dependencies: {words}"
+        self.findings.append(Finding(_anomaly(kinds), text, shown, cycle=True))
 
 
 def _anomaly(kinds: list[str]) -> str:

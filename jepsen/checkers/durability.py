@@ -62,8 +62,8 @@ def _registers(writes: Sequence[Op], looks: Sequence[Op]) -> Iterator[Finding]:
         value, revision = look.result
         wrote = write.value if write.f == "write" else write.value[1]
         if revision < write.revision or (revision == write.revision and value != wrote):
-            text = f"{look.key!r} on {look.member} is {value!r} of {revision}, and {wrote!r} was"
-            text += f" acknowledged at {write.revision}"
+            text = f"{look.key!r} ended as {value!r} (revision {revision}), although {wrote!r} was"
+            text += f" acknowledged at revision {write.revision}"
             yield Finding("acknowledged write lost", text, [write, look])
 
 
@@ -75,7 +75,7 @@ def _elements(writes: Sequence[Op], looks: Sequence[Op]) -> Iterator[Finding]:
         for op in writes:
             for key, element in _added(op):
                 if key in there and element not in there[key]:
-                    text = f"{element!r} is not in {key!r} on {look.member}"
+                    text = f"{element!r} was added to {key or 'the set'} and is missing at the end"
                     yield Finding("acknowledged write lost", text, [op, look])
 
 

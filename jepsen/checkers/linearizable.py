@@ -356,8 +356,10 @@ def _finding(key: str, ops: Sequence[Op], end: int, shrinker: _Shrinker) -> Find
     """Report the few operations around the failure, none of which can be left out."""
     few = [op for op in ops if op.start <= end]
     few = shrinker.shrink(few if shrinker.impossible(few) else list(ops))
-    text = f"no order of the operations on {key!r} explains the answer of the last one"
-    return Finding("not linearizable", text, sorted(few, key=lambda op: op.start))
+    wrong = shrinker.unexplained(few)
+    few.sort(key=lambda op: (op is wrong, op.start))
+    text = f"no order of the operations on {key!r} explains all their answers"
+    return Finding("not linearizable", text, few, cycle=wrong is None)
 
 
 class _Shrinker:
@@ -376,6 +378,17 @@ class _Shrinker:
             return False
         finally:
             self._left -= granted - max(search.left, 0)
+
+    def unexplained(self, ops: Sequence[Op]) -> Op | None:
+        """Return the first operation whose answer no order explains, or None over budget."""
+        calls = _calls(ops, self._initial)
+        try:
+            stuck = _Search(SHRINK_BUDGET).run(calls, self._initial)
+        except _BudgetSpent:
+            return None
+        # An open write is stuck only because of the answer that settled it, which ends with it.
+        ends = [] if stuck is None else [calls[stuck].end]
+        return next((op for op in ops if op.outcome is Outcome.OK and op.end in ends), None)
 
     def shrink(self, kept: list[Op]) -> list[Op]:
         """Remove operations while the rest stays impossible, starting with large groups."""

@@ -161,8 +161,8 @@ def real_time(ops: Iterable[Op], writes: Callable[[Op], bool]) -> list[Finding]:
                 newest = ended
         if newest is not None and op.revision < newest.revision + writes(op):
             text = (
-                f"it was answered at revision {op.revision}, and began after an answer at"
-                f" {newest.revision}"
+                f"an operation was answered at revision {op.revision}, although it began after an"
+                f" answer at revision {newest.revision}"
             )
             findings.append(Finding("against real time", text, [newest, op]))
         heapq.heappush(running, (op.end, number, op))

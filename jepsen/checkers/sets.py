@@ -52,16 +52,20 @@ def check_set(ops: Iterable[Op]) -> Verdict:
             if end >= read.start:
                 break
             if element not in found:
-                findings.append(Finding("lost write", f"{element!r} is missing", [op, read]))
+                text = f"a read lacks the added element {element!r}"
+                findings.append(Finding("lost write", text, [op, read]))
         for element, by in shown.items():
             if element not in found:
-                findings.append(Finding("lost write", f"{element!r} is gone again", [by, read]))
+                text = f"a read lacks {element!r}, which an earlier one had"
+                findings.append(Finding("lost write", text, [by, read]))
         for element in found:
             added = adds.get(element)
             if added is None:
-                findings.append(Finding("value out of nowhere", f"{element!r}", [read]))
+                text = f"nobody added {element!r}"
+                findings.append(Finding("value out of nowhere", text, [read]))
             elif added.outcome is Outcome.FAIL:
-                findings.append(Finding("failed write is there", f"{element!r}", [added, read]))
+                text = f"adding {element!r} was refused"
+                findings.append(Finding("failed write is there", text, [added, read]))
     if not findings:
         findings += _out_of_order(reads, adds)
     return findings.verdict(SET, len(judged))
