@@ -6,17 +6,26 @@ same, and events between them. Descriptors 3 and 4 of the browser are its two en
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import select
+import shutil
 import subprocess
 from pathlib import Path
 from typing import Any
 
+CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
 TIME_LIMIT_S = 60
 FLAGS = (
     "--headless",
-    "--no-sandbox",  # it refuses to start as root with one
+    *(["--no-sandbox"] if os.geteuid() == 0 else []),  # it refuses to start as root with one
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--disable-quic",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
     "--disable-gpu",
     "--disable-dev-shm-usage",
     "--ignore-certificate-errors",
@@ -68,6 +77,19 @@ class Browser:
         )
         assert "exceptionDetails" not in answer, answer["exceptionDetails"]
         return answer["result"].get("value")
+
+    def emulate(self, width: int, *, dark: bool = False) -> None:
+        """Show the open page on a screen of this many pixels; a narrow one is a phone."""
+        screen = {"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": width < 600}
+        self._call("Emulation.setDeviceMetricsOverride", **screen)
+        scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
+        self._call("Emulation.setEmulatedMedia", features=[scheme])
+
+    def screenshot(self, path: Path, height: int, top: int = 0) -> None:
+        """Save `height` pixels of the page as PNG."""
+        clip = {"x": 0, "y": top, "width": self.run("innerWidth"), "height": height, "scale": 1}
+        answer = self._call("Page.captureScreenshot", clip=clip, captureBeyondViewport=True)
+        path.write_bytes(base64.b64decode(answer["data"]))
 
     def _attach(self) -> None:
         pages = self._call("Target.getTargets")["targetInfos"]
