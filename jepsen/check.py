@@ -52,7 +52,7 @@ def _judge(records: list[Record], file: Path, report: Path | None) -> int:
         print(f"left out: operations of unknown workloads: {', '.join(unknown)}")
     workloads = [kind(recorder, Random(0)) for name, kind in WORKLOADS.items() if name in there]
     verdicts = judge(records, workloads)
-    sys.stdout.write(summary(verdicts))
+    sys.stdout.write(summary(verdicts, records))
     if report is not None:
         page = html.render(
             records,

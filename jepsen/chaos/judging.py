@@ -10,6 +10,8 @@ from collections.abc import Sequence
 
 from jepsen.checkers import durability, monotonic
 from jepsen.history import Fault, Op, Outcome, Record
+from jepsen.report import headline
+from jepsen.report.words import printable
 from jepsen.verdict import Validity, Verdict, worst
 from jepsen.workloads import Workload
 
@@ -40,7 +42,7 @@ def worth(records: Sequence[Record], workloads: Sequence[Workload]) -> Verdict:
     harmless = sorted({fault.name for fault in faults if not hit[fault.name]})
     note = "; ".join(
         [f"too few operations succeeded: {', '.join(lazy)}"] * bool(lazy)
-        + [f"without any effect: {', '.join(harmless)}"] * bool(harmless)
+        + [f"faults without any effect: {', '.join(harmless)}"] * bool(harmless)
     )
     # A whole run is not worthless because one of many kinds occurred once and missed.
     sure = {fault.name for fault in faults if came[fault.name] > 1 and not fault.may_miss}
@@ -49,13 +51,19 @@ def worth(records: Sequence[Record], workloads: Sequence[Workload]) -> Verdict:
     return Verdict("worth", validity, sum(done.values()), note=note)
 
 
-def summary(verdicts: Sequence[Verdict]) -> str:
-    """Return verdicts as text. The overall verdict is on the last line."""
-    lines = [""]
+def summary(verdicts: Sequence[Verdict], records: Sequence[Record] | None = None) -> str:
+    """Return verdicts as text, then the report's first sentence. The overall verdict is on the last
+    line. With `records`, the sentence of a valid run says what was tried."""
+    lines, groups = [""], headline.fold(verdicts)
     for verdict in verdicts:
         note = f"  ({verdict.told})" if verdict.told else ""
         checked = verdict.checked or "-"
         lines.append(f"{verdict.checker:14} {verdict.validity:8} {checked:>8} checked{note}")
-        lines += [f"    {finding.kind}: {finding.text}" for finding in verdict.findings]
-    lines.append(f"\n{worst(verdicts).upper()}")
-    return "\n".join(lines) + "\n"
+        for group in groups:
+            if group.checker == verdict.checker and group.findings[0] in verdict.findings:
+                first, *others = group.findings
+                more = f" (and {len(others)} similar)" if others else ""
+                lines.append(f"    {headline.explain(first)}{more}")
+                lines += [f"        {line}" for line in first.text.splitlines()[1:]]
+    lines += ["", headline.sentence(verdicts, records), worst(verdicts).upper()]
+    return printable("\n".join(lines)) + "\n"

@@ -12,31 +12,23 @@ from typing import Final
 
 from jepsen.chaos import judging
 from jepsen.chaos.invocation import REPORT, Invocation
+from jepsen.chaos.progress import Progress
 from jepsen.chaos.runner import HISTORY, Plan, Result, run
-from jepsen.mutants.registry import Mutant, mutants
-from jepsen.report import html
-from jepsen.verdict import Validity
+from jepsen.mutants.registry import Chaos, Mutant, mutants
+from jepsen.report import glossary, html
+from jepsen.verdict import Validity, Verdict
 from kvstore.testing import unshare
 from kvstore.version import own_version
 
 TERMS: Final = """\
 the summary has one line for each check:
-  valid     everything observed agrees with the promises
-  invalid   a promise was broken; the findings follow, and the report has their operations
+  valid     everything observed agrees with the guarantees
+  invalid   a guarantee was broken; the findings follow, and the report has their operations
   unknown   too few operations, or the check ran out of budget; this does not mean valid
   checked   number of operations (or members, snapshots) that the check has judged
 
-checks of every run:
-  recovery    every member served again after all faults were healed
-  hashes      members at the same revision have the same contents
-  logs        no member crashed or ended by itself
-  faults      checks made by faults themselves: restored snapshots, damaged members
-  worth       enough operations succeeded, and the faults had an effect
-  monotonic   revisions never went back
-  durability  every acknowledged write is on every member at the end
-each workload adds a check of its own name; register adds two: linearizable (searches for an
-order) and revisions (checks the order that the cluster claims)
-"""
+a check passes if:
+""" + "".join(f"  {name:14}{meaning}\n" for name, meaning in glossary.CHECKS.items())
 
 
 def execute(invocation: Invocation) -> Validity:
@@ -62,36 +54,38 @@ def execute(invocation: Invocation) -> Validity:
     )
     if plan.network == "namespaces":
         unshare.enter()
+    command, report = invocation.repeat(), directory / REPORT
     try:
-        print(f"seed {plan.seed}, in {directory}", flush=True)
-        result = run(plan, say=lambda line: print(line, flush=True))
+        with Progress(sys.stdout) as progress:
+            progress.say(f"seed {plan.seed}, in {directory}")
+            result = run(plan, progress=progress)
+            progress.phase("writing the report")
+            html.write(report, page(result, command))
     except KeyboardInterrupt:
         written = directory / HISTORY
         how = f"history so far: {written}" if written.exists() else "clients had done nothing yet"
         raise KeyboardInterrupt(how) from None
     sys.stdout.write(summary(result))
     if options.mutant:
-        print(f"mutant {options.mutant}: {_found(result, mutants()[options.mutant])}")
-    command, report = invocation.repeat(), directory / REPORT
-    html.write(report, page(result, command))
+        outcome = mutant_outcome(result.verdicts, mutants()[options.mutant])
+        print(f"mutant {options.mutant}: {outcome}")
     print(f"report: {report}")
     print(f"repeat: {command}")
     print(f"judge again: python -m jepsen check {shlex.quote(str(directory))}")
     return result.validity
 
 
-def _found(result: Result, mutant: Mutant) -> str:
-    """Say whether the run found the mutant's fault."""
-    said = {
-        f"{verdict.checker}: {finding.kind}"
-        for verdict in result.verdicts
-        for finding in verdict.findings
-        if verdict.validity is Validity.INVALID
-    }
-    if said & set(mutant.told_by):
-        return "found"
-    other = f" (only: {', '.join(sorted(said))})" if said else ""
-    return f"NOT found{other}; jepsen/results/README.md says what finds it"
+def mutant_outcome(verdicts: Sequence[Verdict], mutant: Mutant) -> str:
+    """Say whether a run exposed the mutant. Any invalid run did."""
+    invalid = [verdict for verdict in verdicts if verdict.validity is Validity.INVALID]
+    if not invalid:
+        return "NOT found; jepsen/results/README.md says what finds it"
+    found = f"found by {', '.join(dict.fromkeys(verdict.checker for verdict in invalid))}"
+    kinds = {f"{v.checker}: {finding.kind}" for v in invalid for finding in v.findings}
+    # Other mutants list findings of the simulation or of power cuts, which chaos never reports.
+    if isinstance(mutant.hunt, Chaos) and kinds.isdisjoint(mutant.told_by):
+        return f"{found}, but not by its usual findings ({', '.join(mutant.told_by)})"
+    return found
 
 
 def page(result: Result, command: str) -> str:
@@ -131,4 +125,4 @@ def _version(program: Sequence[str]) -> str:
 
 def summary(result: Result) -> str:
     """Return the verdicts as text."""
-    return judging.summary(result.verdicts)
+    return judging.summary(result.verdicts, result.records)

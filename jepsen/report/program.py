@@ -2,13 +2,130 @@
 
 from __future__ import annotations
 
-from html import escape
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final
 
-from jepsen.report.program_run import ProgramRun
-from jepsen.report.words import printable
+from jepsen.report import page, svg
+from jepsen.report.page import text
+from jepsen.report.program_log import STREAMS, Log, style_of
+from jepsen.report.program_run import Process, ProgramRun, Shrunk
+from jepsen.report.series import NS_PER_S
+from jepsen.report.timeline import Timeline, caption, lane
+from jepsen.report.words import count
+
+BARS: Final = 200
+"""Intervals on the timeline."""
+MAX_LANES: Final = 24
+"""Processes on the timeline. Those that failed come first if there are more."""
+CALLS_HEIGHT: Final = 26
+STREAM_ROWS: Final = 3
+_KEY: Final = {
+    "ok": "calls that succeeded",
+    "failed": "failed",
+    "fault": "hit by a fault",
+    "plain": "output",
+}
 
 
 def render(run: ProgramRun) -> str:
-    """Return the page."""
-    text = escape(printable(f"{run.sentence}\n{run.repeat}"))
-    return f"<!doctype html><meta charset=utf-8><pre>{text}</pre>"
+    """Return the page. Its size does not grow with the number of calls and lines."""
+    log = Log(run)
+    sections = {
+        "Timeline": _timeline(run, None if log.failure is None else log.failure.time),
+        "Before the first failure": log.before_failure(),
+        "Log": log.whole(),
+        "Fewest faults that fail": _shrunk(run.shrunk) if run.shrunk else "",
+        "Repeat this run": page.command(run.repeat),
+        "Faults": page.faults(run.faults, run.left_out),
+        "Facts": page.facts({"program": run.program, **run.facts}),
+    }
+    notes = [f"<p>{text(note)}</p>" for note in run.notes]
+    parts = [*notes, f'<p class="dim">{_totals(run)}</p>', *page.sections(sections)]
+    return page.document(f"Chaos: {run.program}", run.validity, run.sentence, parts)
+
+
+def _totals(run: ProgramRun) -> str:
+    hits = [fault.name for fault in run.faults if fault.effect]
+    faults = f"{count(len(hits), 'fault')} of {count(len(set(hits)), 'kind')}"
+    faults = faults if hits else "No fault took effect"
+    if missed := len(run.faults) - len(hits):
+        faults += f"; {missed} had nothing to hit"
+    styles = Counter(style_of(call) for process in run.processes for call in process.calls)
+    calls = "No calls were recorded"
+    if styles:
+        calls = f"{count(styles.total(), 'call')}: {styles['ok']:,} succeeded,"
+        calls += f" {styles['fault']:,} hit by a fault, {styles['failed']:,} failed otherwise"
+    lines = count(sum(len(process.output) for process in run.processes), "line")
+    return f"{faults}. {calls}. {lines} of output."
+
+
+def _timeline(run: ProgramRun, failure: int | None) -> str:
+    axis = Timeline(0, max(_times(run)))
+    processes = list(run.processes)
+    if omitted := processes[MAX_LANES:]:
+        processes.sort(key=lambda process: not any(end.failed for end in process.exits))
+    lanes = [caption("Program", _KEY | ({} if failure is None else {"wrong": "failure"}))]
+    drawn = ("".join(_lanes(process, axis)) for process in processes[:MAX_LANES])
+    lanes += [f'<div class="process">{own}</div>' for own in drawn]
+    if omitted:
+        lanes.append(caption(f"{count(len(omitted), 'process', 'processes')} not drawn", {}))
+    return axis.draw(lanes, run.faults, run.samples, healing=run.healing, wrong=failure)
+
+
+def _times(run: ProgramRun) -> Iterator[int]:
+    yield from (NS_PER_S, run.healing or 0)
+    yield from (max(fault.start, fault.end) for fault in run.faults)
+    yield from (sample.time for sample in run.samples)
+    for process in run.processes:
+        yield from (max(call.start, call.end) for call in process.calls)
+        yield from (line.time for line in process.output)
+        yield from (end.time for end in process.exits)
+
+
+def _lanes(process: Process, axis: Timeline) -> Iterator[str]:
+    def interval(time: int) -> int:
+        return min(BARS - 1, int(axis.share(time) * BARS))
+
+    calls = {style: [0] * BARS for style in ("ok", "failed", "fault")}
+    streams: dict[str, list[tuple[float, float, float]]] = {style: [] for style in calls}
+    row = 0
+    for call in process.calls:
+        if call.method in STREAMS:
+            left, right = interval(call.start) / BARS, (interval(call.end) + 1) / BARS
+            streams[style_of(call)].append((left, right, 4 + 4 * row))
+            row = (row + 1) % STREAM_ROWS
+        else:
+            calls[style_of(call)][interval(call.start)] += 1
+    name, most = (
+        f"<b>{text(process.name, 40)}</b>",
+        max(map(sum, zip(*calls.values(), strict=True))),
+    )
+    if most:
+        plot = svg.columns(calls, most, CALLS_HEIGHT, least=8)
+        yield lane(f"{name} calls", svg.drawing("calls", CALLS_HEIGHT, plot))
+        name = ""
+    if any(streams.values()):
+        paths = (svg.lines(f"lines {style}", spans) for style, spans in streams.items())
+        yield lane(f"{name} streams", svg.drawing("streams", 17, *paths))
+        name = ""
+    printed = {interval(line.time) for line in process.output}
+    ticks = svg.columns({"plain": [n in printed for n in range(BARS)]}, 2, 17, least=0)
+    exits = {(end.failed, interval(end.time)): end for end in reversed(process.exits)}
+    marks = [
+        axis.bar(
+            "wrong" if end.failed else "exit", end.time, end.time, f"{process.name} {end.text}"
+        )
+        for _, end in sorted(exits.items())
+    ]
+    yield lane(f"{name} output", svg.drawing("output", 17, ticks) + "".join(marks))
+
+
+def _shrunk(shrunk: Shrunk) -> str:
+    how_often = f"{shrunk.failures} of {count(shrunk.runs, 'run')}"
+    items = "".join(f"<li>{text(fault)}" for fault in shrunk.faults)
+    which = f"With only {count(len(shrunk.faults), 'fault')}" if items else "Without any fault"
+    listed = f"<ol>{items}</ol>" if items else ""
+    return (
+        f"<p>{which}, the program failed in {how_often}.</p>{listed}{page.command(shrunk.command)}"
+    )

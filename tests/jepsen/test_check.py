@@ -45,7 +45,7 @@ def test_it_prints_the_summary_of_the_run(
     recorder = Recorder()
     recorder.records = list(history.read(path))
     verdicts = judge(recorder.records, [WORKLOADS["register"](recorder, Random(0))])
-    assert summary(verdicts) in printed
+    assert summary(verdicts, records) in printed
     assert {v.checker for v in verdicts} == {
         *("worth", "monotonic", "durability", "linearizable", "revisions"),
     }

@@ -8,14 +8,19 @@ from random import Random
 
 import pytest
 
+from jepsen.chaos.faults import FAULTS
+from jepsen.chaos.judging import judge
+from jepsen.chaos.recorder import Recorder
 from jepsen.history import Fault, Op, Outcome, Record, Sample
-from jepsen.report import html
+from jepsen.report import counter_example, glossary, html
 from jepsen.report.series import intervals, reigns
 from jepsen.verdict import Finding, Validity, Verdict
+from jepsen.workloads import WORKLOADS
+from tests.jepsen.reports import register, server_page, stale_read
 from tests.jepsen.served import serve_registers
 
 VOID = {"meta", "br"}
-OPTIONAL = {"p", "li", "td", "th", "tr", "html", "meta", "br", "ul", "title", "span"}
+OPTIONAL = {"p", "li", "td", "th", "tr", "html", "meta", "br", "hr", "ul", "title", "span"}
 
 
 class Tags(HTMLParser):
@@ -64,7 +69,12 @@ def test_the_verdict_comes_first_and_the_rest_is_there(validity: Validity) -> No
     tags.feed(page)
     assert tags.open == []
     body = page[page.index("</style>") :]
-    assert body.index(f'class="verdict {validity}"') < body.index("<h2>")
+    assert (
+        body.index(f'class="verdict {validity}"')
+        < body.index("<h2")
+        < body.index("<svg")
+        < body.index("<table")
+    )
     for text in ("kvstore chaos --seed 7", "wall-clock: no libfaketime", "1 &amp; 2", "leads term"):
         assert text in page
 
@@ -78,15 +88,16 @@ def test_each_workload_has_its_result_with_its_own_verdict() -> None:
         Verdict("set", Validity.VALID),
     ]
     page = html.render(ops, verdicts, title="A run", command="-", facts={})
-    table = page[page.index("<h2>Workloads") : page.index("<h2>Faults")]
-    found = re.findall(r'<tr><td>(\w+)<td><span class="badge (\w+)"', table)
+    table = page[page.index('<h2 id="workloads"') :]
+    found = re.findall(r'>(\w+)</td><td[^>]*><span class="badge (\w+)"', table)
     assert found == [("register", "unknown"), ("set", "valid")]
 
 
 def test_nothing_is_loaded_from_anywhere() -> None:
     tags = Tags()
     tags.feed(made(Validity.VALID))
-    assert not [a for a in tags.attributes if a[0] in ("src", "href", "srcset")]
+    links = [value for name, value in tags.attributes if name in ("src", "href", "srcset")]
+    assert set(links) == {f"#{value}" for name, value in tags.attributes if name == "id"}
     assert not re.search(r"url\(|@import|<script", made(Validity.VALID))
 
 
@@ -128,4 +139,42 @@ def test_errors_that_differ_by_a_port_count_together_and_are_whole() -> None:
         op.error = f"UNAVAILABLE: failed to connect to all addresses; last error: {address}: {end}"
     verdicts = [Verdict("revisions", Validity.VALID, 30)]
     page = html.render(ops, verdicts, title="A run", command="x", facts={})
-    assert f"10 × UNAVAILABLE: ipv4:127.0.0.1:*: {end}" in page
+    assert (
+        ">10</td><td class='prose'>The client could not connect to the member"
+        f"<small>UNAVAILABLE: ipv4:127.0.0.1:*: {end}</small>"
+    ) in page
+
+
+def test_rare_kinds_of_errors_share_one_row() -> None:
+    ops = serve_registers(Random(1), 30)
+    for number, op in enumerate(ops[: html.MAX_ERRORS + 2]):
+        op.error = f"odd error {number}"
+    page = html.render(ops, [], title="A run", command="x", facts={})
+    assert page.count("odd error") == html.MAX_ERRORS
+    assert "2 other kinds" in page
+
+
+def test_every_check_is_explained() -> None:
+    workloads = [kind(Recorder(), Random(0)) for kind in WORKLOADS.values()]
+    assert {verdict.checker for verdict in judge([], workloads)} <= set(glossary.CHECKS)
+
+
+def test_the_page_names_faults_and_healing_and_says_unknown() -> None:
+    page = server_page(valid=True)
+    for name in (*FAULTS, "healing"):
+        assert f'<div class="name">{name}</div>' in page
+    assert "unknown outcome" in page
+    assert not re.search(r"\binfo\b", page)
+
+
+def test_a_long_counter_example_keeps_its_wrong_answer() -> None:
+    ops = [register("write", 1000 + n, n, n) for n in range(counter_example.MAX_OPS + 3)]
+    ops.append(register("read", None, 0, 1, [712, 1]))
+    drawn = counter_example.draw(Finding("stale read", "text", ops))
+    assert "4 earlier operations omitted" in drawn
+    assert drawn.count("wrong answer") == 1
+    assert '<b>712</b> <span class="badge invalid">wrong answer' in drawn
+
+
+def test_a_cycle_blames_no_single_operation() -> None:
+    assert "wrong" not in counter_example.draw(Finding("G2", "text", stale_read(), cycle=True))

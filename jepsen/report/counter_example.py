@@ -1,0 +1,75 @@
+"""Draw the operations of a finding. Each has its own row, so labels cannot overlap."""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final
+
+from jepsen.checkers.durability import LAST_LOOK
+from jepsen.history import Op, Outcome
+from jepsen.report.page import text
+from jepsen.report.series import NS_PER_S
+from jepsen.report.timeline import Timeline
+from jepsen.report.words import count, duration
+from jepsen.verdict import Finding
+
+MAX_OPS: Final = 40
+"""Operations shown for a finding: the last ones, which include the wrong answer."""
+MAX_VALUE: Final = 120
+STYLES: Final = {Outcome.OK: "ok", Outcome.FAIL: "failed", Outcome.INFO: "unknown"}
+
+
+def draw(finding: Finding) -> str:
+    """Return the checker's own words, and the operations as bars on a time axis of their own."""
+    words = f'<p class="dim">{text(finding.kind)}: {text(finding.text)}</p>'
+    ops = sorted(finding.ops[-MAX_OPS:], key=lambda op: op.start)
+    if not ops:
+        return f"<pre>{text(finding.text)}</pre>"
+    axis = Timeline(ops[0].start, max(op.end for op in ops))
+    rows = "".join(_row(op, axis, wrong=op is finding.wrong) for op in ops)
+    omitted = len(finding.ops) - len(ops)
+    note = f"{count(omitted, 'earlier operation')} omitted" if omitted else ""
+    ends = (
+        f'<div class="op ends dim"><div>{note}</div><div class="track">'
+        f"<span>{axis.start / NS_PER_S:.3f} s</span>"
+        f"<span>{duration(axis.end - axis.start)} later</span></div></div>"
+    )
+    return f'<div class="example" aria-label="counter-example">{rows}{ends}</div>{words}'
+
+
+def _row(op: Op, axis: Timeline, *, wrong: bool) -> str:
+    style = "wrong" if wrong else STYLES[op.outcome]
+    who = "final read" if op.client == LAST_LOOK else f"client {op.client}"
+    where = [f"{who} on {op.member}" if op.member else who, f"took {duration(op.end - op.start)}"]
+    where += [f"revision {op.revision}"] if op.revision else []
+    mark = ' <span class="badge invalid">wrong answer</span>' if wrong else ""
+    label = f"{text(_request(op))} → <b>{text(_answer(op))}</b>{mark}"
+    bar = axis.bar(style, op.start, op.end, f"{op.start / NS_PER_S:.6f}-{op.end / NS_PER_S:.6f} s")
+    return (
+        f'<div class="op {style}"><div>{label}<small>{text(", ".join(where))}</small></div>'
+        f'<div class="track">{bar}</div></div>'
+    )
+
+
+def _request(op: Op) -> str:
+    if op.workload == "register" and op.f == "cas":
+        return f"change {op.key} from {_value(op.value[0])} to {_value(op.value[1])}"
+    value = "" if op.value is None else f"{'= ' * (op.f in ('write', 'put'))}{_value(op.value)}"
+    return " ".join(filter(None, (op.f, op.key or f"({op.workload})", value)))
+
+
+def _answer(op: Op) -> str:
+    if op.outcome is not Outcome.OK:
+        answer = STYLES[op.outcome] + (f" ({op.error})" if op.error else "")
+        return answer if op.result is None else f"{_value(op.result)}, then {answer}"
+    if op.workload == "register" and op.f == "read" and isinstance(op.result, list):
+        return "no value" if op.result[0] is None else _value(op.result[0])
+    if op.f == "cas":
+        return "acknowledged" if op.result else "compare failed"
+    return "acknowledged" if op.result is None else _value(op.result)
+
+
+def _value(value: Any) -> str:
+    whole = json.dumps(value, ensure_ascii=False, default=repr)
+    half = MAX_VALUE // 2
+    return whole if len(whole) <= MAX_VALUE else f"{whole[:half]} … {whole[-half:]}"

@@ -1,0 +1,74 @@
+"""Explain checks, faults and errors to a reader who has never seen them."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from jepsen.chaos.faults import ALL_FAULTS
+from jepsen.history import Fault
+
+CHECKS: Final = {
+    "recovery": "every member served again after the faults were healed",
+    "clients": "every client got its last answer after the faults were healed",
+    "hashes": "members at the same revision hold the same data",
+    "logs": "no member crashed or ended by itself",
+    "faults": "snapshots restored correctly, and damaged members served no bad data",
+    "worth": "the run proved something: enough operations succeeded, and the faults hit",
+    "monotonic": "the revision in the answers never went back",
+    "durability": "every acknowledged write is on every member at the end",
+    "linearizable": "some order of the reads and writes of each key explains every answer",
+    "revisions": "the order that the cluster's revisions claim explains every answer",
+    "append": "transactions on several keys behaved as if they ran one at a time",
+    "set": "no element that was added to a set got lost or appeared twice",
+    "bank": "transfers between accounts were atomic, so the total never changed",
+    "watch": "watchers got every event once and in order",
+    "lease": "no lease ended early or came back",
+    "lock": "a client that had lost its lock could no longer write",
+    "kube": "guarded writes and list-and-watch caches worked as Kubernetes needs them",
+    "burst": "each put in a burst of large values was applied exactly once",
+    "expiry": "leases that nobody renewed expired on time",
+}
+"""Checker -> what holds if its verdict is valid."""
+
+_ERRORS: Final = (
+    (r"failed to connect|Connection refused", "The client could not connect to the member"),
+    (
+        r"Socket closed|Connection reset|Stream removed|Broken pipe|GOAWAY|RST_STREAM|stream ended"
+        r"|Cancelling all calls",
+        "The connection broke during the call",
+    ),
+    (r"no leader|leader changed|leader fail|proposal dropped", "The leader was missing or changed"),
+    (r"DEADLINE_EXCEEDED|timed out", "No answer came in time"),
+    (r"server stopped|member.* removed", "The member was stopping or had been removed"),
+    (r"too many requests", "The member was overloaded"),
+    (r"lease not found|lease ran out", "The lease had expired or was revoked"),
+    (r"compacted", "The requested revision had been compacted"),
+    (r"space exceeded", "The database was full"),
+    (r"another transaction came between", "Another client changed the keys first"),
+    (r"not enough money", "The account was too low for the transfer"),
+)
+_PREAMBLE: Final = "failed to connect to all addresses; last error: "
+_PORT: Final = re.compile(r"(\d\.\d+|\]|localhost):\d+")
+
+
+def error(message: str) -> str:
+    """Return what an error means; for an unfamiliar one, its own words."""
+    known = (meaning for pattern, meaning in _ERRORS if re.search(pattern, message))
+    return next(known, bare(message))
+
+
+def bare(message: str) -> str:
+    """Strip gRPC's preamble and port numbers, so that equal errors compare equal."""
+    return _PORT.sub(r"\1:*", message.replace(_PREAMBLE, ""))
+
+
+def fault(name: str) -> str:
+    """Return what a kind of fault does, or "" for an unfamiliar one."""
+    return (ALL_FAULTS[name].__doc__ or "").partition("\n")[0] if name in ALL_FAULTS else ""
+
+
+def aim(injected: Fault) -> str:
+    """Return a fault's targets and details, and whether it missed."""
+    missed = "" if injected.effect else "(hit nothing)"
+    return " ".join(filter(None, [", ".join(injected.targets), injected.detail, missed]))

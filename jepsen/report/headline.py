@@ -1,0 +1,124 @@
+"""Say the result of a run in one sentence, and fold similar findings. For page and terminal."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from jepsen.chaos.faults import FAULTS
+from jepsen.history import Fault, Op, Outcome, Record
+from jepsen.report.words import count, duration, printable
+from jepsen.verdict import Finding, Validity, Verdict, worst
+
+MAX_SENTENCE: Final = 300
+_CLEAREST: Final = ("durability", "linearizable", "revisions", "logs", "set", "lease", "recovery")
+"""Checkers whose findings need the least explanation, best first."""
+
+
+@dataclass(frozen=True, slots=True)
+class Similar:
+    """The findings of one checker and kind, the clearest first."""
+
+    checker: str
+    kind: str
+    findings: Sequence[Finding]
+
+
+def fold(verdicts: Sequence[Verdict]) -> list[Similar]:
+    """Group the findings. The first group begins with the best counter-example."""
+    pairs = [(verdict, finding) for verdict in verdicts for finding in verdict.findings]
+    groups: dict[tuple[str, str], list[Finding]] = {}
+    for verdict, finding in sorted(pairs, key=lambda pair: _rank(*pair)):
+        groups.setdefault((verdict.checker, finding.kind), []).append(finding)
+    return [Similar(checker, kind, found) for (checker, kind), found in groups.items()]
+
+
+def _rank(verdict: Verdict, finding: Finding) -> tuple[bool, bool, int, int, int]:
+    stale = _stale_read(finding)
+    return (
+        verdict.validity is not Validity.INVALID,
+        stale is None,
+        (*_CLEAREST, verdict.checker).index(verdict.checker),
+        -stale.late_ns if stale else 0,
+        len(finding.ops),
+    )
+
+
+def sentence(verdicts: Sequence[Verdict], records: Sequence[Record] | None = None) -> str:
+    """Return what was tried, what went wrong, or why the run proves nothing."""
+    validity = worst(verdicts)
+    if validity is Validity.VALID:
+        during = "" if records is None else f" in {tried(records)}"
+        return f"Valid: every check passed{during}."
+    if validity is Validity.UNKNOWN:
+        open_ = [verdict for verdict in verdicts if verdict.validity is Validity.UNKNOWN]
+        why = "; ".join(v.note or f"the check {v.checker} could not decide" for v in open_[:2])
+        why = printable(why, MAX_SENTENCE) or "nothing was checked"
+        return f"Unknown: no check failed, but the run is not conclusive ({why})."
+    if groups := fold(verdicts):
+        return f"Invalid: {explain(groups[0].findings[0])}."
+    failed = ", ".join(v.checker for v in verdicts if v.validity is Validity.INVALID)
+    return f"Invalid: these checks failed: {failed}."
+
+
+def tried(records: Sequence[Record]) -> str:
+    """Return "3,200 operations under 14 faults of 9 kinds, out of 37". Misses do not count."""
+    operations = count(sum(isinstance(record, Op) for record in records), "operation")
+    names = [record.name for record in records if isinstance(record, Fault) and record.effect]
+    if not names:
+        return f"{operations} without any fault"
+    used, known = len(set(names)), len({*FAULTS, *names})
+    kinds = f"all {known} kinds" if used == known else f"{count(used, 'kind')}, out of {known}"
+    return f"{operations} under {count(len(names), 'fault')} of {kinds}"
+
+
+def explain(finding: Finding) -> str:
+    """Return a finding as a clause on one line."""
+    first_line = finding.text.partition("\n")[0].rstrip(".:")
+    if stale := _stale_read(finding):
+        clause = stale.clause
+    elif finding.cycle:
+        clause = f"{first_line} ({finding.kind})"
+    else:
+        where = f" on {finding.wrong.member}" if finding.wrong and finding.wrong.member else ""
+        clause = f"{finding.kind}{where}: {first_line}"
+    return printable(clause, MAX_SENTENCE)
+
+
+class _StaleRead(NamedTuple):
+    clause: str
+    late_ns: int
+
+
+def _stale_read(finding: Finding) -> _StaleRead | None:
+    """Recognize a read of a register that missed what an earlier answer showed."""
+    read = finding.wrong
+    if read is None or read.f != "read" or not (got := _state(read)):
+        return None
+    newer = [
+        (op, state[0])
+        for op in finding.ops
+        if op.key == read.key and op.end < read.start and (state := _state(op))
+        if state[1] > got[1] and state[0] != got[0]
+    ]
+    if not newer:
+        return None
+    op, value = min(newer, key=lambda pair: pair[0].end)
+    returned = "found no value" if got[0] is None else f"returned the old value {got[0]}"
+    known = f"{value} was acknowledged"
+    if op.f == "read":
+        known = f"a read on {op.member} had returned {value}"
+    late = read.start - op.end
+    return _StaleRead(f"a read on {read.member} {returned}, {duration(late)} after {known}", late)
+
+
+def _state(op: Op) -> tuple[Any, int] | None:
+    """Return the value and mod_revision of a register, if the operation shows them."""
+    if op.workload != "register" or op.outcome is not Outcome.OK:
+        return None
+    if op.f == "read":
+        return (op.result[0], op.result[1]) if isinstance(op.result, list) else None
+    if op.f == "cas":
+        return (op.value[1], op.revision) if op.result else None
+    return op.value, op.revision

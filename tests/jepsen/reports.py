@@ -1,0 +1,103 @@
+"""Runs to report on, for the tests of the pages as text and in a browser."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from random import Random
+
+from jepsen.chaos.faults import FAULTS
+from jepsen.checkers import linearizable, revisions
+from jepsen.history import Fault, Op, Outcome, Record, Sample
+from jepsen.report import html
+from jepsen.report.program_run import Call, Exit, Line, Process, ProgramRun, Shrunk
+from jepsen.verdict import Finding, Validity, Verdict
+
+MS, S = 1_000_000, 1_000_000_000
+MARKUP = "</code></pre></title>\"'><img id=injected src=x onerror=alert(1)><script>x=1</script>"
+HOSTILE = f"{MARKUP}\x1b[2J\x00\u202e\udcff{'W' * 300}"
+
+
+def register(f: str, value: object, start_ms: int, revision: int, result: object = None) -> Op:
+    """Return a successful operation of 1 ms. Writes go to m0, reads to m2."""
+    member, start = "m2" if f == "read" else "m0", start_ms * MS
+    return Op(0, "register", f, "k", value, start, start + MS, Outcome.OK, result, revision, member)
+
+
+def stale_read() -> list[Op]:
+    return [
+        register("write", 712, 100, 2),
+        register("write", 744, 200, 3),
+        register("read", None, 210, 2, [712, 2]),
+    ]
+
+
+def samples(seconds: int) -> list[Sample]:
+    """Return samples of a cluster whose leader changes every 7 s."""
+    return [
+        Sample(n * S, {f"m{n // 7 % 3}": {"leader": "a", "id": "a", "term": 2 + n // 7}})
+        for n in range(seconds)
+    ]
+
+
+def server_page(*, valid: bool, foreign: str = "text") -> str:
+    """Return the report of two minutes with every fault. `foreign` is in every free text."""
+    ops = stale_read()[: 2 if valid else 3]
+    verdicts = [linearizable.check(ops), revisions.check(ops)]
+    busy = [replace(register("put", n, n * 40, n), workload="watch") for n in range(3000)]
+    busy[::9] = [replace(op, outcome=Outcome.INFO, error=foreign) for op in busy[::9]]
+    if not valid:
+        crowd = [replace(op, key=foreign, result=[foreign], member=foreign) for op in busy[:50]]
+        verdicts.append(Verdict("watch", Validity.INVALID, 9, [Finding("lost", foreign, crowd)]))
+    faults = [
+        Fault(name, ["m1", "m2"], 3 * n * S, (3 * n + 2) * S, foreign, n % 9)
+        for n, name in enumerate(FAULTS)
+    ]
+    records: list[Record] = [*ops, *busy, *faults, *samples(120)]
+    other = {foreign: foreign}
+    return html.render(
+        records, verdicts, title=foreign, command=foreign, facts=other, left_out=other
+    )
+
+
+def program_run(
+    *, valid: bool, copies: int = 2, calls: int = 600, lines: int = 200, foreign: str = "text"
+) -> ProgramRun:
+    """Return a minute of `calls` and `lines` in all. If invalid, copy 1 fails at 42 s."""
+    random = Random(1)
+    names = ("kill", "lose-answer", "compact-watch", "partition", "expire-lease")
+    faults = [
+        Fault(names[n % 5], ["m1"], (2 + 5 * n) * S, (5 + 5 * n) * S, foreign, int(n != 2))
+        for n in range(10)
+    ]
+
+    def call(time: int) -> Call:
+        made = Call(time, time + 3 * MS, random.choice(("Put", "Range", "Txn")), foreign, "m0")
+        fault = next((f for f in faults if f.effect and f.start < time < f.end), None)
+        if fault is None or random.random() < 0.7:
+            return made
+        hit = fault.name if fault.name == "lose-answer" else ""
+        return replace(made, code="UNAVAILABLE", message=foreign, fault=hit)
+
+    def process(number: int) -> Process:
+        failed = not valid and number == 1
+        end = (42 if failed else 60) * S
+        own = [call(time) for time in range(0, end - S // 10, end * copies // calls)]
+        own.append(Call(S, end - MS, "Watch", b"jobs/\xff", "m2", "CANCELLED"))
+        output = [Line(t, f"line {t} {foreign}") for t in range(0, end, end * copies // lines)]
+        output.append(Line(end - 1, f"last words of copy {number}", stderr=True))
+        exit_ = Exit(end, f"exited with code {int(failed)}", failed)
+        return Process(f"copy {number}", own, output, [exit_])
+
+    return ProgramRun(
+        validity=Validity.VALID if valid else Validity.INVALID,
+        sentence=f"{'Valid' if valid else 'Invalid'}: {foreign}",
+        program=foreign,
+        repeat=f"kvstore chaos --seed=7 -- {foreign}",
+        processes=[process(number + 1) for number in range(copies)],
+        faults=faults,
+        samples=samples(60),
+        shrunk=None if valid else Shrunk([f"lose-answer {foreign}"], 2, 3, f"shrunk {foreign}"),
+        notes=[foreign],
+        facts={"seed": foreign},
+        left_out={"wall-clock": foreign},
+    )

@@ -1,0 +1,84 @@
+"""The first sentence says what was tried or what went wrong, in the terminal too."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from jepsen.chaos.faults import FAULTS
+from jepsen.chaos.judging import summary
+from jepsen.chaos.server_command import mutant_outcome
+from jepsen.checkers import linearizable, monotonic, revisions
+from jepsen.history import Fault, Outcome
+from jepsen.mutants.registry import Chaos, mutants
+from jepsen.report import headline
+from jepsen.verdict import Finding, Validity, Verdict
+from tests.jepsen.reports import MS, register, stale_read
+
+STALE = "Invalid: a read on m2 returned the old value 712, 9 ms after 744 was acknowledged."
+VALID = [Verdict("set", Validity.VALID, 5)]
+
+
+@pytest.mark.parametrize(
+    ("hits", "words"),
+    [
+        ([], "without any fault"),
+        (["kill"], f"under 1 fault of 1 kind, out of {len(FAULTS)}"),
+        (["kill", "pause", "kill"], f"under 3 faults of 2 kinds, out of {len(FAULTS)}"),
+        (list(FAULTS), f"under {len(FAULTS)} faults of all {len(FAULTS)} kinds"),
+    ],
+)
+def test_a_valid_run_counts_only_the_faults_that_hit(hits: list[str], words: str) -> None:
+    faults = [Fault("slow-disk", [], 0, 1), *(Fault(name, [], 0, 1, effect=1) for name in hits)]
+    printed = summary(VALID, [*stale_read(), *faults]).splitlines()
+    assert printed[-2:] == [f"Valid: every check passed in 3 operations {words}.", "VALID"]
+
+
+def test_an_invalid_run_gives_its_clearest_counter_example() -> None:
+    ops = stale_read()
+    obscure = Verdict("logs", Validity.INVALID, 1, [Finding("crash in the log", "m0: panic")])
+    verdicts = [obscure, monotonic.check(ops), linearizable.check(ops), revisions.check(ops)]
+    assert summary(verdicts).splitlines()[-2:] == [STALE, "INVALID"]
+    assert headline.sentence([obscure]) == "Invalid: crash in the log: m0: panic."
+
+
+def test_a_read_can_be_stale_against_another_read() -> None:
+    first, second, read = stale_read()
+    second = replace(second, end=900 * MS)
+    seen = replace(register("read", None, 205, 3, [744, 3]), member="m1")
+    (finding,) = linearizable.check([first, second, seen, read]).findings
+    assert finding.wrong is read
+    assert headline.explain(finding).endswith("712, 4 ms after a read on m1 had returned 744")
+
+
+def test_a_write_of_unknown_outcome_is_never_the_wrong_answer() -> None:
+    early = register("read", None, 10, 2, [712, 2])
+    write = replace(register("write", 712, 100, 0), outcome=Outcome.INFO)
+    (finding,) = linearizable.check([early, write]).findings
+    assert finding.wrong is early
+
+
+def test_an_unknown_run_says_why() -> None:
+    printed = summary([*VALID, Verdict("watch", Validity.UNKNOWN, note="nobody watched")])
+    assert printed.endswith("not conclusive (nobody watched).\nUNKNOWN\n")
+
+
+def test_similar_findings_are_folded_and_cannot_move_the_cursor() -> None:
+    findings = [Finding("lost write", f"\x1b[2J{n} is missing") for n in range(5)]
+    findings.append(Finding("duplicate element", "7 twice"))
+    printed = summary([Verdict("set", Validity.INVALID, 9, findings)]).splitlines()
+    assert [line for line in printed if line.startswith("    ")] == [
+        r"    lost write: \x1b[2J0 is missing (and 4 similar)",
+        "    duplicate element: 7 twice",
+    ]
+
+
+def test_an_invalid_run_has_found_any_mutant_and_a_valid_one_none() -> None:
+    verdicts = [*VALID, linearizable.check(stale_read())]
+    for mutant in mutants().values():
+        outcome = mutant_outcome(verdicts, mutant)
+        assert outcome.startswith("found by linearizable"), mutant.name
+        usual = "linearizable: not linearizable" in mutant.told_by
+        assert ("but not" in outcome) == (isinstance(mutant.hunt, Chaos) and not usual)
+        assert mutant_outcome(VALID, mutant).startswith("NOT found")
