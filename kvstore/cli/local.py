@@ -1,7 +1,7 @@
 """``kvstore local``: runs a cluster of real server processes on this machine until Ctrl-C.
 
 This module has the options, and decides on the members, their ports and their data directory.
-`kvstore.cli.local_cluster` runs them.
+`kvstore.cli.local_supervisor` runs them.
 
 Up to three members with the default base port use the client ports of etcd's own example: 2379,
 22379 and 32379. All other clusters use base, base + 10, base + 20 and so on. (The example continues
@@ -12,22 +12,28 @@ then.) A member's peer port is its client port plus 1.
 from __future__ import annotations
 
 import argparse
-import asyncio
+import contextlib
 import errno
+import fcntl
 import json
 import os
 import shutil
 import socket
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
 from kvstore.cli.certs import DEFAULT_HOSTS, MAX_YEARS, CertsError, Folder, make_certificates
-from kvstore.cli.local_cluster import LocalCluster, StartFailed
-from kvstore.cli.local_members import USER, LocalMember, Printer, scheme
+from kvstore.cli.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR, FaultServer
+from kvstore.cli.local_cluster import LocalCluster
+from kvstore.cli.local_layout import HOST, member_name
+from kvstore.cli.local_output import Printer
+from kvstore.cli.local_supervisor import StartFailed, Supervisor
+from kvstore.testing.security import ROOT
+from kvstore.testing.watchdog import WATCHDOG
 
 DEFAULT_SIZE: Final = 3
 MAX_SIZE: Final = 9
@@ -37,14 +43,10 @@ EXAMPLE_PORT_STEP: Final = 10_000
 EXAMPLE_MAX_SIZE: Final = 3
 PORT_STEP: Final = 10
 MAX_PORT: Final = 65_535
-DEFAULT_DATA_DIR: Final = Path(".kvstore", "local")
-DEFAULT_TLS_DIR: Final = Path(".kvstore", "tls")
-"""The default with ``--tls``: a cluster cannot change from one to the other."""
 SHAPE_FILE: Final = "local.json"
 """File in the data directory that records the options it was made with."""
 CERTS_DIR: Final = "certs"
 """Where in the data directory the certificates of ``--tls`` are."""
-HOST: Final = "127.0.0.1"
 
 
 class LocalError(Exception):
@@ -68,35 +70,11 @@ def client_ports(size: int, base_port: int) -> list[int]:
     return ports
 
 
-def plan_members(
-    size: int, base_port: int, data_dir: Path, certificates: Folder | None = None
-) -> list[LocalMember]:
-    """Return the members ``infra1`` ... with their ports and directories, without starting them."""
-    ports = client_ports(size, base_port)
-    names = [f"infra{i}" for i in range(1, size + 1)]
-    cluster = ",".join(
-        f"{name}={scheme(certificates)}://{HOST}:{port + 1}"
-        for name, port in zip(names, ports, strict=True)
-    )
-    return [
-        LocalMember(
-            name=name,
-            client_port=port,
-            peer_port=port + 1,
-            data_dir=data_dir / f"{name}.etcd",
-            log_path=data_dir / f"{name}.log",
-            initial_cluster=cluster,
-            certificates=certificates,
-        )
-        for name, port in zip(names, ports, strict=True)
-    ]
-
-
-def check_ports(members: Sequence[LocalMember]) -> None:
-    """Raise `LocalError` naming every port that is not available, and why."""
+def check_ports(ports: Sequence[int]) -> None:
+    """Raise `LocalError` naming each client port, or its peer port, that is not available."""
     problems = []
-    for member in members:
-        for port, use in ((member.client_port, "client"), (member.peer_port, "peer")):
+    for number, client_port in enumerate(ports):
+        for port, use in ((client_port, "client"), (client_port + 1, "peer")):
             try:
                 with socket.socket() as probe:
                     probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -104,7 +82,7 @@ def check_ports(members: Sequence[LocalMember]) -> None:
                     probe.listen()
             except OSError as error:
                 reason = _holder(port) if error.errno == errno.EADDRINUSE else error.strerror
-                problems.append(f"port {port} ({use} port of {member.name}): {reason}")
+                problems.append(f"port {port} ({use} port of {member_name(number)}): {reason}")
     if problems:
         raise LocalError(
             "\n  ".join(["cannot listen", *problems])
@@ -155,6 +133,30 @@ def claim_data_dir(data_dir: Path, size: int, base_port: int, *, tls: bool = Fal
         )
 
 
+@contextlib.contextmanager
+def _locked(data_dir: Path) -> Iterator[None]:
+    """Keep other runs out of a directory. Free ports prove nothing: all members may be down."""
+    with (data_dir / SHAPE_FILE).open("r+") as shape:
+        try:
+            fcntl.flock(shape, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise LocalError(
+                f"another kvstore local is using {data_dir}: stop it, or use another --data-dir"
+            ) from None
+        yield
+
+
+@contextlib.contextmanager
+def _temporary_directory() -> Iterator[Path]:
+    path = tempfile.mkdtemp(prefix="kvstore-")
+    WATCHDOG.add(path)
+    try:
+        yield Path(path)
+    finally:
+        shutil.rmtree(path, ignore_errors=True)
+        WATCHDOG.discard(path)
+
+
 def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="kvstore local",
@@ -187,8 +189,11 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
         action="store_true",
         help="make certificates, and demand them from clients and members",
     )
+    parser.add_argument("--logs", action="store_true", help="also show the members' logs here")
     parser.add_argument(
-        "--logs", action="store_true", help="show the members' logs here instead of in files"
+        "--faults",
+        action="store_true",
+        help="add the proxies that kvstore fault needs for faults on links and calls (slower)",
     )
     options = parser.parse_args(arguments)
     options.data_dir = options.data_dir or (DEFAULT_TLS_DIR if options.tls else DEFAULT_DATA_DIR)
@@ -199,27 +204,37 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
     return options
 
 
+def _run(options: argparse.Namespace, printer: Printer) -> None:
+    ports = client_ports(options.size, options.base_port)
+    check_ports(ports)
+    with contextlib.ExitStack() as stack:
+        data_dir = options.data_dir
+        if options.ephemeral:
+            data_dir = stack.enter_context(_temporary_directory())
+        claim_data_dir(data_dir, options.size, options.base_port, tls=options.tls)
+        stack.enter_context(_locked(data_dir))
+        folder = Folder(data_dir / CERTS_DIR) if options.tls else None
+        if folder is not None:
+            make_certificates(folder, DEFAULT_HOSTS, [ROOT], datetime.now(UTC), years=MAX_YEARS)
+        server = None
+        try:
+            server = stack.enter_context(FaultServer(data_dir))
+        except OSError as error:  # some shared folders cannot hold sockets
+            printer.write(f"kvstore fault will not reach this cluster: {error}\n")
+        cluster = LocalCluster(ports, data_dir, folder, faults=options.faults)
+        stack.callback(cluster.close)
+        Supervisor(cluster, printer, show_logs=options.logs).run(server)
+
+
 def main(arguments: Sequence[str]) -> int:
     """Run ``kvstore local`` with ``arguments``; return the exit code."""
     options = _arguments(arguments)
-    data_dir = Path(tempfile.mkdtemp(prefix="kvstore-")) if options.ephemeral else options.data_dir
+    printer = Printer(sys.stdout, len(member_name(options.size - 1)), os.environ)
     try:
-        certificates = Folder(data_dir / CERTS_DIR) if options.tls else None
-        members = plan_members(options.size, options.base_port, data_dir, certificates)
-        check_ports(members)
-        claim_data_dir(data_dir, options.size, options.base_port, tls=options.tls)
-        if certificates is not None:
-            now = datetime.now(UTC)
-            make_certificates(certificates, DEFAULT_HOSTS, [USER], now, years=MAX_YEARS)
-        printer = Printer(sys.stdout, max(len(member.name) for member in members), os.environ)
-        logs = printer if options.logs else None
-        asyncio.run(LocalCluster(members, data_dir, printer, logs).run())
-    except (CertsError, LocalError, StartFailed) as error:
+        _run(options, printer)
+    except (CertsError, LocalError, StartFailed, OSError) as error:
         sys.stderr.write(f"kvstore local: {error}\n")
         return 1
-    finally:
-        if options.ephemeral:
-            shutil.rmtree(data_dir, ignore_errors=True)
-    kept = "nothing is kept" if options.ephemeral else f"data and logs are in {data_dir}"
+    kept = "nothing is kept" if options.ephemeral else f"data and logs are in {options.data_dir}"
     printer.write(f"\nStopped; {kept}. The same command starts the cluster again.\n")
     return 0

@@ -30,6 +30,7 @@ _USAGE = """Usage:
 
   kvstore server [flags]     run one member; the flags are etcd's
   kvstore local [options]    run a whole cluster on this machine
+  kvstore fault NAME ...     inject a fault into that cluster, to test your own program
   kvstore put | get | del | watch ...
                              read and write keys; flags and output are etcdctl's
   kvstore certs [options]    make the certificates of a cluster, and show the flags that use them
@@ -70,6 +71,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from kvstore.cli import local
 
         return local.main(rest)
+    if command == "fault":
+        from kvstore.cli import fault
+
+        return fault.main(rest)
     if command == "certs":
         from kvstore.cli import certs
 

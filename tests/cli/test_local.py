@@ -27,9 +27,9 @@ from kvstore.cli.local import (
     claim_data_dir,
     client_ports,
     main,
-    plan_members,
 )
-from kvstore.cli.local_members import Printer
+from kvstore.cli.local_cluster import LocalCluster
+from kvstore.cli.local_output import Printer
 from kvstore.client import Client
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import free_ports, wait_until
@@ -43,7 +43,7 @@ def free_base_port() -> int:
     """A free port with a free one behind it."""
     for port in free_ports(50):
         with contextlib.suppress(LocalError):
-            check_ports(plan_members(1, port, Path()))
+            check_ports([port])
             return port
     raise OSError("no two free ports side by side on 127.0.0.1")
 
@@ -78,34 +78,29 @@ def test_ports_above_the_last_one_are_refused() -> None:
 
 
 def test_members_know_each_other(tmp_path: Path) -> None:
-    members = plan_members(2, 4000, tmp_path)
-    cluster = "infra1=http://127.0.0.1:4001,infra2=http://127.0.0.1:4011"
-    assert [m.initial_cluster for m in members] == [cluster, cluster]
-    assert members[1].data_dir == tmp_path / "infra2.etcd"
-    assert (members[1].client_url, members[1].pid) == ("http://127.0.0.1:4010", 0)
+    with LocalCluster([4000, 4010], tmp_path, None, faults=False) as cluster:
+        commands = [cluster.command(number) for number in (0, 1)]
+    initial = "--initial-cluster=infra1=http://127.0.0.1:4001,infra2=http://127.0.0.1:4011"
+    assert all(initial in command for command in commands)
+    assert f"--data-dir={tmp_path / 'infra2.etcd'}" in commands[1]
+    assert "--listen-client-urls=http://127.0.0.1:4010" in commands[1]
 
 
-def test_every_taken_port_is_named(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port = taken.getsockname()[1]
-        member = plan_members(1, 4000, tmp_path)[0]
-        member.client_port, member.peer_port = free_ports(1)[0], port
-        with pytest.raises(LocalError) as raised:
-            check_ports([member])
+def test_every_taken_port_is_named() -> None:
+    port = free_base_port() + 1
+    with socket.create_server(("127.0.0.1", port)), pytest.raises(LocalError) as raised:
+        check_ports([port - 1])
     assert f"port {port} (peer port of infra1): another program listens there" in str(raised.value)
     assert "--base-port" in str(raised.value)
 
 
-def test_a_port_of_an_outgoing_connection_is_not_said_to_be_listened_on(tmp_path: Path) -> None:
+def test_a_port_of_an_outgoing_connection_is_not_said_to_be_listened_on() -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as server,
         socket.create_connection(server.getsockname()) as connection,
+        pytest.raises(LocalError, match=r"client port of infra1\): an outgoing connection"),
     ):
-        member = plan_members(1, 4000, tmp_path)[0]
-        member.client_port = connection.getsockname()[1]
-        member.peer_port = free_ports(1)[0]
-        with pytest.raises(LocalError, match=r"client port of infra1\): an outgoing connection"):
-            check_ports([member])
+        check_ports([connection.getsockname()[1]])
 
 
 def test_a_taken_port_ends_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -239,7 +234,7 @@ def test_the_lines_shown_work_when_pasted_and_no_log_stands_between_them(tmp_pat
         "Ctrl-C stops the cluster.",
         "Stopped; data and logs are in data. The same command starts the cluster again.",
     ]
-    assert len(lines) == 9
+    assert len(lines) == 10
     assert "\tinfo\t" in (tmp_path / "data" / "infra1.log").read_text()
 
 

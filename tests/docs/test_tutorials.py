@@ -139,8 +139,11 @@ def test_the_readmes_chaos_command_writes_a_report(terminal: Terminal) -> None:
 @pytest.mark.long
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_the_commands_for_a_local_cluster_work(terminal: Terminal) -> None:
+    *plain, with_faults = blocks("docs/local-cluster.md", "sh")
     with terminal.running("make cluster", ready="Ctrl-C stops"):
-        terminal.shell("".join(blocks("docs/local-cluster.md", "sh")))
+        terminal.shell("".join(plain))
+    with terminal.running('make cluster ARGS="$ARGS --faults"', ready="Ctrl-C stops"):
+        terminal.shell(with_faults)
 
 
 @pytest.mark.long

@@ -48,6 +48,7 @@ def use_the_store(user: Environment) -> None:
         with user.running(f"kvstore watch {local} --rev=1 greeting", "hello") as events:
             assert events.split() == ["PUT", "greeting", "hello"]
         user.run(f"kvstore snapshot save {local} backup.db")
+        assert "hit 1 member" in user.run("kvstore fault restart leader --data-dir=local")
         assert user.run(f"kvstore del {local} greeting") == "1\n"
 
     assert json.loads(user.run("kvstore snapshot status -w json backup.db"))["revision"] == 2

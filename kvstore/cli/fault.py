@@ -1,0 +1,180 @@
+"""``kvstore fault``: injects, lists and heals faults in a running ``kvstore local``."""
+
+from __future__ import annotations
+
+import argparse
+import getpass
+import os
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from kvstore.cli import fault_options
+from kvstore.cli.fault_socket import (
+    DEFAULT_DATA_DIR,
+    DEFAULT_TLS_DIR,
+    GREETING_S,
+    Answer,
+    Request,
+    ask,
+    connect,
+)
+from kvstore.testing.faults.catalogue import CATALOGUE
+from kvstore.testing.security import ROOT
+
+INSTANT: Final = frozenset(
+    {"restart", "compact-watch", "expire-lease", "expire-tokens", "rollback"}
+)
+"""Faults that leave nothing to heal."""
+AS_ROOT: Final = frozenset({"compact-watch", "expire-lease", "nospace", "heal"})
+"""Commands that call the cluster as root once authentication is enabled."""
+EXIT_INTERRUPTED: Final = 130
+_OWN_COMMANDS: Final = {
+    "heal": "End all faults and start ended members. Fails if a fault has hit nothing.",
+    "list": "Show the faults that exist, and the injected ones with their hits.",
+}
+
+
+class FaultError(Exception):
+    """The request cannot be sent; the text says why."""
+
+
+class NoCluster(FaultError):
+    """No cluster runs in the data directory."""
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        prog="kvstore fault",
+        description="Inject a fault into the cluster of a running kvstore local.",
+        epilog="Example: kvstore fault pause leader --for 10s. NAME --help shows its options.",
+    )
+    where = f"the cluster's data directory ({DEFAULT_DATA_DIR} or {DEFAULT_TLS_DIR})"
+    parser.add_argument("--data-dir", type=Path, metavar="DIR", help=where)
+    parser.set_defaults(for_s=None, user="", password="")
+    commands = parser.add_subparsers(dest="name", metavar="NAME", required=True, title="commands")
+    for name in (*CATALOGUE, *_OWN_COMMANDS):
+        if fault := CATALOGUE.get(name):
+            summary, description = fault_options.summary(fault), fault_options.description(fault)
+        else:
+            summary = description = _OWN_COMMANDS[name]
+        command = commands.add_parser(name, help=summary, description=description)
+        if fault:
+            fault_options.add_parameters(command, fault)
+        if fault and name not in INSTANT:
+            command.add_argument(
+                "--for",
+                dest="for_s",
+                type=_lifetime,
+                metavar="DURATION",
+                help="heal the fault after this time, such as 10s; the command returns at once",
+            )
+        if name in AS_ROOT:
+            for flag, text in (("user", "root or root:PASSWORD"), ("password", "root's password")):
+                variable = f"ETCDCTL_{flag.upper()}"
+                text_and_variable = f"{text}, if authentication is enabled ({variable})"
+                default = os.environ.get(variable, "")
+                command.add_argument(f"--{flag}", default=default, help=text_and_variable)
+        if name == "rollback":
+            command.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+        command.add_argument(
+            "--data-dir", type=Path, metavar="DIR", default=argparse.SUPPRESS, help=where
+        )
+    return parser
+
+
+def _lifetime(text: str) -> float:
+    if seconds := fault_options.duration(text):
+        return seconds
+    raise argparse.ArgumentTypeError("the duration must be more than 0")
+
+
+def _runs_in(data_dir: Path) -> bool:
+    try:
+        connect(data_dir).close()
+    except (FileNotFoundError, NotADirectoryError, ConnectionError):
+        return False
+    except PermissionError:
+        raise FaultError(f"{data_dir}: only the user who started the cluster has access") from None
+    except TimeoutError:
+        raise FaultError(
+            f"the cluster in {data_dir} has not answered for {GREETING_S:g} s. Is it suspended?"
+        ) from None
+    return True
+
+
+def _find_cluster(given: Path | None) -> Path:
+    """Return the data directory of the running cluster. Raises FaultError."""
+    candidates = [given] if given else [DEFAULT_DATA_DIR, DEFAULT_TLS_DIR]
+    running = list(filter(_runs_in, candidates))
+    if not running:
+        raise NoCluster(
+            f"no cluster runs in {' or '.join(map(str, candidates))}. Start one with kvstore local,"
+            " or pass the --data-dir that it printed"
+        )
+    if len(running) > 1:
+        raise FaultError(f"clusters run in {running[0]} and {running[1]}: choose with --data-dir")
+    return running[0]
+
+
+def _confirm_rollback(data_dir: Path, snapshot: Path) -> None:
+    if not sys.stdin.isatty():
+        raise FaultError("rollback discards data, and there is no terminal to ask on: pass --yes")
+    sys.stderr.write(
+        f"The cluster in {data_dir} will lose all writes since {snapshot.name} was saved.\n"
+        "Its present data is kept in a backup directory. Roll back? [y/N] "
+    )
+    sys.stderr.flush()
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise FaultError("not confirmed, so nothing has changed")
+
+
+def _root_password(options: argparse.Namespace) -> str:
+    """Return "" for other users: the variable may be meant for the user's program."""
+    user, colon, password = options.user.partition(":")
+    if user != ROOT:
+        return ""
+    return str(password if colon else options.password or getpass.getpass())
+
+
+def _catalogue() -> str:
+    width = max(map(len, CATALOGUE))
+    lines = (f"  {name:{width}}  {fault_options.summary(f)}\n" for name, f in CATALOGUE.items())
+    return f"Faults (see kvstore fault NAME --help):\n{''.join(lines)}\n"
+
+
+def _send(options: argparse.Namespace) -> Answer:
+    if options.name == "list":
+        sys.stdout.write(_catalogue())
+        sys.stdout.flush()
+    data_dir = _find_cluster(options.data_dir)
+    if options.name == "rollback" and not options.yes:
+        _confirm_rollback(data_dir, options.snapshot)
+    fault = CATALOGUE.get(options.name)
+    arguments, keywords = fault_options.bind(fault, options) if fault else ([], {})
+    request = Request(options.name, arguments, keywords, options.for_s, _root_password(options))
+    with connect(data_dir) as connection:
+        return ask(connection, request)
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run ``kvstore fault`` with ``arguments``; return the exit code."""
+    options = _parser().parse_args(arguments or ["--help"])
+    try:
+        answer = _send(options)
+    except NoCluster as error:
+        only_browsing = options.name == "list" and options.data_dir is None
+        answer = Answer("No cluster is running.\n") if only_browsing else Answer(error=str(error))
+    except (FaultError, OSError) as error:
+        answer = Answer(error=str(error))
+    except EOFError:
+        answer = Answer(error="there is no password: pass --user root:PASSWORD")
+    except KeyboardInterrupt:
+        sys.stderr.write("\nkvstore fault: interrupted; kvstore fault list shows what is active\n")
+        return EXIT_INTERRUPTED
+    sys.stdout.write(answer.output)
+    sys.stdout.flush()
+    if answer.error:
+        sys.stderr.write(f"kvstore fault: {answer.error}\n")
+    return 1 if answer.error else 0

@@ -1,0 +1,124 @@
+"""Derives the subcommands of ``kvstore fault`` from the signatures and docstrings of the faults.
+
+A parameter with a default becomes an option, and the others become positional arguments. A name
+that ends in ``_s`` takes a duration, and loses that ending.
+"""
+
+from __future__ import annotations
+
+import argparse
+import inspect
+import re
+from collections.abc import Callable, Mapping
+from inspect import Parameter
+from pathlib import Path
+from typing import Any, Final
+
+from kvstore.go_syntax import ValueSyntaxError, parse_duration_ns
+
+Fault = Callable[..., object]
+
+_METAVARS: Final = {"number": "MEMBER", "numbers": "MEMBER", "groups": "GROUP", "leases": "LEASE"}
+_SYNTAX: Final = {
+    "Target": "A name, leader or follower.",
+    "Iterable[Target]": "Commas separate the members of a group: infra1,infra2 or leader,follower.",
+}
+"""Added to the help of parameters with these annotations."""
+
+
+def duration(text: str) -> float:
+    """Parse a Go duration; return seconds."""
+    try:
+        seconds = parse_duration_ns(text) / 1e9
+    except ValueSyntaxError:
+        seconds = -1
+    if seconds < 0:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a duration such as 500ms, 10s or 1m30s")
+    return seconds
+
+
+def _lease(text: str) -> int:
+    if not re.fullmatch(r"-?[0-9a-fA-F]{1,16}", text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a lease id in hex, as etcdctl prints it")
+    return int(text, 16)
+
+
+def _file(text: str) -> Path:
+    if not Path(text).is_file():
+        raise argparse.ArgumentTypeError(f"there is no file {text}")
+    return Path(text).absolute()  # the cluster may run in another directory
+
+
+_TYPES: Final[Mapping[str, Callable[[str], object]]] = {
+    "Target": str,
+    "Iterable[Target]": lambda text: text.split(","),
+    "Path": _file,
+    "float": float,
+    "int": int,
+    "str": str,
+}
+
+
+def summary(fault: Fault) -> str:
+    """Return the first line of a fault's docstring."""
+    return (inspect.getdoc(fault) or "").partition("\n")[0]
+
+
+def description(fault: Fault) -> str:
+    """Return a fault's docstring up to its arguments."""
+    return (inspect.getdoc(fault) or "").partition("\nArgs:\n")[0]
+
+
+def add_parameters(parser: argparse.ArgumentParser, fault: Fault) -> None:
+    """Add an argument for each parameter of a fault."""
+    texts = _parameter_texts(fault)
+    for parameter in _parameters(fault):
+        name, annotation = parameter.name, parameter.annotation.partition(" | ")[0]
+        word, text = name.removesuffix("_s").rstrip("_"), texts.get(name, "")
+        kind, syntax = _TYPES[annotation], _SYNTAX.get(annotation, "")
+        if name.endswith("_s"):
+            kind, syntax = duration, "A duration such as 200ms."
+        elif name == "leases":
+            kind, syntax = _lease, "Ids are hex."
+        options: dict[str, Any] = {
+            "type": kind,
+            "metavar": _METAVARS.get(name, word.upper()),
+            "help": f"{text} {syntax}".replace("%", "%%"),
+        }
+        if parameter.kind is Parameter.VAR_POSITIONAL:
+            # A forgotten target must not hit all members.
+            options |= {"nargs": "+"} if "Target" in annotation else {"nargs": "*", "default": []}
+        if parameter.default is Parameter.empty:
+            parser.add_argument(name, **options)
+        else:
+            options["help"] += " (%(default)s)" if parameter.default else ""
+            flag = f"--{word.replace('_', '-')}"
+            parser.add_argument(flag, dest=name, default=parameter.default, **options)
+
+
+def bind(fault: Fault, options: argparse.Namespace) -> tuple[list[Any], dict[str, Any]]:
+    """Return the positional and keyword arguments for a fault, without the cluster."""
+    arguments: list[Any] = []
+    keywords = {}
+    for parameter in _parameters(fault):
+        value = getattr(options, parameter.name)
+        if parameter.kind is Parameter.KEYWORD_ONLY:
+            keywords[parameter.name] = value
+        else:
+            arguments += value if parameter.kind is Parameter.VAR_POSITIONAL else [value]
+    return arguments, keywords
+
+
+def _parameters(fault: Fault) -> list[Parameter]:
+    return list(inspect.signature(fault).parameters.values())[1:]
+
+
+def _parameter_texts(fault: Fault) -> dict[str, str]:
+    """Return the entries under "Args:" by name, without the sentences that begin "From Python"."""
+    section = (inspect.getdoc(fault) or "").partition("\nArgs:\n")[2].partition("\n\n")[0]
+    entries = re.findall(r"^    (\w+(?:, \w+)*): (.*(?:\n {8}.*)*)", section, re.MULTILINE)
+    return {
+        name: re.sub(r" From Python[^.]*\.", "", " ".join(text.split()))
+        for names, text in entries
+        for name in names.split(", ")
+    }

@@ -1,0 +1,127 @@
+"""The Unix socket in a data directory through which ``kvstore fault`` reaches ``kvstore local``.
+
+The server greets with an empty line. Then the client sends a `Request` and gets an `Answer`, each
+as one line of JSON. A socket's address holds about 100 bytes, so both ends briefly change into a
+directory with a longer path. They must do that before they start any thread.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import socket
+import socketserver
+import threading
+from collections.abc import Callable, Iterator
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+DEFAULT_DATA_DIR: Final = Path(".kvstore", "local")
+DEFAULT_TLS_DIR: Final = Path(".kvstore", "tls")
+"""The default with ``--tls``: a cluster cannot change from one to the other."""
+SOCKET_FILE: Final = "fault.sock"
+MAX_ADDRESS_BYTES: Final = 100
+GREETING_S: Final = 30.0
+"""Longest wait for the server's greeting, seconds."""
+_POLL_S: Final = 0.1
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A fault of the catalogue with its arguments, or "heal", or "list"."""
+
+    name: str
+    arguments: list[Any] = field(default_factory=list)
+    keywords: dict[str, Any] = field(default_factory=dict)
+    for_s: float | None = None
+    root_password: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """Text for the user. The request has failed if there is an `error`."""
+
+    output: str = ""
+    error: str = ""
+
+
+@contextlib.contextmanager
+def _address(data_dir: Path) -> Iterator[str]:
+    path = data_dir / SOCKET_FILE
+    if len(bytes(path)) <= MAX_ADDRESS_BYTES:
+        yield str(path)
+    else:
+        with contextlib.chdir(data_dir):
+            yield SOCKET_FILE
+
+
+def _line(message: Request | Answer) -> bytes:
+    return json.dumps(asdict(message), default=str).encode() + b"\n"
+
+
+def connect(data_dir: Path) -> socket.socket:
+    """Connect to the cluster in a directory. Raises OSError."""
+    with contextlib.ExitStack() as stack, _address(data_dir) as address:
+        connection = stack.enter_context(socket.socket(socket.AF_UNIX))
+        connection.settimeout(GREETING_S)
+        connection.connect(address)
+        connection.recv(1)
+        connection.settimeout(None)  # each fault has its own deadline
+        stack.pop_all()
+    return connection
+
+
+def ask(connection: socket.socket, request: Request) -> Answer:
+    """Send a request and wait for its answer."""
+    with contextlib.suppress(ConnectionError), connection.makefile("rb") as answers:
+        connection.sendall(_line(request))
+        if (line := answers.readline()).endswith(b"\n"):
+            return Answer(**json.loads(line))
+    return Answer(error="the cluster stopped before it answered")
+
+
+class FaultServer(socketserver.ThreadingUnixStreamServer):
+    """Listens in a directory that the caller has locked. Raises OSError."""
+
+    daemon_threads = True
+    request_queue_size = socket.SOMAXCONN
+
+    def __init__(self, data_dir: Path) -> None:
+        self._path = data_dir / SOCKET_FILE
+        self._answer: Callable[[Request], Answer] | None = None
+        if self._path.is_socket():  # left by a run that was killed
+            self._path.unlink()
+        try:
+            with _address(data_dir) as address:
+                super().__init__(address, socketserver.BaseRequestHandler)
+        except OSError as error:
+            raise OSError(f"cannot create {self._path}: {error.strerror}") from error
+
+    def server_activate(self) -> None:
+        Path(str(self.server_address)).chmod(0o600)  # nobody can connect before listen()
+        super().server_activate()
+
+    def serve(self, answer: Callable[[Request], Answer]) -> None:
+        """Begin to answer requests, each in its own thread."""
+        self._answer = answer
+        threading.Thread(target=self.serve_forever, args=(_POLL_S,), daemon=True).start()
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        assert self._answer is not None
+        with contextlib.suppress(ConnectionError), request.makefile("rb") as requests:
+            request.sendall(b"\n")
+            if not (line := requests.readline()):
+                return
+            try:
+                parsed = Request(**json.loads(line))
+            except (TypeError, ValueError):
+                request.sendall(_line(Answer(error="the cluster runs another version of kvstore")))
+            else:
+                request.sendall(_line(self._answer(parsed)))
+
+    def __exit__(self, *_: object) -> None:
+        if self._answer is not None:
+            self.shutdown()
+        self.server_close()
+        self._path.unlink(missing_ok=True)
