@@ -175,8 +175,9 @@ def _compare(
             continue
         if found is None and _may_be_gone(key, reference):
             continue
-        there = f"{value!r} of {modified}" if modified else "not there"
-        text = f"{key!r} in a {what} at {revision} is {found}, and was {there}"
+        there = f"{value!r} (written at {modified})" if modified else "absent"
+        shown = f"{found[1]!r} (written at {found[0]})" if found else "absent"
+        text = f"at revision {revision}, a {what} shows {key!r} as {shown}, but it was {there}"
         findings.append(Finding(f"wrong {what}", text, [op] if by is None else [by, op]))
 
 

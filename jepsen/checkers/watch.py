@@ -299,7 +299,9 @@ class _Watcher:
         ]
         if missing:
             shown_by = self._reference.known[missing[0]].by
-            text = f"{len(missing)} events between {start} and {last} are missing: {missing[:3]}"
+            more = f" and {len(missing) - 1} more" if missing[1:] else ""
+            text = f"a watcher reached revision {last} without seeing the change of"
+            text += f" {missing[0][1]!r} at revision {missing[0][0]}{more}"
             self._find("lost event", text, shown_by)
 
     def _check_event(self, event: Event) -> None:

@@ -16,6 +16,7 @@ from jepsen.verdict import Finding
 MAX_OPS: Final = 40
 """Operations shown for a finding: the last ones, which include the wrong answer."""
 MAX_VALUE: Final = 120
+_WATCHES: Final = ("watch", "watch_cache")
 STYLES: Final = {Outcome.OK: "ok", Outcome.FAIL: "failed", Outcome.INFO: "unknown"}
 
 
@@ -54,14 +55,19 @@ def _row(op: Op, axis: Timeline, *, wrong: bool) -> str:
 def _request(op: Op) -> str:
     if op.workload == "register" and op.f == "cas":
         return f"change {op.key} from {_value(op.value[0])} to {_value(op.value[1])}"
+    if op.f in _WATCHES:
+        return f"watch {op.key} from revision {op.value[0]}"
     value = "" if op.value is None else f"{'= ' * (op.f in ('write', 'put'))}{_value(op.value)}"
     return " ".join(filter(None, (op.f, op.key or f"({op.workload})", value)))
 
 
 def _answer(op: Op) -> str:
+    if op.f in _WATCHES and op.result is not None:
+        revisions = [event[0] for _, events in op.result for event in events]
+        span = f" of revisions {min(revisions)} to {max(revisions)}" if revisions else ""
+        return count(len(revisions), "event") + span
     if op.outcome is not Outcome.OK:
-        answer = STYLES[op.outcome] + (f" ({op.error})" if op.error else "")
-        return answer if op.result is None else f"{_value(op.result)}, then {answer}"
+        return STYLES[op.outcome] + (f" ({op.error})" if op.error else "")
     if op.workload == "register" and op.f == "read" and isinstance(op.result, list):
         return "no value" if op.result[0] is None else _value(op.result[0])
     if op.f == "cas":

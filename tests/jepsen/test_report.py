@@ -178,3 +178,10 @@ def test_a_long_counter_example_keeps_its_wrong_answer() -> None:
 
 def test_a_cycle_blames_no_single_operation() -> None:
     assert "wrong" not in counter_example.draw(Finding("G2", "text", stale_read(), cycle=True))
+
+
+def test_a_watch_is_summed_up_by_its_events() -> None:
+    responses = [[9, [[n, "PUT", "w/1", "v", n, 2, None] for n in (7, 9)]], [12, []]]
+    watch = Op(1, "watch", "watch", "w/", [5], 0, 9, Outcome.INFO, responses)
+    drawn = counter_example.draw(Finding("lost event", "text", [watch]))
+    assert "watch w/ from revision 5 → <b>2 events of revisions 7 to 9</b>" in drawn
