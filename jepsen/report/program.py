@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from itertools import cycle
 from typing import Final
 
 from jepsen.report import page, svg
@@ -19,11 +20,12 @@ BARS: Final = 200
 MAX_LANES: Final = 24
 """Processes on the timeline. Those that failed come first if there are more."""
 CALLS_HEIGHT: Final = 26
-STREAM_ROWS: Final = 3
+STREAM_ROWS: Final = (9, 5, 13)
+"""Pixels from the top of their lane at which streams are drawn, in turn."""
 _KEY: Final = {
-    "ok": "calls that succeeded",
-    "failed": "failed",
-    "fault": "hit by a fault",
+    "ok": "call succeeded",
+    "failed": "call failed",
+    "fault": "call hit by a fault",
     "plain": "output",
 }
 
@@ -65,7 +67,7 @@ def _timeline(run: ProgramRun, failure: int | None) -> str:
     processes = list(run.processes)
     if omitted := processes[MAX_LANES:]:
         processes.sort(key=lambda process: not any(end.failed for end in process.exits))
-    lanes = [caption("Program", _KEY | ({} if failure is None else {"wrong": "failure"}))]
+    lanes = [caption("Program", _KEY | ({} if failure is None else {"wrong": "process failed"}))]
     drawn = ("".join(_lanes(process, axis)) for process in processes[:MAX_LANES])
     lanes += [f'<div class="process">{own}</div>' for own in drawn]
     if omitted:
@@ -89,12 +91,11 @@ def _lanes(process: Process, axis: Timeline) -> Iterator[str]:
 
     calls = {style: [0] * BARS for style in ("ok", "failed", "fault")}
     streams: dict[str, list[tuple[float, float, float]]] = {style: [] for style in calls}
-    row = 0
+    rows = cycle(STREAM_ROWS)
     for call in process.calls:
         if call.method in STREAMS:
             left, right = interval(call.start) / BARS, (interval(call.end) + 1) / BARS
-            streams[style_of(call)].append((left, right, 4 + 4 * row))
-            row = (row + 1) % STREAM_ROWS
+            streams[style_of(call)].append((left, right, next(rows)))
         else:
             calls[style_of(call)][interval(call.start)] += 1
     name, most = (
@@ -110,7 +111,7 @@ def _lanes(process: Process, axis: Timeline) -> Iterator[str]:
         yield lane(f"{name} streams", svg.drawing("streams", 17, *paths))
         name = ""
     printed = {interval(line.time) for line in process.output}
-    ticks = svg.columns({"plain": [n in printed for n in range(BARS)]}, 2, 17, least=0)
+    ticks = svg.dots("plain", (((n + 0.5) / BARS, 9) for n in sorted(printed)))
     exits = {(end.failed, interval(end.time)): end for end in reversed(process.exits)}
     marks = [
         axis.bar(

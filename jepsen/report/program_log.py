@@ -55,9 +55,10 @@ _BEFORE_FAILURE: Final = {
     Kind.HIT: 3,
     Kind.STDOUT: 5,
     Kind.STDERR: 16,  # a traceback should fit
-    Kind.PHASE: 3,
 }
-"""How many of the last entries of each kind lead up to a failure."""
+"""How many of a process's last entries of each kind lead up to its failure."""
+_OTHERS_BEFORE_FAILURE: Final = {Kind.PHASE: 3, Kind.HIT: 2}
+"""The same for the cluster and the other processes, whose faults can be the cause too."""
 _NEAR_FAILURE: Final = 5
 """Entries of any process just before the failure."""
 
@@ -132,12 +133,11 @@ class Log:
         """Return the numbers of the failure and of the entries that may explain it."""
         who = self._entries[failure].who
         shown = set(range(max(0, failure - _NEAR_FAILURE), failure + 1))
-        left = Counter(_BEFORE_FAILURE)
+        own, others = Counter(_BEFORE_FAILURE), Counter(_OTHERS_BEFORE_FAILURE)
         for number in reversed(range(failure)):
             entry = self._entries[number]
-            # A process can fail because of a fault that hit another one.
-            related = entry.who == who or entry.kind in (Kind.PHASE, Kind.HIT)
-            if related and entry.style != "missed" and left[entry.kind] > 0:
+            left = own if entry.who == who else others
+            if entry.style != "missed" and left[entry.kind] > 0:
                 shown.add(number)
                 left[entry.kind] -= 1
         return shown
