@@ -4,14 +4,21 @@ from __future__ import annotations
 
 import argparse
 import shlex
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from difflib import get_close_matches
 from pathlib import Path
+from typing import Final
 
-from jepsen.chaos.faults import FAULTS
-from jepsen.chaos.runner import Plan
+from jepsen.chaos.faults import ALL_FAULTS, FAULTS, PROGRAM_MIX, cluster_options
+from jepsen.chaos.faults.copies import PauseCopy
 from jepsen.chaos.server_command import TERMS
 from jepsen.options import above_zero, whole
 from jepsen.workloads import WORKLOADS
+
+MAX_COPIES: Final = 32
+MAX_STEP: Final = 1_000_000
+_FOR_WORKLOADS: Final = ("workloads", "clients", "rate", "network")
+_FOR_PROGRAMS: Final = ("check", "copies", "loop", "timeout", "shrink", "steps", "tls", "user")
 
 
 def _described(kinds: Mapping[str, type]) -> str:
@@ -24,12 +31,21 @@ def _described(kinds: Mapping[str, type]) -> str:
 
 def parser() -> argparse.ArgumentParser:
     """Return the parser of the command line."""
+    mix = {name: ALL_FAULTS[name] for name in PROGRAM_MIX}
+    others = {name: kind for name, kind in ALL_FAULTS.items() if name not in mix}
     made = argparse.ArgumentParser(
         prog="kvstore chaos",
-        description="Run workloads on a cluster of real processes, inject faults, and check that"
-        " the cluster kept its promises. Exit code: 0 valid, 1 invalid, 2 wrong options or the"
-        " cluster did not start, 3 unknown.",
-        epilog=f"{TERMS}\nworkloads:\n{_described(WORKLOADS)}\nfaults:\n{_described(FAULTS)}",
+        usage="%(prog)s [options] [-- COMMAND [ARGUMENT ...]]",
+        description="""\
+Start a cluster of real processes and inject faults.
+
+With a COMMAND, test that program. It finds the cluster in ETCDCTL_ENDPOINTS, or
+in {endpoints} or {urls} in its arguments, and passes if it exits with 0.
+Without one, run built-in workloads and check the server's guarantees.
+
+Exit code: 0 valid, 1 invalid, 2 wrong options or no start, 3 unknown.""",
+        epilog=f"without a command, {TERMS}\nworkloads:\n{_described(WORKLOADS)}\n"
+        f"default faults with a command:\n{_described(mix)}\nother faults:\n{_described(others)}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     made.add_argument(
@@ -46,19 +62,24 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument(
         "--fault-seconds",
         type=above_zero,
-        default=Plan(0).fault_s,
+        default=2.0,
         help="mean length of a fault (default %(default)g)",
     )
     made.add_argument(
         "--pause-seconds",
         type=above_zero,
-        default=Plan(0).pause_s,
+        default=0.5,
         help="mean pause between faults (default %(default)g)",
     )
     made.add_argument(
         "--workloads", type=_names(WORKLOADS), default=tuple(WORKLOADS), help=_known(WORKLOADS)
     )
-    made.add_argument("--faults", type=_names(FAULTS), default=tuple(FAULTS), help=_known(FAULTS))
+    made.add_argument(
+        "--faults",
+        type=_names(ALL_FAULTS),
+        default=tuple(FAULTS),
+        help="comma-separated, from the lists below",
+    )
     made.add_argument(
         "--network",
         choices=("proxies", "namespaces"),
@@ -80,7 +101,93 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument(
         "--out", type=Path, help="directory for history, logs and report (default: a new one)"
     )
+    _add_program_options(made.add_argument_group("with a command"))
     return made
+
+
+def _add_program_options(group: argparse._ArgumentGroup) -> None:
+    group.add_argument(
+        "--check",
+        metavar="SHELL_COMMAND",
+        help="for services: must exit with 0 after healing; retried while the program runs",
+    )
+    group.add_argument(
+        "--copies",
+        type=whole(1, MAX_COPIES),
+        default=1,
+        help="run several copies, and pause them too; {copy} and KVSTORE_COPY are 1, 2 ...",
+    )
+    group.add_argument(
+        "--loop", action="store_true", help="start the program again whenever it exits with 0"
+    )
+    group.add_argument(
+        "--timeout",
+        type=above_zero,
+        default=30.0,
+        metavar="SECONDS",
+        help="time for the first call, and for the exit or the check after healing (default 30)",
+    )
+    group.add_argument(
+        "--shrink",
+        action="store_true",
+        help="after a failure, find the fewest faults that cause it",
+    )
+    group.add_argument(
+        "--steps", type=_steps, help="only these faults of the seed's schedule: 3,7 or none"
+    )
+    group.add_argument("--tls", action="store_true", help="serve over TLS, and set ETCDCTL_CACERT")
+    group.add_argument(
+        "--user",
+        type=_user,
+        metavar="NAME:PASSWORD",
+        help="enable authentication with this user, and set ETCDCTL_USER",
+    )
+
+
+def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list[str] | None]:
+    """Return the words before ``--``, their options, and the command, if any. Exits if wrong."""
+    made, words, command = parser(), list(arguments), None
+    if "--" in words:
+        at = words.index("--")
+        words, command = words[:at], words[at + 1 :]
+    made.set_defaults(faults=(), workloads=())
+    options, unknown = made.parse_known_args(words)
+    if unknown:
+        hint = "" if unknown[0].startswith("-") else "; write -- before a command"
+        made.error(f"unrecognized arguments: {' '.join(unknown)}{hint}")
+    for name in _FOR_PROGRAMS if command is None else _FOR_WORKLOADS:
+        if getattr(options, name) != made.get_default(name):
+            made.error(f"--{name} works only with{'' if command is None else 'out'} -- COMMAND")
+    options.named_faults = options.faults
+    if command is None:
+        _choose_for_workloads(made, options)
+    elif not options.faults:
+        options.faults = PROGRAM_MIX + (PauseCopy.name,) * (options.copies > 1)
+    return words, options, command
+
+
+def _choose_for_workloads(made: argparse.ArgumentParser, options: argparse.Namespace) -> None:
+    options.faults = options.faults or tuple(FAULTS)
+    kinds = [ALL_FAULTS[name] for name in options.faults]
+    if PauseCopy in kinds:
+        made.error(f"the fault {PauseCopy.name} works only with -- COMMAND")
+    if options.network == "namespaces" and "call_faults" in cluster_options(kinds):
+        made.error("faults on calls work only with --network=proxies")
+    misled = {workload: kind.name for kind in kinds for workload in kind.misleads}
+    for workload in options.workloads:
+        if workload in misled:
+            made.error(f"the workload {workload} would blame the server for {misled[workload]}")
+    options.workloads = options.workloads or tuple(w for w in WORKLOADS if w not in misled)
+
+
+def _steps(text: str) -> tuple[int, ...]:
+    return () if text == "none" else tuple(map(whole(1, MAX_STEP), text.split(",")))
+
+
+def _user(text: str) -> str:
+    if not all(text.partition(":")):
+        raise argparse.ArgumentTypeError("expected NAME:PASSWORD")
+    return text
 
 
 def _known(names: Iterable[str]) -> str:
@@ -89,12 +196,15 @@ def _known(names: Iterable[str]) -> str:
 
 def _names(known: Iterable[str]) -> Callable[[str], tuple[str, ...]]:
     def parse(text: str) -> tuple[str, ...]:
-        chosen = tuple(filter(None, text.split(",")))
+        chosen = tuple(text.replace(",", " ").split())
         if not chosen:
             raise argparse.ArgumentTypeError("names none")
         for name in chosen:
             if name not in known:
-                raise argparse.ArgumentTypeError(f"{name!r} is not one of {', '.join(known)}")
+                close = "".join(f"; did you mean {c}?" for c in get_close_matches(name, known, 1))
+                raise argparse.ArgumentTypeError(
+                    f"{name!r} is not one of {', '.join(known)}{close}"
+                )
         return chosen
 
     return parse

@@ -13,8 +13,9 @@ from difflib import get_close_matches
 from pathlib import Path
 
 from jepsen.chaos import server_command
-from jepsen.chaos.arguments import parser
+from jepsen.chaos.arguments import parse, parser
 from jepsen.chaos.invocation import REPORT, Invocation, UsageError
+from jepsen.chaos.program import command as program_command
 from jepsen.chaos.runner import HISTORY, NotStarted
 from jepsen.chaos.server_command import TERMS, page, summary
 from jepsen.mutants.guard import Refused, require_source_checkout
@@ -31,7 +32,7 @@ EXIT_CODES = {Validity.VALID: 0, Validity.INVALID: 1, Validity.UNKNOWN: 3}
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command and return its exit code."""
-    options = parser().parse_args(arguments)
+    words, options, command = parse(arguments)
     if options.seed is None:
         options.seed = int(time.time())
     ended_by = signal.SIGINT
@@ -50,8 +51,11 @@ def main(arguments: Sequence[str]) -> int:
     try:
         if options.network == "namespaces" and (why := namespaces.missing()):
             raise UsageError(f"--network=namespaces: {why}")
-        invocation = Invocation(arguments, options, _server(options), _directory(options.out))
-        return EXIT_CODES[server_command.execute(invocation)]
+        if command is not None:
+            program_command.require_programs(command, options.check)
+        server = _server(options)
+        invocation = Invocation(words, options, server, _directory(options.out), command or ())
+        return EXIT_CODES[(program_command if command else server_command).execute(invocation)]
     except KeyboardInterrupt as interrupt:
         sys.stderr.write("; ".join(["\ninterrupted", *interrupt.args]) + "\n")
         return 128 + ended_by
@@ -96,7 +100,8 @@ def _directory(out: Path | None) -> Path:
         raise UsageError(
             f"--out: {directory} contains the members of another run: choose another folder"
         )
-    for path in (directory / HISTORY, directory / REPORT):
+    names = (HISTORY, REPORT, "program.log", "copy-1.log", "check.log", "shrink")
+    for path in (directory / name for name in names):
         if path.exists():
             raise UsageError(f"--out: the run would overwrite {path}: choose another folder")
     return directory

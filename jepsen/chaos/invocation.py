@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import argparse
+import os
+import platform
 import shlex
+import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+
+from kvstore.version import own_version
 
 REPORT: Final = "report.html"
 
@@ -24,12 +29,14 @@ class Invocation:
         words: the options as typed, without the program's command.
         server: the command that starts a member.
         directory: for logs and the report; it exists.
+        command: the program to test, if any.
     """
 
     words: Sequence[str]
     options: argparse.Namespace
     server: tuple[str, ...]
     directory: Path
+    command: Sequence[str] = ()
 
     def repeat(self, **changes: object) -> str:
         """Return the shell command for another run with this seed. None removes an option."""
@@ -41,4 +48,33 @@ class Invocation:
             replaced.add_argument(option, nargs="?")
             added += [] if value is None else [f"{option}={value}"]
         _, kept = replaced.parse_known_args(self.words)
-        return shlex.join(["kvstore", "chaos", *added, *kept])
+        command = ["--", *self.command] if self.command else []
+        return shlex.join(["kvstore", "chaos", *added, *kept, *command])
+
+    def facts(self) -> dict[str, str]:
+        """Return the seed, the versions and the machine, for a report."""
+        return facts(self.options.seed, self.options.size, self.server, self.options.flags)
+
+
+def facts(seed: int, size: int, server: Sequence[str], flags: Sequence[str]) -> dict[str, str]:
+    """Return what every report says about its run."""
+    return {
+        "seed": str(seed),
+        "members": f"{size} × {shlex.join(server)} {shlex.join(flags)}",
+        "server": _version(server),
+        "kvstore": own_version(),
+        "Python": platform.python_version(),
+        "system": platform.platform(),
+        "cores": str(os.cpu_count()),
+    }
+
+
+def _version(program: Sequence[str]) -> str:
+    """Return the first lines that the program prints for ``--version``."""
+    try:
+        told = subprocess.run(
+            [*program, "--version"], capture_output=True, text=True, timeout=30, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return f"unknown ({error})"
+    return "; ".join(told.stdout.split("\n")[:2]).rstrip("; ") or "unknown"

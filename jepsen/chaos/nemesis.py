@@ -15,19 +15,30 @@ from typing import Any, Final
 import grpc
 
 from jepsen import history
-from jepsen.chaos.faults import Done, Fault
-from jepsen.chaos.faults.clients import ClientFault
+from jepsen.chaos.faults import Done, Fault, cluster_options
+from jepsen.chaos.faults.base import NothingToHit
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.recorder import Recorder
 from jepsen.verdict import Finding, Validity, Verdict
 from kvstore.storage.errors import StorageError
-from kvstore.testing import Cluster, MemberEnded, NotInTime
+from kvstore.testing import Cluster, FaultMissed, MemberEnded, NotInTime
 from kvstore.testing.namespaces import NamespaceError
+from kvstore.testing.processes import POLL_S
 
 RECOVERY_S: Final = 60.0
 """Time in which every member must serve again after healing."""
+FIRST_HIT_S: Final = 4.0
+"""Extra time for a fault on calls that has hit none: some programs call rarely."""
 ENDED: Final = "a member ended by itself"
-_NOT_DONE: Final = (NotInTime, MemberEnded, RuntimeError, OSError, StorageError, grpc.RpcError)
+_NOT_DONE: Final = (
+    NotInTime,
+    MemberEnded,
+    FaultMissed,
+    RuntimeError,
+    OSError,
+    StorageError,
+    grpc.RpcError,
+)
 """Errors of a fault that could not be started or ended."""
 
 
@@ -43,7 +54,7 @@ def start_cluster(
 
     Raises NotStarted.
     """
-    needed = {"client_links": any(issubclass(kind, ClientFault) for kind in kinds)}
+    needed = cluster_options(kinds)
     with ExitStack() as disks, ExitStack() as stack:
         try:
             cluster = stack.enter_context(Cluster(size, directory, **(needed | options)))
@@ -93,10 +104,10 @@ class Nemesis:
                 possible.append(kind)
         return possible
 
-    async def inject(self, fault: Fault, seconds: float) -> history.Fault | None:
+    async def inject(self, fault: Fault, seconds: float) -> history.Fault:
         """Begin a fault, hold it for `seconds`, end it, and wait until the members serve.
 
-        Returns its record, or None at once if there was nothing to hit. That is recorded too.
+        Returns its record, at once if there was nothing to hit.
         """
         self._look_for_ends()
         record = self._recorder.fault(fault.name, [])
@@ -110,11 +121,13 @@ class Nemesis:
             self._progress.say(f"{record.start / 1e9:7.1f} s  {told}")
             self._progress.fault(told)
             self._on_change()
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self.stop.wait(), seconds)
+            await self._hold(fault, seconds)
             await asyncio.to_thread(fault.end, done)
             if not done.effect:
                 self._progress.say(f"           {fault.name} missed: it had no effect")
+        except NothingToHit:
+            done.detail = f"it needs {fault.needs}"
+            self._progress.say(f"{record.start / 1e9:7.1f} s  {fault.name} skipped: {done.detail}")
         except _NOT_DONE as error:
             done.targets = record.targets = done.targets or fault.hit
             await self._failed(fault, done, error)
@@ -131,6 +144,14 @@ class Nemesis:
                 await asyncio.to_thread(self._cluster.wait_ready)
             self._progress.fault("")
         return record
+
+    async def _hold(self, fault: Fault, seconds: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self.stop.wait(), seconds)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(FIRST_HIT_S):
+                while fault.awaits_hit() and not self.stop.is_set():
+                    await asyncio.sleep(POLL_S)
 
     async def recover(self) -> list[Verdict]:
         """Heal everything, and return the verdict on whether every member serves again."""

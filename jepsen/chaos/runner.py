@@ -19,7 +19,7 @@ from typing import Literal
 
 from jepsen import history
 from jepsen.chaos.client import Connection, Failed
-from jepsen.chaos.faults import FAULTS, Fault
+from jepsen.chaos.faults import ALL_FAULTS, FAULTS, Fault
 from jepsen.chaos.judging import judge
 from jepsen.chaos.last_look import compare_hashes, faults_found, scan_logs
 from jepsen.chaos.nemesis import Nemesis, NotStarted, start_cluster
@@ -89,7 +89,7 @@ def run(
     announced through `progress`, or without one through `say`.
     """
     plan.directory.mkdir(parents=True, exist_ok=True)
-    kinds = [FAULTS[name] for name in plan.faults]
+    kinds = [ALL_FAULTS[name] for name in plan.faults]
     progress = progress or LinesOnly(say)
     progress.phase("starting the cluster")
     options = {"program": plan.program, "flags": plan.flags, "network": plan.network}
@@ -190,7 +190,7 @@ class _Run:
     # Faults.
 
     async def _break_things(self) -> None:
-        kinds = self.nemesis.available(FAULTS[name] for name in self.plan.faults)
+        kinds = self.nemesis.available(ALL_FAULTS[name] for name in self.plan.faults)
         self.progress.phase("faults", None if self.plan.in_order else self.plan.seconds)
         loop = asyncio.get_running_loop()
         end = loop.time() + self.plan.seconds
@@ -214,7 +214,7 @@ class _Run:
         await asyncio.sleep(self.random.uniform(0.5, 1.5) * self.plan.pause_s)
 
     async def _one_fault(self, kind: type[Fault]) -> None:
-        seconds = self.random.uniform(0.5, 1.5) * self.plan.fault_s
+        seconds = self.random.uniform(0.5, 1.5) * self.plan.fault_s * kind.length
         await self.nemesis.inject(kind(self.cluster, self.random), seconds)
 
     def _judge(self) -> list[Verdict]:

@@ -10,6 +10,7 @@ from jepsen.chaos.faults import (
     catalogue,
     clients,
     clocks,
+    copies,
     damage,
     disks,
     links,
@@ -86,6 +87,7 @@ ALL_FAULTS: dict[str, type[Fault]] = {
     **FAULTS,
     **{kind.name: kind for kind in _FOR_PROGRAMS},
     catalogue.Rollback.name: catalogue.Rollback,
+    copies.PauseCopy.name: copies.PauseCopy,
 }
 
 

@@ -42,6 +42,10 @@ class Done:
     excused: list[tuple[Path, int, int]] = field(default_factory=list)
 
 
+class NothingToHit(Exception):
+    """The clients have nothing that a fault needs, such as a lease."""
+
+
 class Fault(ABC):
     """One kind of fault. Each injection is a new object."""
 
@@ -53,6 +57,10 @@ class Fault(ABC):
     """Whether the machine decides if the fault has an effect. A run may then do without it."""
     misleads: ClassVar[tuple[str, ...]] = ()
     """Workloads whose checks would blame the server for what the fault does on purpose."""
+    needs: ClassVar[str] = ""
+    """What clients must have or do for the fault to hit: "a lease"."""
+    length: ClassVar[float] = 1.0
+    """How long it lasts, as a multiple of the usual time. 0: it is over at once."""
 
     def __init__(self, cluster: Cluster, random: Random) -> None:
         self.cluster = cluster
@@ -72,6 +80,10 @@ class Fault(ABC):
     @abstractmethod
     def begin(self) -> Done:
         """Inject the fault. May raise whatever `Cluster` raises: then it did not happen."""
+
+    def awaits_hit(self) -> bool:
+        """Return whether the fault is in force but has yet to meet a call. It then lasts longer."""
+        return False
 
     def end(self, done: Done) -> None:  # noqa: B027 - many faults have nothing to end
         """End the fault and complete `done`."""

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import shutil
+import time
 from abc import abstractmethod
 from typing import Final
 
-from jepsen.chaos.faults.base import Done, Fault
+from jepsen.chaos.faults.base import Done, Fault, NothingToHit
 from jepsen.chaos.faults.links import DELAY_S, JITTER_S, LinkFault, cannot_delay
 from kvstore.testing import Cluster, FaultMissed, Injection
 
 RATE: Final = 0.5
 """Share of the calls that a fault hits. The others let a program get further into its work."""
+LOOK_S: Final = 1.0
+"""Time in which clients may still get what a fault needs: they may be reconnecting."""
+_POLL_S: Final = 0.1
 
 
 class Injected(Fault):
@@ -23,8 +27,16 @@ class Injected(Fault):
         """Call that method."""
 
     def begin(self) -> Done:
-        self._injection = self.inject()
-        return Done(self._injection.targets, self._injection.detail, self._injection.hits)
+        for _ in range(int(LOOK_S / _POLL_S)):
+            try:
+                self._injection = self.inject()
+            except FaultMissed:
+                if not self.needs:
+                    raise
+                time.sleep(_POLL_S)
+            else:
+                return Done(self._injection.targets, self._injection.detail, self._injection.hits)
+        raise NothingToHit
 
     def end(self, done: Done) -> None:
         self._injection.heal()
@@ -39,6 +51,7 @@ class Restart(Injected):
     """Restart the leader or a follower."""
 
     name = "restart"
+    length = 0.0
     ends_members = True
 
     def inject(self) -> Injection:
@@ -90,6 +103,8 @@ class ExpireLease(Injected):
     """Expire all leases."""
 
     name = "expire-lease"
+    needs = "a lease"
+    length = 0.0
     misleads = ("lease", "lock", "expiry")
 
     def inject(self) -> Injection:
@@ -129,6 +144,9 @@ class CallFault(Injected):
     def available(cls, cluster: Cluster) -> str:
         return "" if cluster.calls is not None else "the cluster has no proxy for calls"
 
+    def awaits_hit(self) -> bool:
+        return not self._injection.hits
+
     def seed(self) -> int:
         return self.random.getrandbits(16)
 
@@ -137,6 +155,7 @@ class LoseAnswer(CallFault):
     """Apply half of the writes, but answer them with a timeout or a broken connection."""
 
     name = "lose-answer"
+    needs = "a write"
 
     def inject(self) -> Injection:
         error = self.random.choice(["timeout", "timeout", "reset"])
@@ -147,6 +166,7 @@ class Fail(CallFault):
     """Answer half of the calls with one of etcd's temporary errors."""
 
     name = "fail"
+    needs = "a call"
 
     def inject(self) -> Injection:
         error = self.random.choice(["no-leader", "leader-changed", "timeout", "too-many-requests"])
@@ -157,15 +177,18 @@ class Delay(CallFault):
     """Delay half of the answers by 0.5 to 2 s."""
 
     name = "delay"
+    needs = "a call"
 
     def inject(self) -> Injection:
         return self.cluster.delay(self.random.randint(5, 20) / 10, rate=RATE, seed=self.seed())
 
 
 class SilenceWatch(CallFault):
-    """Silence all open watches."""
+    """Silence all open watches, for five times as long as other faults last."""
 
     name = "silence-watch"
+    needs = "a watch"
+    length = 5.0  # a program cannot tell a short silence from an election
 
     def inject(self) -> Injection:
         return self.cluster.silence_watch()
@@ -175,6 +198,7 @@ class CompactWatch(SilenceWatch):
     """Let all open watches fall behind, then compact the events that they missed."""
 
     name = "compact-watch"
+    length = 0.5
 
     def end(self, done: Done) -> None:
         done.effect = 0
@@ -189,6 +213,8 @@ class ExpireTokens(CallFault):
     """Expire all tokens."""
 
     name = "expire-tokens"
+    needs = "a login"
+    length = 0.0
 
     def inject(self) -> Injection:
         return self.cluster.expire_tokens()

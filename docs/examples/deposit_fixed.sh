@@ -1,0 +1,34 @@
+#!/usr/bin/env bash
+# Deposits 1 again and again, and audits the balance. Argument: seconds to run.
+
+balance() {
+	until etcdctl get balance --print-value-only; do sleep 0.1; done
+}
+
+# The transaction also writes a receipt, and a retry that finds the receipt does nothing.
+deposit() {
+	local old
+	old=$(balance)
+	etcdctl txn <<-END | grep -qE 'SUCCESS|receipts/'
+		value("balance") = "$old"
+		create("receipts/$1") = "0"
+
+		put balance $((old + 1))
+		put receipts/$1 paid
+
+		get receipts/$1
+
+	END
+}
+
+until printf 'create("balance") = "0"\n\nput balance 0\n\n\n' | etcdctl txn >/dev/null; do
+	sleep 0.1
+done
+for ((paid = 1; SECONDS < ${1:-60}; paid++)); do
+	until deposit "$paid"; do sleep 0.1; done
+	found=$(balance)
+	if [ "$found" != "$paid" ]; then
+		echo "paid in $paid, but the balance is $found"
+		exit 1
+	fi
+done

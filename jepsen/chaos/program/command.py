@@ -1,0 +1,190 @@
+"""Runs the trials of ``kvstore chaos -- COMMAND``, prints the verdict and writes the report."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from jepsen.chaos.invocation import REPORT, Invocation, UsageError
+from jepsen.chaos.program import shrink, trial
+from jepsen.chaos.program.copies import LOG_BYTES, CannotStart
+from jepsen.chaos.program.outcome import Outcome, judge, with_need
+from jepsen.chaos.program.schedule import Step
+from jepsen.chaos.progress import LinesOnly, Progress
+from jepsen.report import html, program
+from jepsen.report.program_run import Call, Process, ProgramRun, Shrunk
+from jepsen.report.words import count, printable, without_ansi
+from jepsen.verdict import Validity
+
+LAST_LINES: Final = 10
+
+
+def require_programs(command: Sequence[str], check: str | None) -> None:
+    """Raise UsageError if the command or the check cannot run, before a cluster is started."""
+    if not command:
+        raise UsageError("there is no command after --")
+    name = command[0]
+    if "{copy}" not in name and shutil.which(name) is None:
+        hint = ""
+        if os.path.isfile(name):
+            hint = f"; run chmod +x {name}" if "/" in name else f"; write ./{name}"
+        elif " " in name or "=" in name:
+            hint = f"; for a shell's syntax, write: -- sh -c {shlex.quote(' '.join(command))}"
+        raise UsageError(f"there is no program {name!r} that can be run{hint}")
+    if first := re.match(r"\s*([\w./-]+)(\s|$)", check or ""):
+        asked = ["/bin/sh", "-c", 'command -v -- "$0"', first[1]]
+        if subprocess.run(asked, capture_output=True, check=False).returncode:
+            raise UsageError(f"--check: there is no program {first[1]!r}")
+
+
+def execute(invocation: Invocation) -> Validity:
+    """Raises NotStarted, UsageError, or KeyboardInterrupt with a text that says what was kept."""
+    options, directory = invocation.options, invocation.directory
+    plan = trial.Plan(
+        command=invocation.command,
+        check=options.check or "",
+        copies=options.copies,
+        loop=options.loop,
+        seed=options.seed,
+        faults=options.faults,
+        steps=options.steps,
+        seconds=options.seconds,
+        fault_s=options.fault_seconds,
+        pause_s=options.pause_seconds,
+        timeout_s=options.timeout,
+        size=options.size,
+        user=options.user or "",
+        cluster={"program": invocation.server, "flags": options.flags, "tls": options.tls},
+        directory=directory,
+    )
+    try:
+        with Progress(sys.stdout) as progress:
+            progress.say(f"seed {plan.seed}, in {directory}")
+            outcome = trial.run(plan, progress)
+            progress.phase("writing the report")
+            run = _report(invocation, outcome)
+            html.write(directory / REPORT, program.render(run))
+            if run.validity is Validity.VALID:
+                _delete_data(directory)
+            if options.shrink and run.validity is Validity.INVALID and outcome.hits:
+                progress.say(run.sentence)
+                run = replace(run, shrunk=_shrink(invocation, plan, outcome, progress))
+                html.write(directory / REPORT, program.render(run))
+    except CannotStart as error:
+        _delete_data(directory)
+        raise UsageError(str(error)) from None
+    except KeyboardInterrupt:
+        raise KeyboardInterrupt(
+            f"all processes have ended, and their logs are in {directory}"
+        ) from None
+    sys.stdout.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]
+    print(_summary(run, outcome, directory / REPORT))
+    return run.validity
+
+
+def _shrink(invocation: Invocation, plan: trial.Plan, first: Outcome, progress: Progress) -> Shrunk:
+    numbers = itertools.count(1)
+
+    def fails(steps: Sequence[Step]) -> bool:
+        directory = plan.directory / "shrink" / str(number := next(numbers))
+        directory.mkdir(parents=True, exist_ok=True)
+        names = ", ".join(map(str, steps)) or "no fault"
+        progress.phase(f"shrinking, run {number}: {names}")
+        smaller = replace(plan, steps=[step.number for step in steps], directory=directory)
+        try:
+            failure = trial.run(smaller, LinesOnly(lambda _: None)).failure
+        finally:
+            _delete_data(directory)
+        progress.say(f"  run {number}: {printable(failure.text) if failure else 'passed'}")
+        return bool(failure and first.failure and failure.problem is first.failure.problem)
+
+    fewest, failures = shrink.shrink([step for step, _ in first.hits], fails)
+    chosen = ",".join(str(step.number) for step in fewest) or "none"
+    command = invocation.repeat(steps=chosen, shrink=None)
+    return Shrunk([str(step) for step in fewest], failures, shrink.CONFIRMATIONS, command)
+
+
+def _delete_data(directory: Path) -> None:
+    """Delete the members' data, 65 MB each, and keep their logs."""
+    for data in directory.glob("members/*.etcd"):
+        shutil.rmtree(data, ignore_errors=True)
+
+
+def _report(invocation: Invocation, outcome: Outcome) -> ProgramRun:
+    options = invocation.options
+    validity, sentence = judge(outcome, options.named_faults)
+    return ProgramRun(
+        validity=validity,
+        sentence=printable(sentence),
+        program=shlex.join(invocation.command),
+        repeat=invocation.repeat(shrink=None),
+        processes=_processes(outcome),
+        faults=[fault for _, fault in outcome.steps],
+        samples=outcome.samples,
+        healing=outcome.healing,
+        notes=_notes(outcome, validity, options.faults),
+        facts=invocation.facts(),
+        left_out=outcome.left_out,
+    )
+
+
+def _processes(outcome: Outcome) -> list[Process]:
+    calls: defaultdict[str, list[Call]] = defaultdict(list)
+    for each in outcome.calls:
+        times = (each.start - outcome.began, max(each.start, each.end) - outcome.began)
+        status = (each.status.code.name, each.status.message)
+        call = Call(*times, each.method, each.key, each.member, *status, each.fault)
+        calls[each.caller or "program"].append(call)
+    own = [
+        Process(p.name, calls.pop(p.name, []), list(p.output), p.exits) for p in outcome.processes
+    ]
+    # Clients that follow the member list leave the ports that tell copies apart.
+    return own + [Process("any copy", rest) for rest in calls.values()]
+
+
+def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[str]:
+    notes = list(outcome.notes)
+    if validity is Validity.VALID:
+        if outcome.missed:
+            notes.append(f"Nothing to hit: {', '.join(map(with_need, outcome.missed))}.")
+        tried = {step.name for step, _ in outcome.steps} | set(outcome.left_out)
+        if untried := [name for name in faults if name not in tried]:
+            notes.append(f"The run ended before these faults came: {', '.join(untried)}.")
+    if dropped := outcome.call_count - len(outcome.calls):
+        notes.append(f"The report omits the first {count(dropped, 'call')}.")
+    for copy in outcome.processes:
+        if dropped := copy.lines - len(copy.output):
+            where = "the start of its output" if copy.logged_bytes > LOG_BYTES else "them"
+            notes.append(
+                f"The report omits {count(dropped, 'line')} of {copy.name}; {copy.log} has {where}."
+            )
+    return notes
+
+
+def _summary(run: ProgramRun, outcome: Outcome, report: Path) -> str:
+    lines = [""]
+    if outcome.failure and (copy := outcome.failure.copy) and copy.output:
+        lines.append(f"last lines of {copy.log}:")
+        last = list(copy.output)[-LAST_LINES:]
+        lines += [*(f"  {printable(without_ansi(line.text), 300)}" for line in last), ""]
+    lines += [
+        run.sentence,
+        *map(printable, run.notes),
+        f"report: {report}",
+        f"repeat: {run.repeat}",
+    ]
+    if (shrunk := run.shrunk) is not None:
+        faults = ", ".join(shrunk.faults) or "none, so the program fails without faults too"
+        lines.append(f"fewest faults: {faults}; failed in {shrunk.failures} of {shrunk.runs} runs")
+        lines.append(f"repeat those: {shrunk.command}")
+    return "\n".join(lines)

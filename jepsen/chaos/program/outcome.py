@@ -1,0 +1,115 @@
+"""What a trial observed, and the verdict on it."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import Final
+
+from jepsen import history
+from jepsen.chaos.faults import ALL_FAULTS
+from jepsen.chaos.program.copies import Copy
+from jepsen.chaos.program.schedule import Step
+from jepsen.report.words import count, duration
+from jepsen.verdict import Validity
+from kvstore.testing.calls.call import Record
+
+MAX_CALLS: Final = 200_000
+"""The newest calls stay in memory, for the report."""
+
+
+class Problem(Enum):
+    """Why a trial ended badly."""
+
+    EXIT = auto()
+    HANG = auto()
+    CHECK = auto()
+    NO_CONNECTION = auto()
+    NO_RECOVERY = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """The first problem of a trial. `text` is a clause; `copy` has the output that explains it."""
+
+    problem: Problem
+    time: int
+    text: str
+    copy: Copy | None = None
+
+
+@dataclass(slots=True)
+class Outcome:
+    """One trial. Times are nanoseconds since `began`, which is on the monotonic clock."""
+
+    began: int = 0
+    processes: list[Copy] = field(default_factory=list)
+    steps: list[tuple[Step, history.Fault]] = field(default_factory=list)
+    samples: list[history.Sample] = field(default_factory=list)
+    calls: deque[Record] = field(default_factory=lambda: deque(maxlen=MAX_CALLS))
+    call_count: int = 0
+    healing: int | None = None
+    failure: Failure | None = None
+    left_out: dict[str, str] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+
+    @property
+    def hits(self) -> list[tuple[Step, history.Fault]]:
+        """The faults that had an effect, and began before any failure."""
+        until = self.failure.time if self.failure else float("inf")
+        return [pair for pair in self.steps if pair[1].effect and pair[1].start <= until]
+
+    @property
+    def missed(self) -> list[str]:
+        """The kinds of faults that were tried and never had an effect."""
+        hit = {fault.name for _, fault in self.steps if fault.effect}
+        return list(dict.fromkeys(step.name for step, _ in self.steps if step.name not in hit))
+
+
+def judge(outcome: Outcome, named: Sequence[str]) -> tuple[Validity, str]:
+    """Return the verdict and its sentence. `named`: the faults that the user asked for by name."""
+    failure, hits = outcome.failure, [fault.name for _, fault in outcome.hits]
+    if failure is not None and failure.problem in (Problem.NO_CONNECTION, Problem.NO_RECOVERY):
+        return Validity.UNKNOWN, f"Unknown: {failure.text}."
+    if failure is not None:
+        return Validity.INVALID, f"Invalid: {failure.text}{_when(outcome, failure)}."
+    if why := _unproven(outcome, named, hits):
+        return Validity.UNKNOWN, f"Unknown: the program passed, but {why}."
+    tried = f"{count(len(hits), 'fault')} of {count(len(set(hits)), 'kind')}"
+    calls = count(outcome.call_count, "call")
+    return Validity.VALID, f"Valid: the program passed, with {calls} under {tried}."
+
+
+def _when(outcome: Outcome, failure: Failure) -> str:
+    if not outcome.call_count:
+        return " without ever calling the cluster"
+    if not outcome.hits:
+        return " before any fault had an effect"
+    if failure.problem is not Problem.EXIT:
+        return f", after {count(len(outcome.hits), 'fault')}"
+    fault = outcome.hits[-1][1]
+    what = " ".join(filter(None, [fault.name, *fault.targets, fault.detail]))
+    if failure.time <= fault.end:
+        return f" during the fault {what}"
+    return f", {duration(failure.time - fault.end)} after the fault {what}"
+
+
+def _unproven(outcome: Outcome, named: Sequence[str], hits: Sequence[str]) -> str:
+    """Say why a run without a failure proves too little; "" if it proves enough."""
+    # A default fault may find nothing to hit in a program, but never nothing in the cluster.
+    required = [n for n in outcome.missed if n in named or not ALL_FAULTS[n].needs]
+    if in_vain := [name for name in required if not ALL_FAULTS[name].may_miss]:
+        return f"{', '.join(map(with_need, in_vain))} had no effect"
+    if impossible := [name for name in named if name in outcome.left_out]:
+        return f"{impossible[0]} is not possible here: {outcome.left_out[impossible[0]]}"
+    if not hits:
+        return "it ended before any fault had an effect; let it run longer, or pass --loop"
+    return ""
+
+
+def with_need(name: str) -> str:
+    """Return a fault's name, with what it needs from the program."""
+    needs = ALL_FAULTS[name].needs
+    return f"{name} (needs {needs})" if needs else name

@@ -1,0 +1,38 @@
+"""Looks for the fewest faults under which a program still fails.
+
+Real processes do not repeat exactly, so one passing run does not prove that a fault is needed. The
+result is therefore run again several times, and those runs alone give its failure rate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, TypeVar
+
+T = TypeVar("T")
+
+MAX_RUNS: Final = 20
+CONFIRMATIONS: Final = 5
+
+
+def shrink(faults: Sequence[T], fails: Callable[[Sequence[T]], bool]) -> tuple[Sequence[T], int]:
+    """Return the fewest faults that failed, and how many of the confirming runs failed too."""
+    fewest, tried = tuple(faults), set[tuple[T, ...]]()
+    while len(tried) < MAX_RUNS:
+        candidate = next((each for each in _smaller(fewest) if each not in tried), None)
+        if candidate is None:
+            break
+        tried.add(candidate)
+        if fails(candidate):
+            fewest = candidate
+    return fewest, sum(fails(fewest) for _ in range(CONFIRMATIONS))
+
+
+def _smaller(faults: tuple[T, ...]) -> Iterator[tuple[T, ...]]:
+    """Yield candidates, likely ones first: a run that passes takes the longest."""
+    yield from (faults[-size:] for size in (1, 2) if size < len(faults))
+    size = (len(faults) + 1) // 2
+    while size:
+        for start in range(0, len(faults), size):
+            yield faults[:start] + faults[start + size :]
+        size = (size + 1) // 2 if size > 1 else 0
