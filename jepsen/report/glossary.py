@@ -70,5 +70,7 @@ def fault(name: str) -> str:
 
 def aim(injected: Fault) -> str:
     """Return a fault's targets and details, and whether it missed."""
-    missed = "" if injected.effect else "(hit nothing)"
-    return " ".join(filter(None, [", ".join(injected.targets), injected.detail, missed]))
+    detail = injected.detail
+    if not injected.effect:
+        detail = f"(hit nothing: {detail})" if detail else "(hit nothing)"
+    return f"{', '.join(injected.targets)} {detail}".strip()

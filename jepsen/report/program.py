@@ -9,7 +9,7 @@ from typing import Final
 
 from jepsen.report import page, svg
 from jepsen.report.page import text
-from jepsen.report.program_log import STREAMS, Log, style_of
+from jepsen.report.program_log import Log, stays_open, style_of
 from jepsen.report.program_run import Process, ProgramRun, Shrunk
 from jepsen.report.series import NS_PER_S
 from jepsen.report.timeline import Timeline, caption, lane
@@ -27,6 +27,7 @@ _KEY: Final = {
     "failed": "call failed",
     "fault": "call hit by a fault",
     "plain": "output",
+    "exit": "exit",
 }
 
 
@@ -52,12 +53,13 @@ def _totals(run: ProgramRun) -> str:
     faults = f"{count(len(hits), 'fault')} of {count(len(set(hits)), 'kind')}"
     faults = faults if hits else "No fault took effect"
     if missed := len(run.faults) - len(hits):
-        faults += f"; {missed} had nothing to hit"
+        faults += f"; {missed}{' more' * bool(hits)} had nothing to hit"
     styles = Counter(style_of(call) for process in run.processes for call in process.calls)
     calls = "No calls were recorded"
     if styles:
-        calls = f"{count(styles.total(), 'call')}: {styles['ok']:,} succeeded,"
-        calls += f" {styles['fault']:,} hit by a fault, {styles['failed']:,} failed otherwise"
+        words = {"ok": "succeeded", "failed": "failed", "fault": "hit by a fault"}
+        parts = ", ".join(f"{styles[style]:,} {words[style]}" for style in words if styles[style])
+        calls = f"{count(styles.total(), 'call')}: {parts}"
     lines = count(sum(len(process.output) for process in run.processes), "line")
     return f"{faults}. {calls}. {lines} of output."
 
@@ -90,12 +92,18 @@ def _lanes(process: Process, axis: Timeline) -> Iterator[str]:
         return min(BARS - 1, int(axis.share(time) * BARS))
 
     calls = {style: [0] * BARS for style in ("ok", "failed", "fault")}
-    streams: dict[str, list[tuple[float, float, float]]] = {style: [] for style in calls}
+    streams: list[tuple[float, float, float]] = []
+    ends: dict[str, list[tuple[float, float]]] = {style: [] for style in calls}
     rows = cycle(STREAM_ROWS)
     for call in process.calls:
-        if call.method in STREAMS:
-            left, right = interval(call.start) / BARS, (interval(call.end) + 1) / BARS
-            streams[style_of(call)].append((left, right, next(rows)))
+        if stays_open(call):
+            left, right, y = (
+                interval(call.start) / BARS,
+                (interval(call.end) + 1) / BARS,
+                next(rows),
+            )
+            streams.append((left, right, y))
+            ends[style_of(call)].append((right, y))
         else:
             calls[style_of(call)][interval(call.start)] += 1
     name, most = (
@@ -106,8 +114,9 @@ def _lanes(process: Process, axis: Timeline) -> Iterator[str]:
         plot = svg.columns(calls, most, CALLS_HEIGHT, least=8)
         yield lane(f"{name} calls", svg.drawing("calls", CALLS_HEIGHT, plot))
         name = ""
-    if any(streams.values()):
-        paths = (svg.lines(f"lines {style}", spans) for style, spans in streams.items())
+    if streams:
+        paths = [svg.lines("lines ok", streams)]
+        paths += [svg.dots(f"large {style}", ends[style]) for style in ("failed", "fault")]
         yield lane(f"{name} streams", svg.drawing("streams", 17, *paths))
         name = ""
     printed = {interval(line.time) for line in process.output}

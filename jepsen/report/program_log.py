@@ -30,7 +30,6 @@ ROWS_PER_PHASE: Final = 4
 MAX_LINE: Final = 400
 MAX_KEY: Final = 100
 STREAMS: Final = frozenset({"Watch", "LeaseKeepAlive", "Observe"})
-_LONG_STREAM_NS: Final = NS_PER_S // 10
 _T = TypeVar("_T")
 
 
@@ -82,6 +81,11 @@ def style_of(call: Call) -> str:
     return "ok" if ordinary else "failed"
 
 
+def stays_open(call: Call) -> bool:
+    """Return whether a call is a lasting stream. Some clients open one for each keep-alive."""
+    return call.method in STREAMS and call.end - call.start > NS_PER_S
+
+
 class Log:
     """All entries of a run.
 
@@ -120,7 +124,9 @@ class Log:
         return f'<div class="log">{"".join(rows)}</div>' if rows else ""
 
     def before_failure(self) -> str:
-        """Return the entries that lead up to the first failure as markup, or "" without one."""
+        """Return what led up to the first failure as markup; "" if `whole` says no more."""
+        if len(self._lead_up) == len(self._entries):
+            return ""
         rows = [
             _entry(self._entries[n]) + ("" if n + 1 in self._lead_up else "<hr>")
             for n in sorted(self._lead_up)
@@ -162,7 +168,7 @@ def _of_cluster(run: ProgramRun) -> Iterator[Entry]:
 def _of_process(process: Process) -> Iterator[Entry]:
     kinds = {"ok": Kind.CALL, "failed": Kind.FAILED, "fault": Kind.HIT}
     for call in process.calls:
-        if call.method in STREAMS and call.end - call.start > _LONG_STREAM_NS:
+        if stays_open(call):
             yield Entry(call.start, Kind.OPENED, process.name, "ok", call)
         style = style_of(call)
         yield Entry(max(call.start, call.end), kinds[style], process.name, style, call)

@@ -53,6 +53,8 @@ class Timeline:
         """
         if healing is None:
             healing = max((max(fault.start, fault.end) for fault in faults), default=None)
+        if healing is not None and self.end - healing < NS_PER_S // 10:
+            healing = None  # the run ended with its last fault
         behind = [f"<i {self._place(f.start, f.end)}></i>" for f in faults if f.effect]
         behind += [
             f'<i class="{style}" {self._place(time, time)}></i>'

@@ -92,9 +92,9 @@ def test_output_keys_and_commands_stay_text() -> None:
 
 def test_a_fault_that_hit_nothing_is_shown_and_not_counted() -> None:
     page = program.render(program_run(valid=True))
-    assert "9 faults of 5 kinds; 1 had nothing to hit." in page
+    assert "9 faults of 5 kinds; 1 more had nothing to hit." in page
     assert page.count('class="bar missed"') == 1
-    assert ("missed", "compact-watch m1 text (hit nothing)") in rows(page)
+    assert ("missed", "compact-watch m1 (hit nothing: text)") in rows(page)
 
 
 def test_a_run_without_faults_or_calls_says_so() -> None:
@@ -109,3 +109,8 @@ def test_the_shrunk_schedule_says_how_often_it_failed() -> None:
     assert "With only 1 fault, the program failed in 2 of 3 runs.</p><ol><li>kill m1" in page
     page = program.render(replace(BARE, shrunk=Shrunk([], 1, 1, "again")))
     assert "Without any fault, the program failed in 1 of 1 run." in page
+
+
+def test_a_log_that_is_all_about_the_failure_is_not_repeated() -> None:
+    copy = Process("copy 1", [], [Line(1, "syntax error")], [Exit(2, "exited", failed=True)])
+    assert program.render(replace(BARE, processes=[copy])).count("syntax error") == 1
