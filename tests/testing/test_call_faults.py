@@ -311,18 +311,21 @@ def test_a_compacted_watch_cannot_resume(cluster, rpc, client, key):
     assert client.get(calls.SCRATCH_KEY) is None
 
 
-def test_a_stream_fails_only_if_it_is_named(cluster, rpc, key):
+def test_renewals_fail_by_default_and_watches_only_by_name(cluster, rpc, key):
     lease = rpc.call("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=60)).ID
     requests = queue.Queue()
     stream = rpc.rpcs["Lease/LeaseKeepAlive"](iter(requests.get, None), timeout=DEADLINE_S)
-    cluster.fail("no-leader")
     requests.put(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
     assert next(stream).TTL == 60
-    cluster.fail("no-leader", method="LeaseKeepAlive")
+    cluster.fail("no-leader")
     requests.put(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
     with pytest.raises(grpc.RpcError, match="no leader"):
         next(stream)
     requests.put(None)
+    rpc.watch(key)
+    cluster.fail("no-leader", method="Watch")
+    with pytest.raises(grpc.RpcError, match="no leader"):
+        rpc.watch(key)
 
 
 @pytest.mark.parametrize("kind", [Grpc, Json])

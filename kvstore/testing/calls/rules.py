@@ -56,7 +56,10 @@ _SPELLINGS: Final = {name.lower(): name for name in _RPCS} | {
     "delete": "DeleteRange",
     "keepalive": "LeaseKeepAlive",
 }
-UNARY: Final = frozenset(name for name, rpc in _RPCS.items() if not rpc.server_streaming)
+REQUESTS: Final = frozenset(
+    name for name, rpc in _RPCS.items() if not rpc.server_streaming or name == "LeaseKeepAlive"
+)
+"""The methods that answer each request once. Renewals are all that some programs send."""
 WRITES: Final = frozenset(
     ("Put", "DeleteRange", "Txn", "LeaseGrant", "LeaseRevoke",
      "Lock", "Unlock", "Campaign", "Proclaim", "Resign")

@@ -63,15 +63,15 @@ def fail(
         error: no-leader, leader-changed, too-many-requests, no-space, request-too-large, compacted,
             future-revision, lease-not-found, invalid-auth-token, auth-old-revision,
             permission-denied, corrupt, or any error of lose-answer.
-        method: such as Put or Put,Txn. By default, all but streams. A stream ends at its next
-            request.
+        method: such as Put or Put,Txn. By default, unary calls and lease renewals. A stream ends at
+            its next request.
         prefix: hit only calls that touch a key with this prefix.
         count: stop after this many calls.
         rate: the share of the calls to hit, up to 1.
         seed: selects that share.
     """
     _require_error(error, rules.ERRORS)
-    selection = (method, rules.UNARY, prefix, count, rate, seed)
+    selection = (method, rules.REQUESTS, prefix, count, rate, seed)
     return _add(self, "fail", f"with {error}", *selection, error=error)
 
 
@@ -89,8 +89,8 @@ def delay(
 
     Args:
         delay_s: the delay.
-        method: such as Put or Put,Txn. By default, all but streams. In a stream, each response
-            counts as a call.
+        method: such as Put or Put,Txn. By default, unary calls and lease renewals. In a stream,
+            each response counts as a call.
         prefix: hit only calls that touch a key with this prefix.
         count: stop after this many calls.
         rate: the share of the calls to hit, up to 1.
@@ -98,7 +98,7 @@ def delay(
     """
     if not 0 < delay_s < math.inf:
         raise ValueError(f"the delay must be above 0, not {delay_s}")
-    selection = (method, rules.UNARY, prefix, count, rate, seed)
+    selection = (method, rules.REQUESTS, prefix, count, rate, seed)
     return _add(self, "delay", f"by {delay_s:g} s", *selection, delay_s=delay_s)
 
 
