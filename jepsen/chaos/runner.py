@@ -191,7 +191,7 @@ class _Run:
 
     async def _break_things(self) -> None:
         kinds = self.nemesis.available(ALL_FAULTS[name] for name in self.plan.faults)
-        self.progress.phase("faults", None if self.plan.in_order else self.plan.seconds)
+        self.progress.phase("injecting faults", None if self.plan.in_order else self.plan.seconds)
         loop = asyncio.get_running_loop()
         end = loop.time() + self.plan.seconds
         queue: list[type[Fault]] = []

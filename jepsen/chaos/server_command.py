@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-import os
-import platform
 import shlex
-import subprocess
 import sys
 from collections.abc import Sequence
 from typing import Final
 
 from jepsen.chaos import judging
-from jepsen.chaos.invocation import REPORT, Invocation
+from jepsen.chaos.invocation import REPORT, Invocation, facts
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.runner import HISTORY, Plan, Result, run
 from jepsen.mutants.registry import Chaos, Mutant, mutants
 from jepsen.report import glossary, html
 from jepsen.verdict import Validity, Verdict
 from kvstore.testing import unshare
-from kvstore.version import own_version
 
 TERMS: Final = """\
 the summary has one line for each check:
@@ -91,36 +87,16 @@ def mutant_outcome(verdicts: Sequence[Verdict], mutant: Mutant) -> str:
 def page(result: Result, command: str) -> str:
     """Return the report of a run as HTML."""
     plan = result.plan
-    facts = {
-        "seed": str(plan.seed),
-        "members": f"{plan.size} × {shlex.join(plan.program)} {shlex.join(plan.flags)}",
-        "server": _version(plan.program),
-        "network": plan.network,
-        "clients": f"{plan.clients} for each workload, {plan.rate:g} operations per second each",
-        "kvstore": own_version(),
-        "Python": platform.python_version(),
-        "system": platform.platform(),
-        "cores": str(os.cpu_count()),
-    }
+    rate = f"{plan.rate:g} operations per second each"
+    own = {"network": plan.network, "clients": f"{plan.clients} for each workload, {rate}"}
     return html.render(
         result.records,
         result.verdicts,
         title=f"Chaos, seed {plan.seed}",
         command=command,
-        facts=facts,
+        facts=facts(plan.seed, plan.size, plan.program, plan.flags) | own,
         left_out=result.left_out,
     )
-
-
-def _version(program: Sequence[str]) -> str:
-    """Return the first lines that the program prints for ``--version``."""
-    try:
-        told = subprocess.run(
-            [*program, "--version"], capture_output=True, text=True, timeout=30, check=False
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        return f"unknown ({error})"
-    return "; ".join(told.stdout.split("\n")[:2]).rstrip("; ") or "unknown"
 
 
 def summary(result: Result) -> str:

@@ -27,7 +27,7 @@ DOCUMENTED = (
 """Modules that are public even in a version where they have no ``__all__``."""
 COMMANDS = {
     "kvstore.cli.main": (
-        *("server", "local", "certs", "put", "get", "del", "watch", "version"),
+        *("server", "local", "fault", "certs", "put", "get", "del", "watch", "version"),
         *("snapshot save", "snapshot status", "snapshot restore"),
     ),
     "jepsen.__main__": (

@@ -143,7 +143,8 @@ class _Trial:
             self._progress.phase("stopping the program")
             for copy in outcome.processes:
                 if copy.running:
-                    copy.exits.append(Exit(self._recorder.now(), "was stopped"))
+                    hung = outcome.failure is not None and outcome.failure.copy is copy
+                    copy.exits.append(Exit(self._recorder.now(), "was stopped", failed=hung))
             for task in tasks:
                 task.cancel()
             results = await asyncio.gather(*tasks, return_exceptions=True)
@@ -224,7 +225,7 @@ class _Trial:
         return (step for step in chosen if step.number in plan.steps)
 
     async def _inject_until(self, end: float) -> None:
-        self._progress.phase("faults", self._plan.seconds if self._plan.steps is None else None)
+        self._progress.phase("injecting faults", None if self._plan.steps else self._plan.seconds)
         for step in self._steps(end):
             await self._wait(step.pause_s)
             if self._over.is_set():

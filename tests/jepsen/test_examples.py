@@ -1,0 +1,38 @@
+"""Each example's fault exposes its bug, and leaves its corrected twin alone.
+
+`python -m tests.bench.examples` measures how often the default mix does.
+"""
+
+import pytest
+
+from tests.jepsen.programs import EXAMPLES, FAULT_OF, chaos, example
+
+SYMPTOMS = {
+    "deposit": "but the balance is",
+    "defaults": "would keep 1 backup",
+    "cache": "but has later jobs",
+    "registry": "has not been registered",
+    "config": "is in use",
+    "login": "refused ten times",
+}
+
+
+def test_every_example_is_tested():
+    files = {path.stem for path in EXAMPLES.iterdir() if path.is_file()}
+    assert files == {f"{name}_{twin}" for name in FAULT_OF for twin in ("bug", "fixed")}
+
+
+@pytest.mark.parametrize("name", FAULT_OF)
+def test_the_bug_is_found(tmp_path, name):
+    options = ["--seed=1", "--size=1", "--seconds=120", f"--faults={FAULT_OF[name]}"]
+    code, output = chaos(tmp_path, *options, *example(name, "bug"), 120)
+    assert code == 1, output
+    assert SYMPTOMS[name] in output
+    assert f"the fault {FAULT_OF[name]}" in output
+
+
+@pytest.mark.parametrize("name", FAULT_OF)
+def test_the_twin_passes(tmp_path, name):
+    options = ["--seed=1", "--size=1", "--timeout=120", f"--faults={FAULT_OF[name]}"]
+    code, output = chaos(tmp_path, *options, "--seconds=8", *example(name, "fixed"), 15)
+    assert code == 0, output
