@@ -203,8 +203,7 @@ class _Run:
             return
         while kinds and loop.time() < end:
             if not queue:  # every kind once before any is repeated
-                queue = kinds.copy()
-                self.random.shuffle(queue)
+                queue = shuffled(kinds, self.random)
             await self._one_fault(queue.pop())
             await self._pause()
         if not kinds:
@@ -223,6 +222,17 @@ class _Run:
         if self.plan.faults and not done:
             looks.append(Verdict("faults", Validity.UNKNOWN, note="no requested fault came"))
         return [*looks, *judge(self.recorder.records, self.workloads)]
+
+
+def shuffled(kinds: Sequence[type[Fault]], random: Random) -> list[type[Fault]]:
+    """Return a random order with the long faults evenly apart, so that no minute has few faults."""
+    order = random.sample(kinds, len(kinds))
+    long = [kind for kind in order if kind.takes_long]
+    order = [kind for kind in order if not kind.takes_long]
+    offset = random.random()
+    for number, kind in enumerate(long):
+        order.insert(int((number + offset) * len(kinds) / len(long)), kind)
+    return order
 
 
 async def _clients_end(clients: Sequence[asyncio.Task[None]]) -> list[Verdict]:

@@ -61,6 +61,8 @@ class Fault(ABC):
     """What clients must have or do for the fault to hit: "a lease"."""
     length: ClassVar[float] = 1.0
     """How long it lasts, as a multiple of the usual time. 0: it is over at once."""
+    takes_long: ClassVar[bool] = False
+    """Whether it waits for timeouts of the server, and so takes ten seconds or more."""
 
     def __init__(self, cluster: Cluster, random: Random) -> None:
         self.cluster = cluster

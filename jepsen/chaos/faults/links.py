@@ -229,6 +229,7 @@ class HalfOpen(LinkFault):
     """Silently kill a member's connections to the others. Only new connections work."""
 
     name = "half-open"
+    takes_long = True
 
     def change(self) -> Done:
         assert self.cluster.links is not None

@@ -12,6 +12,7 @@ class AddMember(Fault):
     """Add a learner and promote it; later remove it."""
 
     name = "add-member"
+    takes_long = True
     ends_members = True
 
     def begin(self) -> Done:
@@ -35,6 +36,7 @@ class RemoveMember(Fault):
     """Remove a member, half of the time the leader; later add a new one in its place."""
 
     name = "remove-member"
+    takes_long = True
     ends_members = True
 
     @classmethod
