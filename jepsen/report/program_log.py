@@ -60,6 +60,8 @@ _OTHERS_BEFORE_FAILURE: Final = {Kind.PHASE: 3, Kind.HIT: 2}
 """The same for the cluster and the other processes, whose faults can be the cause too."""
 _NEAR_FAILURE: Final = 5
 """Entries of any process just before the failure."""
+_RECENT_NS: Final = 2 * NS_PER_S
+"""Output and failed calls this long before a process's last ones belong to earlier faults."""
 
 
 @dataclass(slots=True)
@@ -140,9 +142,14 @@ class Log:
         who = self._entries[failure].who
         shown = set(range(max(0, failure - _NEAR_FAILURE), failure + 1))
         own, others = Counter(_BEFORE_FAILURE), Counter(_OTHERS_BEFORE_FAILURE)
+        latest = 0
         for number in reversed(range(failure)):
             entry = self._entries[number]
             left = own if entry.who == who else others
+            if entry.kind in (Kind.STDOUT, Kind.STDERR, Kind.FAILED) and entry.who == who:
+                latest = latest or entry.time
+                if entry.time < latest - _RECENT_NS:
+                    continue
             if entry.style != "missed" and left[entry.kind] > 0:
                 shown.add(number)
                 left[entry.kind] -= 1
