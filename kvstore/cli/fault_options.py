@@ -91,7 +91,7 @@ def add_parameters(parser: argparse.ArgumentParser, fault: Fault) -> None:
         if parameter.default is Parameter.empty:
             parser.add_argument(name, **options)
         else:
-            options["help"] += " (%(default)s)" if parameter.default else ""
+            options["help"] += " Default: %(default)s." if parameter.default else ""
             flag = f"--{word.replace('_', '-')}"
             parser.add_argument(flag, dest=name, default=parameter.default, **options)
 

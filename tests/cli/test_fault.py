@@ -90,7 +90,7 @@ def test_the_help_of_each_fault_is_its_docstring(name: str) -> None:
 
 def test_the_help_of_an_option_is_its_whole_entry_in_the_docstring() -> None:
     shown = " ".join(fault("lose-answer", "--help").split())
-    assert "or hang (do not answer). (timeout)" in shown
+    assert "or hang (do not answer). Default: timeout." in shown
 
 
 @pytest.mark.parametrize(

@@ -43,7 +43,7 @@ class Terminal:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        for name in ("Makefile", "pyproject.toml", "tests"):
+        for name in ("Makefile", "pyproject.toml", "tests", "docs"):
             (directory / name).symlink_to(ROOT / name)
         (directory / ".venv").mkdir()
         (directory / ".venv/bin").symlink_to(BIN)
@@ -130,10 +130,17 @@ def test_the_readme_works(terminal: Terminal) -> None:
 
 @pytest.mark.long
 def test_the_readmes_chaos_command_writes_a_report(terminal: Terminal) -> None:
-    """The run is cut short, so on a busy machine its verdict may be unknown (exit code 3)."""
-    command = blocks("README.md", "sh")[-1].strip()
-    terminal.shell(f"{command} --seconds 5 --workloads set --faults kill-leader || [ $? = 3 ]")
-    assert "durability" in (terminal.directory / "run/report.html").read_text()
+    """The run is cut short by naming the fault."""
+    command = blocks("README.md", "sh")[-1].strip().replace(" -- ", " --faults lose-answer -- ")
+    terminal.shell(f"{command} || [ $? = 1 ]")
+    assert "but the balance is" in (terminal.directory / "run/report.html").read_text()
+
+
+@pytest.mark.long
+def test_the_commands_for_chaos_work(terminal: Terminal) -> None:
+    """The faults are named, so that the outcome does not depend on the seed."""
+    script = "".join(blocks("docs/chaos.md", "sh")).replace("_bug.sh", "_bug.sh || [ $? = 1 ]")
+    terminal.shell(script.replace("kvstore chaos", "TMPDIR=. kvstore chaos --faults lose-answer"))
 
 
 @pytest.mark.long

@@ -173,7 +173,7 @@ def _add(
         ",".join(sorted(named)),
         _under(prefix),
         effect,
-        f"for {rate * 100:g} % of calls" if rate < 1 else "",
+        f"for {rate * 100:g}% of calls" if rate < 1 else "",
         f"at most {count} time{'s' * (count > 1)}" if count else "",
     ]
     return cluster._injections.add(

@@ -20,7 +20,7 @@ def partition(self: Cluster, *groups: Iterable[Target]) -> Injection:
     """Cut all links between groups of members. Clients still reach every member.
 
     Args:
-        groups: each lists members, or names one. Members in no group form one more group.
+        groups: members that stay together. Members in no group form one more group.
     """
     if any(isinstance(group, int) for group in groups):
         raise TypeError("groups: each is a list of members, as in partition([0], [1, 2])")
