@@ -23,7 +23,7 @@ from jepsen.mutants.launch import program
 from jepsen.mutants.registry import mutants
 from jepsen.verdict import Validity
 from kvstore.testing import namespaces
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.processes import PROGRAM, NotInTime
 
 __all__ = ["EXIT_CODES", "TERMS", "main", "page", "parser", "summary"]
 
@@ -61,6 +61,8 @@ def main(arguments: Sequence[str]) -> int:
         return 128 + ended_by
     except NotStarted as error:
         sys.stderr.write(f"the cluster did not start: {error}\n")
+    except NotInTime as error:
+        sys.stderr.write(f"the cluster could not be stopped: {error}\n")
     except UsageError as error:
         sys.stderr.write(f"{error}\n")
     return 2

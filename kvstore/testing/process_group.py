@@ -1,8 +1,9 @@
 """A command and its children as one process, which never outlives this one.
 
-A server may run behind a wrapper script, so signals go to a whole process group. The group has
-ended once nothing holds its log open. A lock on the log shows that; signal 0 would not, because it
-also finds zombies, which many containers never reap.
+A server may run behind a wrapper script, so signals go to a whole process group, and on Linux to
+the groups that its descendants have opened, as ``timeout`` does. The group has ended once nothing
+holds its log open. A lock on the log shows that; signal 0 would not, because it also finds zombies,
+which many containers never reap.
 """
 
 from __future__ import annotations
@@ -12,12 +13,14 @@ import fcntl
 import os
 import signal
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from kvstore.system import procfs
 from kvstore.testing.watchdog import WATCHDOG
 
 _PLACEHOLDER: Final = ("/bin/sh", "-c", "read _")
@@ -39,6 +42,8 @@ class ProcessGroup(subprocess.Popen[bytes]):
         ):
             fcntl.flock(log, fcntl.LOCK_SH)
             self._group = placeholder.pid
+            self._groups = {self._group}
+            self._may_be_wrapper = command[0] != sys.executable or "-m" not in command
             WATCHDOG.add(self._group)
             try:
                 super().__init__(
@@ -59,7 +64,8 @@ class ProcessGroup(subprocess.Popen[bytes]):
         with self._polling:
             if not self._ended and super().poll() is not None and not self._log_is_open():
                 self._signal_group(signal.SIGKILL)  # children that write elsewhere
-                WATCHDOG.discard(self._group)  # the id may be reused from now on
+                for group in self._groups:
+                    WATCHDOG.discard(group)  # the id may be reused from now on
                 self._ended = True
             return self.returncode if self._ended else None
 
@@ -72,12 +78,23 @@ class ProcessGroup(subprocess.Popen[bytes]):
         return code
 
     def send_signal(self, sig: int) -> None:
-        if self.poll() is None:
-            self._signal_group(sig)
+        with self._polling:
+            if self.poll() is None:
+                self._find_groups()
+                self._signal_group(sig)
+
+    def _find_groups(self) -> None:
+        if self._may_be_wrapper and self.returncode is None:  # the search takes milliseconds
+            for pid in procfs.descendants(self.pid):
+                with contextlib.suppress(ProcessLookupError):
+                    if (group := os.getpgid(pid)) not in (*self._groups, os.getpgrp()):
+                        self._groups.add(group)
+                        WATCHDOG.add(group)
 
     def _signal_group(self, number: int) -> None:
-        with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS, for zombies
-            os.killpg(self._group, number)
+        for group in self._groups:
+            with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS, for zombies
+                os.killpg(group, number)
 
     def _log_is_open(self) -> bool:
         try:

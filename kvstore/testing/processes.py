@@ -32,6 +32,10 @@ START_S: Final = 30.0
 """Longest wait until a member serves, seconds."""
 STOP_S: Final = 20.0
 """Longest wait until a process ends after it was told to, seconds."""
+DETACHED: Final = (
+    "its wrapper runs the server outside its process group. Start the server with exec, not as a"
+    " daemon or in docker"
+)
 POLL_S: Final = 0.02
 LOG_TAIL_LINES: Final = 25
 _PORTS: Final = range(12000, 32000)
@@ -206,7 +210,8 @@ class Member:
         try:
             code = self.process.wait(timeout_s)
         except subprocess.TimeoutExpired:
-            raise NotInTime(f"{self.name} is still running after {timeout_s} s") from None
+            why = "" if self.process.returncode is None else f": {DETACHED}"
+            raise NotInTime(f"{self.name} is still running after {timeout_s} s{why}") from None
         remove_lmdb_semaphores(self.data_dir)
         return code
 

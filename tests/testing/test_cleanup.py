@@ -97,7 +97,8 @@ def test_a_surviving_fork_does_not_delay_the_clean_up(tmp_path: Path) -> None:
     assert kept.exists()
 
 
-def test_signals_reach_a_server_behind_a_wrapper(tmp_path: Path) -> None:
+@pytest.mark.parametrize("more", [(), ("timeout", "600")], ids=["one group", "two groups"])
+def test_signals_reach_a_server_behind_a_wrapper(tmp_path: Path, more: tuple[str, ...]) -> None:
     def silent() -> bool:
         try:
             cluster.status(0, timeout_s=0.3)
@@ -105,7 +106,7 @@ def test_signals_reach_a_server_behind_a_wrapper(tmp_path: Path) -> None:
             return True
         return False
 
-    with Cluster(1, tmp_path, program=(*WRAPPER, *PROGRAM)) as cluster:
+    with Cluster(1, tmp_path, program=(*WRAPPER, *more, *PROGRAM)) as cluster:
         for end in (cluster.stop, cluster.kill):
             cluster.start()
             with cluster.paused(0):

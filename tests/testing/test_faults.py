@@ -162,7 +162,7 @@ def test_a_bad_snapshot_changes_nothing(cluster):
 
 def test_signals_that_miss_the_server_fail_loudly(tmp_path):
     pid = tmp_path / "pid"
-    script = f'set -m; {shlex.join(PROGRAM)} "$@" >/dev/null 2>&1 & echo $! >{pid}; wait'
+    script = f'(set -m; {shlex.join(PROGRAM)} "$@" &>/dev/null & echo $! >{pid}); sleep 600'
     with Cluster(1, tmp_path, program=["bash", "-c", script, "wrapper"]) as cluster:
         try:
             cluster.start()

@@ -15,7 +15,7 @@ from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
 from kvstore.testing import probes
 from kvstore.testing.faults.injection import FaultMissed, Injection, Target
-from kvstore.testing.processes import PROGRAM, START_S, Member, wait_until
+from kvstore.testing.processes import DETACHED, PROGRAM, START_S, Member, wait_until
 from kvstore.testing.rpc_errors import needs_login
 
 if TYPE_CHECKING:
@@ -137,8 +137,7 @@ def require_silence(cluster: Cluster, number: int, after: str) -> None:
             if not needs_login(error):
                 return
     raise FaultMissed(
-        f"{member.name} still answers on {member.own_endpoint} after {after}: its wrapper runs the"
-        " server outside its process group. Start the server with exec, without setsid or docker"
+        f"{member.name} still answers on {member.own_endpoint} after {after}: {DETACHED}"
     )
 
 
