@@ -6,6 +6,7 @@ import errno
 import math
 import socket
 import struct
+import sys
 from typing import Final
 
 _MAX_PROBE_S: Final = 32_767
@@ -32,6 +33,11 @@ def set_user_timeout(sock: socket.socket, seconds: float) -> None:
 def reset_on_close(sock: socket.socket) -> None:
     """Make closing the socket send RST instead of FIN."""
     _set(sock, socket.SOL_SOCKET, "SO_LINGER", struct.pack("ii", 1, 0))
+
+
+def bound_port_refuses() -> bool:
+    """Return whether a port that is bound but not listening refuses connections. BSD drops them."""
+    return sys.platform == "linux"
 
 
 def _set(sock: socket.socket, level: int, name: str, value: int | bytes) -> None:

@@ -9,10 +9,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-import sys
 from collections.abc import Callable
 from typing import Final
 
+from kvstore.system.tcp import bound_port_refuses
 from kvstore.testing.owners import Address
 from kvstore.testing.processes import free_ports
 
@@ -98,7 +98,7 @@ class Listener:
     def _reserve(self) -> None:
         self._socket = _bind(self.address)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
-        if sys.platform != "linux":  # BSD ignores connections to a bound port instead of refusing
+        if not bound_port_refuses():
             self._release()
 
     def _listen(self) -> None:
