@@ -76,6 +76,10 @@ class LocalFaults:
             raise ValueError("the cluster runs a version of kvstore without this fault")
         injection = CATALOGUE[request.name](self._cluster, *request.arguments, **request.keywords)
         heals_at = time.monotonic() + (request.for_s or 0)
+        if injection.unit == "byte" and not injection.active:
+            raise FaultMissed(
+                f"{injection} affects no link: it needs two different members or groups"
+            )
         # Members talk all the time, but a fault on calls has to wait for the user's program.
         if injection.unit == "byte" or not injection.active:
             try:
@@ -110,11 +114,15 @@ class LocalFaults:
     def _heal(self) -> Answer:
         members = self._cluster.members
         down = [members[i].name for i in self._cluster.numbers if not members[i].running]
+        active = self._cluster.faults
         self._cluster.heal(members=True)
         self.report()
         ended = list(self._ended)
         self._ended.clear()
-        lines = [f"Healed: {_with_proof(injection)}" for injection in ended]
+        lines = [
+            f"{'Healed' if each in active else 'Ended earlier'}: {_with_proof(each)}"
+            for each in ended
+        ]
         lines += [f"Started: {' '.join(down)}"] if down else []
         missed = "; ".join(f"{each} hit no {each.unit}" for each in ended if not each.hits)
         output = "\n".join(lines or ["No fault was active."]) + "\n"

@@ -35,7 +35,12 @@ class LoopThread:
         """Start a task. For the loop's own thread."""
         task = self.loop.create_task(work)
         self._tasks.add(task)  # an event loop has only weak references to its tasks
-        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(self._ended)
+
+    def _ended(self, task: asyncio.Task[Any]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled():
+            task.result()  # the loop logs an error now, not at some later garbage collection
 
     def close(self) -> None:
         """Cancel all tasks and end the thread."""

@@ -174,10 +174,12 @@ def test_a_partition_and_a_lost_answer_reach_the_users_client() -> None:
                 client.put(b"a/1", b"applied")
             assert client.get(b"a/1").kvs[0].value == b"applied"
         cluster.read_until(r"^Healed: lose-answer .* \(hit 1 call\)$")
+        assert "affects no link" in fault("cut", "leader", "leader", code=1)
         assert "'boom' is unknown" in fault("fail", "boom", code=1)
         fault("fail", "no-leader", "--prefix=unused/")
         healed = fault("heal", code=1)
         assert "Healed: partition" in healed
+        assert "Ended earlier: lose-answer" in healed
         assert healed.endswith("but fail under 'unused/' with no-leader hit no call\n")
 
 

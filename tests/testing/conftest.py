@@ -15,3 +15,11 @@ from tests.e2e.etcdctl import distro_binary
 def program(request: pytest.FixtureRequest) -> Sequence[str]:
     etcd = os.environ.get("ETCD_BIN") or distro_binary("etcd")
     return PROGRAM if request.param == "kvstore" else (etcd,)
+
+
+@pytest.fixture
+def no_task_errors(caplog: pytest.LogCaptureFixture):
+    """Fail if a task of a proxy has raised, which asyncio only logs."""
+    yield
+    records = [*caplog.get_records("call"), *caplog.records]
+    assert [record.getMessage() for record in records if record.name == "asyncio"] == []

@@ -22,6 +22,7 @@ from kvstore.testing.faults import calls
 from tests.e2e.etcdctl import run_etcdctl
 
 DEADLINE_S = 30.0
+pytestmark = pytest.mark.usefixtures("no_task_errors")
 
 
 class Failed(Exception):
@@ -370,7 +371,8 @@ def test_a_fault_that_hits_nothing_says_so(cluster, key):
         ("lose_answer", {"method": "Putt"}, "no method 'Putt'; try Put"),
         ("lose_answer", {"count": 0}, "count: "),
         ("lose_answer", {"rate": 30}, "rate: "),
-        ("delay", {"delay_s": -1}, "delay must be above 0"),
+        ("delay", {"delay_s": -1}, "number of seconds above 0"),
+        ("delay", {"delay_s": "200ms"}, "number of seconds above 0"),
     ],
 )
 def test_bad_arguments_are_named(tmp_path, fault, arguments, said):

@@ -19,6 +19,7 @@ from kvstore.testing import CLIENTS, Cluster, User, wait_until
 from kvstore.tls.certificates import CALLS
 
 DEADLINE_S = 30.0
+pytestmark = pytest.mark.usefixtures("no_task_errors")
 
 
 @pytest.fixture(scope="module")

@@ -90,6 +90,12 @@ def test_a_partition_that_separates_nothing_is_loud(cluster):
         pass
 
 
+def test_a_short_partition_waits_until_it_has_held_something(cluster):
+    with cluster.partition("follower") as fault:
+        pass
+    assert fault.hits > 0
+
+
 def test_leases_expire_by_id_by_prefix_or_all(cluster):
     with cluster.client() as client:
         leases = {key: client.lease(600) for key in ("l/a", "l/b", "l/c")}
@@ -110,6 +116,7 @@ def test_nospace_refuses_puts_until_it_is_healed(cluster):
     client = cluster.client()
     client.put("n", "1")
     with cluster.nospace():
+        cluster.nospace().heal()
         with pytest.raises(ClientError, match="database space exceeded"):
             client.put("n", "2")
         assert client.value("n") == "1"

@@ -17,6 +17,7 @@ from kvstore.testing.calls.tokens import Tokens
 from kvstore.testing.calls.watches import WatchStream
 
 _GAVE_UP: Final = Status(Code.CANCELLED, "the client stopped waiting")
+_COMPARE_FAILED: Final = Status(Code.OK, "the compare failed")
 _BROKEN: Final = Status(Code.UNAVAILABLE, "the connection to the member ended")
 
 
@@ -181,20 +182,21 @@ class Call:
         body = b"".join(chunks)
         status = self._status(codec, head, body, part)
         if status.code is Code.OK:
-            self._on_success(codec, body)
+            status = self._on_success(codec, body)
         await self._delay()
         self._record.status = status
         await self._send([head, body] if head.fields else [])
         return part
 
-    def _on_success(self, codec: Codec, body: bytes) -> None:
-        if codec.rpc.name in ("Authenticate", "Txn") and (response := codec.response(body)):
-            if codec.rpc.name == "Authenticate":
-                self._shared.tokens.issued(response.token.encode())
-            elif not wrote(response):
-                return
-        if (rule := self._select("lose-answer")) is not None:
+    def _on_success(self, codec: Codec, body: bytes) -> Status:
+        name, status, applied = codec.rpc.name, OK, True
+        if name == "Authenticate" and (response := codec.response(body)) is not None:
+            self._shared.tokens.issued(response.token.encode())
+        elif name == "Txn" and (response := codec.response(body)) is not None:
+            status, applied = OK if response.succeeded else _COMPARE_FAILED, wrote(response)
+        if applied and (rule := self._select("lose-answer")) is not None:
             raise _Refused(rule)
+        return status
 
     async def _forward_stream(self, codec: Codec) -> Part:
         latest = b""

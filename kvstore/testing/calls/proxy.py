@@ -147,7 +147,8 @@ class CallProxy:
                 with contextlib.suppress(OSError, EOFError):
                     await self._relay((reader, writer), member, caller)
                 self._refresh()  # first, so that a client that dials again is refused
-                writer.close()
+                if not writer.is_closing():  # asyncio's TLS cannot abort after a second close
+                    writer.close()
                 await writer.wait_closed()
             finally:
                 self._clients.discard(writer)

@@ -38,7 +38,7 @@ def lose_answer(
         prefix: hit only calls that touch a key with this prefix.
         count: stop after this many calls.
         rate: the share of the calls to hit, up to 1.
-        seed: selects that share.
+        seed: for the random choice of those calls.
         error: timeout, timeout-leader-fail, timeout-connection-lost, stopped, reset (break the
             connection) or hang (do not answer).
     """
@@ -68,7 +68,7 @@ def fail(
         prefix: hit only calls that touch a key with this prefix.
         count: stop after this many calls.
         rate: the share of the calls to hit, up to 1.
-        seed: selects that share.
+        seed: for the random choice of those calls.
     """
     _require_error(error, rules.ERRORS)
     selection = (method, rules.REQUESTS, prefix, count, rate, seed)
@@ -94,10 +94,10 @@ def delay(
         prefix: hit only calls that touch a key with this prefix.
         count: stop after this many calls.
         rate: the share of the calls to hit, up to 1.
-        seed: selects that share.
+        seed: for the random choice of those calls.
     """
-    if not 0 < delay_s < math.inf:
-        raise ValueError(f"the delay must be above 0, not {delay_s}")
+    if isinstance(delay_s, str) or not 0 < delay_s < math.inf:
+        raise ValueError(f"the delay must be a number of seconds above 0, not {delay_s!r}")
     selection = (method, rules.REQUESTS, prefix, count, rate, seed)
     return _add(self, "delay", f"by {delay_s:g} s", *selection, delay_s=delay_s)
 

@@ -104,7 +104,11 @@ class Injection:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self.heal()
+        try:
+            if kind is None and self.unit == "byte":  # a short block may end before a heartbeat
+                self.wait()
+        finally:
+            self.heal()
         if kind is None:
             self.wait(0)
 

@@ -28,7 +28,7 @@ def partition(self: Cluster, *groups: Iterable[Target]) -> Injection:
     numbers = iter(self.resolve(*(target for group in listed for target in group)))
     sides = [sorted(set(islice(numbers, len(group)))) for group in listed]
     sides.append(sorted(set(range(len(self.members))).difference(*sides)))
-    first, *others = filter(None, sides)
+    first, *others = dict.fromkeys(map(tuple, filter(None, sides)))
     detail = " ".join("| " + " ".join(self.members[i].name for i in side) for side in others)
     pairs = {(a, b) for one, other in permutations(sides, 2) for a in one for b in other}
     return self._link_faults.add("partition", first, detail, pairs, _cut)
@@ -58,6 +58,8 @@ def slow(self: Cluster, number: Target, delay_s: float, jitter_s: float = 0.0) -
     def delay(link: Link) -> None:
         link.delay_s, link.jitter_s = delay_s, jitter_s
 
+    if isinstance(delay_s, str) or isinstance(jitter_s, str):
+        raise ValueError("delay and jitter must be numbers of seconds")
     if math.isnan(delay_s + jitter_s) or min(delay_s, jitter_s) < 0:
         raise ValueError(f"delay and jitter must be 0 or more, not {delay_s} and {jitter_s}")
     [chosen] = self.resolve(number)

@@ -30,7 +30,7 @@ def kill(self: Cluster, *numbers: Target) -> Injection:
     """Kill members with SIGKILL. Healing starts them again.
 
     Args:
-        numbers: the members. From Python, none means all.
+        numbers: one or more members. From Python, none means all.
     """
     chosen = list(dict.fromkeys(self.resolve(*numbers) or range(len(self.members))))
     killed = {i: self.members[i].process for i in chosen if self.members[i].running}
@@ -56,7 +56,7 @@ def restart(self: Cluster, *numbers: Target) -> Injection:
     """Stop members with SIGTERM, if they run, and start them again.
 
     Args:
-        numbers: the members. From Python, none means all.
+        numbers: one or more members. From Python, none means all.
     """
     chosen = list(dict.fromkeys(self.resolve(*numbers) or self.numbers))
     injection = self._injections.add("restart", chosen, unit="member", hits=lambda: len(chosen))

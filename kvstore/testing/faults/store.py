@@ -54,15 +54,18 @@ def nospace(self: Cluster) -> Injection:
     leader = require_leader(self)
     member_id = self.status(leader, START_S).header.member_id
 
-    def alarm(number: int, action: str) -> Any:
-        request = rpc_pb2.AlarmRequest(action=action, memberID=member_id, alarm="NOSPACE")
+    def alarm(number: int, action: str, member: int = member_id) -> Any:
+        request = rpc_pb2.AlarmRequest(action=action, memberID=member, alarm="NOSPACE")
         return self._admin.call(number, "Maintenance/Alarm", request).alarms
 
     def disarm() -> None:
-        alarm(self.leader(), "DEACTIVATE")
+        leader = self.leader()
+        for each in alarm(leader, "GET", 0):
+            alarm(leader, "DEACTIVATE", each.memberID)
 
     def undo() -> None:
-        retry(disarm, START_S, "the NOSPACE alarm is disarmed")
+        if sum(fault.name == "nospace" for fault in self.faults) == 1:  # the last one disarms all
+            retry(disarm, START_S, "the NOSPACE alarm is disarmed")
 
     raised: list[Any] = []
     register = partial(
