@@ -20,10 +20,12 @@ from jepsen.chaos.faults.base import NothingToHit
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.recorder import Recorder
 from jepsen.verdict import Finding, Validity, Verdict
+from kvstore import errors
 from kvstore.storage.errors import StorageError
 from kvstore.testing import Cluster, FaultMissed, MemberEnded, NotInTime
 from kvstore.testing.namespaces import NamespaceError
 from kvstore.testing.processes import POLL_S
+from kvstore.testing.rpc_errors import needs_login
 
 RECOVERY_S: Final = 60.0
 """Time in which every member must serve again after healing."""
@@ -73,6 +75,7 @@ class Nemesis:
         done: what each fault did.
         ended: findings about members that ended by themselves.
         left_out: fault -> why it cannot be injected here.
+        errors: fault -> why it last failed to begin or end.
         stop: set it to end the current fault early.
     """
 
@@ -87,6 +90,7 @@ class Nemesis:
         self.done: list[Done] = []
         self.ended: list[Finding] = []
         self.left_out: dict[str, str] = {}
+        self.errors: dict[str, str] = {}
         self.stop = asyncio.Event()
         self._cluster = cluster
         self._recorder = recorder
@@ -169,7 +173,12 @@ class Nemesis:
             done.findings.append(Finding("unreadable files", str(error)))
         elif isinstance(error, MemberEnded):  # not one that the fault expected
             done.findings.append(Finding(ENDED, str(error)))
-        done.detail = f"{done.detail} did not work: {str(error).partition(chr(10))[0]}".strip()
+        why = str(error).partition("\n")[0]
+        if isinstance(error, grpc.Call):
+            login = "; give root the password 'root', or use --user" if _no_root(error) else ""
+            why = f"{error.details()}{login}"
+        self.errors[fault.name] = why
+        done.detail = f"{done.detail} did not work: {why}".strip()
         self._progress.say(f"           {fault.name}: {done.detail}")
         self._look_for_ends(done.targets if fault.ends_members else ())
         await asyncio.to_thread(self._heal)
@@ -193,3 +202,8 @@ class Nemesis:
                 text = f"{member.name} ended with {member.process.returncode}"
                 self.ended.append(Finding(ENDED, text))
                 self._cluster.start(number, wait=False)
+
+
+def _no_root(error: grpc.RpcError) -> bool:
+    """Return whether a program has enabled authentication with a password that we lack."""
+    return needs_login(error) or error.details() == errors.AUTH_FAILED.message

@@ -84,7 +84,8 @@ def _timeline(
     lanes = [caption(title, {}), lane("wrong answers", "".join(marks))] if marks else []
     lanes += [*_throughput(cut, length), *_latency(cut)]
     best = groups[0].findings[0].ops if groups else []
-    return axis.draw(lanes, faults, samples, wrong=best[-1].end if best else None)
+    healing = max((max(fault.start, fault.end) for fault in faults), default=None)
+    return axis.draw(lanes, faults, samples, healing=healing, wrong=best[-1].end if best else None)
 
 
 def _throughput(cut: Sequence[Interval], length: float) -> list[str]:

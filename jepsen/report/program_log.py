@@ -164,9 +164,8 @@ def _of_cluster(run: ProgramRun) -> Iterator[Entry]:
         )
         if fault.effect and fault.end > fault.start:
             yield Entry(fault.end, Kind.PHASE, "fault", "fault ends", f"{fault.name} is over")
-    if run.faults:
-        healing = max(fault.end for fault in run.faults) if run.healing is None else run.healing
-        yield Entry(healing, Kind.PHASE, "cluster", "healing", "healing: no more faults")
+    if run.healing is not None:
+        yield Entry(run.healing, Kind.PHASE, "cluster", "healing", "healing: no more faults")
     for reign in reigns(run.samples):
         words = f"{reign.member} leads term {reign.term}"
         yield Entry(round(reign.start * NS_PER_S), Kind.LEADER, "cluster", "leader", words)

@@ -71,7 +71,7 @@ class ProgramRun:
     Attributes:
         sentence: the verdict, as printed in the terminal.
         program, repeat: the command under test, and the command that repeats the run.
-        healing: when the faults were over; by default the end of the last one.
+        healing: when the faults were over; None if the run failed before that.
         notes: sentences below the verdict, such as what was not recorded.
         facts: name -> value: seed, versions, machine.
         left_out: fault -> why it could not be injected here.

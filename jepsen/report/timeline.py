@@ -48,11 +48,9 @@ class Timeline:
         """Return the faults, the leader and then `lanes`.
 
         Args:
-            healing: when the faults were over; by default the end of the last one.
+            healing: when the faults were over, if the run got that far.
             wrong: a moment to mark with a line through all lanes.
         """
-        if healing is None:
-            healing = max((max(fault.start, fault.end) for fault in faults), default=None)
         if healing is not None and self.end - healing < NS_PER_S // 10:
             healing = None  # the run ended with its last fault
         behind = [f"<i {self._place(f.start, f.end)}></i>" for f in faults if f.effect]

@@ -38,7 +38,7 @@ def main() -> None:
     with ThreadPoolExecutor(options.jobs) as threads:
         runs = {
             (name, twin): [threads.submit(run, name, twin, seed) for seed in seeds]
-            for twin in ("bug", "fixed")
+            for twin in ("fixed", "bug")
             for name in options.names
         }
         for (name, twin), futures in runs.items():

@@ -39,8 +39,7 @@ They sit in a proxy for gRPC and the JSON gateway, which
 ## Faults in chaos
 
 Chaos chooses their targets and arguments from its seed. *Default* says whether a fault comes when
-it tests a [program](../chaos.md) or a [server](../testing.md#test-a-server-chaos); `pause-copy` is
-a default with several copies.
+it tests a [program](../chaos.md) or a [server](../testing.md#test-a-server-chaos).
 
 | Fault | Default | Effect |
 |:--|:--|:--|
@@ -76,6 +75,8 @@ def _section(name: str) -> str:
 
 
 def _default(name: str) -> str:
+    if name == "pause-copy":
+        return "program, with `--copies`"
     return ", ".join(["program"] * (name in PROGRAM_MIX) + ["server"] * (name in FAULTS))
 
 

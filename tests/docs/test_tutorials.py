@@ -132,15 +132,16 @@ def test_the_readme_works(terminal: Terminal) -> None:
 def test_the_readmes_chaos_command_writes_a_report(terminal: Terminal) -> None:
     """The run is cut short by naming the fault."""
     command = blocks("README.md", "sh")[-1].strip().replace(" -- ", " --faults lose-answer -- ")
-    terminal.shell(f"{command} || [ $? = 1 ]")
-    assert "but the balance is" in (terminal.directory / "run/report.html").read_text()
+    terminal.shell(f"TMPDIR=. {command} || [ $? = 1 ]")
+    [report] = terminal.directory.glob("chaos-*/report.html")
+    assert "but the balance is" in report.read_text()
 
 
 @pytest.mark.long
 def test_the_commands_for_chaos_work(terminal: Terminal) -> None:
     """The faults are named, so that the outcome does not depend on the seed."""
     script = "".join(blocks("docs/chaos.md", "sh")).replace("_bug.sh", "_bug.sh || [ $? = 1 ]")
-    terminal.shell(script.replace("kvstore chaos", "TMPDIR=. kvstore chaos --faults lose-answer"))
+    terminal.shell(script.replace("kvstore chaos", "TMPDIR=. kvstore chaos --faults=lose-answer"))
 
 
 @pytest.mark.long

@@ -110,7 +110,8 @@ def test_a_script_that_the_system_refuses_is_named(tmp_path):
         ("", "true", 3, "exited without a call to the cluster; it must use ETCDCTL_ENDPOINTS"),
         ("--timeout=1", "sleep 600", 3, "made no call within 1 s"),
         ("", "exit 7", 1, "exited with code 7 without ever calling the cluster"),
-        ("--pause-seconds=300", "etcdctl get a", 3, "ended before any fault"),
+        ("--pause-seconds=300", "etcdctl get a", 3, "no call during or after a fault"),
+        ("--pause-seconds=2", "etcdctl get a; sleep 4", 3, "no call during or after a fault"),
         ("--pause-seconds=300", "etcdctl get a; kill -SEGV $$", 1, "killed by signal 11"),
         ("--timeout=8", "etcdctl get a; trap '' TERM; sleep 600", 1, "still ran 8 s after"),
     ],
@@ -152,14 +153,39 @@ def test_a_check_that_keeps_failing_is_invalid(tmp_path):
     words = [*SMALL, "--steps=1", "--faults=pause", "--timeout=5", "--check=echo wrong; exit 4"]
     code, output = chaos(tmp_path, *words, *SERVICE)
     assert code == 1, output
+    assert not list(tmp_path.glob("members/*.etcd"))
     assert "  wrong\n\nInvalid: the check exited with code 4, after 1 fault." in output
 
 
-def test_a_fault_that_was_asked_for_must_hit(tmp_path):
-    words = [*SMALL, "--steps=1,2", "--faults=pause,expire-lease", "--check=true", *SERVICE]
-    code, output = chaos(tmp_path, *words)
+@pytest.mark.parametrize(
+    ("faults", "said"),
+    [
+        ("expire-lease", "expire-lease (needs a lease) had no effect"),
+        ("pause,kill", "ended before"),
+    ],
+)
+def test_a_fault_that_was_asked_for_must_hit(tmp_path, faults, said):
+    words = [
+        *SMALL,
+        "--seconds=1",
+        f"--faults={faults}",
+        "--fault-seconds=2",
+        "--check=etcdctl get a",
+    ]
+    code, output = chaos(tmp_path, *words, *SERVICE)
     assert code == 3, output
-    assert "expire-lease (needs a lease) had no effect" in output
+    assert said in output
+
+
+@pytest.mark.parametrize(("password", "code"), [("root", 0), ("other", 3)])
+def test_a_program_may_enable_authentication_itself(tmp_path, password, code):
+    script = f"""etcdctl user add root:{password} && etcdctl user grant-role root root &&
+        etcdctl auth enable && sleep 600"""
+    check = f"--check=etcdctl --user=root:{password} put a 1"
+    options = ["--size=1", "--steps=1", "--faults=nospace", "--pause-seconds=8", check]
+    got, output = chaos(tmp_path, *options, "--", "sh", "-c", script)
+    assert got == code, output
+    assert ("give root the password 'root'" in output) == bool(code)
 
 
 def test_copies_have_their_own_numbers_calls_and_pauses(tmp_path):

@@ -39,7 +39,8 @@ def test_the_log_interleaves_faults_calls_and_output_and_folds_ordinary_calls() 
         "copy 1", calls, [Line(5 * S, b"\x1b[31mretry\x1b[0m\r\n")], [Exit(7 * S, "ended")]
     )
     run = replace(BARE, processes=[copy], faults=[Fault("lose-answer", [], S, 3 * S, effect=1)])
-    assert rows(section(program.render(run), "log")) == [
+    assert "no more faults" not in program.render(run)  # it failed before any healing
+    assert rows(section(program.render(replace(run, healing=3 * S)), "log")) == [
         ("fold", "50 calls (Put)"),
         ("ok", "Watch w on m2 opens"),
         ("fault begins", "lose-answer"),

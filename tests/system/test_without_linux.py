@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import resource
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -76,6 +77,16 @@ def test_chaos_injects_the_portable_faults_and_names_the_others(tmp_path: Path) 
     assert set(re.findall(r"left out: (\S+) \(.* needs Linux", printed)) == LINUX_FAULTS
     assert re.search(r'"effect": ?[1-9]', (tmp_path / "history.jsonl").read_text())
     assert "Traceback" not in printed
+
+
+@pytest.mark.long
+def test_chaos_pauses_and_stops_a_program(tmp_path: Path) -> None:
+    options = ("--size=1", "--steps=1,2", "--faults=lose-answer,pause-copy", "--fault-seconds=0.5")
+    service = ("sh", "-c", 'while :; do "$0" -m kvstore put a 1; done', sys.executable)
+    arguments = (*options, "--seed=1", "--check=true", f"--out={tmp_path}", "--", *service)
+    printed = run("-m", "kvstore", "chaos", *arguments, codes=(0, 3))
+    assert "pause-copy program" in printed
+    assert "the program passed" in printed
 
 
 @pytest.mark.long

@@ -70,18 +70,15 @@ def execute(invocation: Invocation) -> Validity:
     try:
         with Progress(sys.stdout) as progress:
             progress.say(f"seed {plan.seed}, in {directory}")
-            outcome = trial.run(plan, progress)
+            outcome = _run(plan, progress)
             progress.phase("writing the report")
             run = _report(invocation, outcome)
             html.write(directory / REPORT, program.render(run))
-            if run.validity is Validity.VALID:
-                _delete_data(directory)
             if options.shrink and run.validity is Validity.INVALID and outcome.hits:
                 progress.say(run.sentence)
                 run = replace(run, shrunk=_shrink(invocation, plan, outcome, progress))
                 html.write(directory / REPORT, program.render(run))
     except CannotStart as error:
-        _delete_data(directory)
         raise UsageError(str(error)) from None
     except KeyboardInterrupt:
         raise KeyboardInterrupt(
@@ -101,10 +98,7 @@ def _shrink(invocation: Invocation, plan: trial.Plan, first: Outcome, progress: 
         names = ", ".join(map(str, steps)) or "no fault"
         progress.phase(f"shrinking, run {number}: {names}")
         smaller = replace(plan, steps=[step.number for step in steps], directory=directory)
-        try:
-            failure = trial.run(smaller, LinesOnly(lambda _: None)).failure
-        finally:
-            _delete_data(directory)
+        failure = _run(smaller, LinesOnly(lambda _: None)).failure
         progress.say(f"  run {number}: {printable(failure.text) if failure else 'passed'}")
         return bool(failure and first.failure and failure.problem is first.failure.problem)
 
@@ -114,15 +108,19 @@ def _shrink(invocation: Invocation, plan: trial.Plan, first: Outcome, progress: 
     return Shrunk([str(step) for step in fewest], failures, shrink.CONFIRMATIONS, command)
 
 
-def _delete_data(directory: Path) -> None:
-    """Delete the members' data, 65 MB each, and keep their logs."""
-    for data in directory.glob("members/*.etcd"):
-        shutil.rmtree(data, ignore_errors=True)
+def _run(plan: trial.Plan, progress: Progress) -> Outcome:
+    """Run a trial. Then delete the members' data, 65 MB each, and keep their logs."""
+    try:
+        return trial.run(plan, progress)
+    finally:
+        for data in plan.directory.glob("members/*/"):
+            shutil.rmtree(data, ignore_errors=True)
 
 
 def _report(invocation: Invocation, outcome: Outcome) -> ProgramRun:
     options = invocation.options
-    validity, sentence = judge(outcome, options.named_faults)
+    whole = options.steps is None
+    validity, sentence = judge(outcome, options.named_faults if whole else ())
     return ProgramRun(
         validity=validity,
         sentence=printable(sentence),
@@ -132,7 +130,7 @@ def _report(invocation: Invocation, outcome: Outcome) -> ProgramRun:
         faults=[fault for _, fault in outcome.steps],
         samples=outcome.samples,
         healing=outcome.healing,
-        notes=_notes(outcome, validity, options.faults),
+        notes=_notes(outcome, validity, options.faults if whole else ()),
         facts=invocation.facts(),
         left_out=outcome.left_out,
     )
@@ -156,7 +154,9 @@ def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[
     notes = list(outcome.notes)
     if validity is Validity.VALID:
         if outcome.missed:
-            notes.append(f"Nothing to hit: {', '.join(map(with_need, outcome.missed))}.")
+            notes.append(
+                f"Nothing to hit while they lasted: {', '.join(map(with_need, outcome.missed))}."
+            )
         tried = {step.name for step, _ in outcome.steps} | set(outcome.left_out)
         if untried := [name for name in faults if name not in tried]:
             notes.append(f"The run ended before these faults came: {', '.join(untried)}.")

@@ -53,12 +53,14 @@ class Outcome:
     healing: int | None = None
     failure: Failure | None = None
     left_out: dict[str, str] = field(default_factory=dict)
+    errors: dict[str, str] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
 
     @property
     def hits(self) -> list[tuple[Step, history.Fault]]:
-        """The faults that had an effect, and began before any failure."""
-        until = self.failure.time if self.failure else float("inf")
+        """The faults that had an effect, and began before the failure or the last call's end."""
+        last_call = max((call.end for call in self.calls), default=self.began) - self.began
+        until = self.failure.time if self.failure else last_call
         return [pair for pair in self.steps if pair[1].effect and pair[1].start <= until]
 
     @property
@@ -98,14 +100,20 @@ def _when(outcome: Outcome, failure: Failure) -> str:
 
 def _unproven(outcome: Outcome, named: Sequence[str], hits: Sequence[str]) -> str:
     """Say why a run without a failure proves too little; "" if it proves enough."""
-    # A default fault may find nothing to hit in a program, but never nothing in the cluster.
-    required = [n for n in outcome.missed if n in named or not ALL_FAULTS[n].needs]
-    if in_vain := [name for name in required if not ALL_FAULTS[name].may_miss]:
-        return f"{', '.join(map(with_need, in_vain))} had no effect"
+    for name in outcome.missed:
+        kind = ALL_FAULTS[name]
+        if name in outcome.errors:
+            return f"{name} did not work: {outcome.errors[name]}"
+        # A default fault may find nothing to hit in a program, but never nothing in the cluster.
+        if (name in named or not kind.needs) and not kind.may_miss:
+            return f"{with_need(name)} had no effect"
     if impossible := [name for name in named if name in outcome.left_out]:
         return f"{impossible[0]} is not possible here: {outcome.left_out[impossible[0]]}"
     if not hits:
-        return "it ended before any fault had an effect; let it run longer, or pass --loop"
+        return "it made no call during or after a fault; let it run longer, or pass --loop"
+    tried = {step.name for step, _ in outcome.steps}
+    if untried := [name for name in named if name not in tried]:
+        return f"the run ended before {', '.join(untried)} came"
     return ""
 
 

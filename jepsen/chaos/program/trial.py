@@ -33,9 +33,12 @@ from jepsen.report.program_run import Exit
 from jepsen.verdict import Validity
 from kvstore.testing import Cluster
 from kvstore.testing.calls.call import Record
+from kvstore.testing.security import ROOT
 
 CHECK: Final = "check"
 CHECK_AGAIN_S: Final = 1.0
+EARLY_S: Final = 2.0
+"""An exit this long before the end of the faults is worth a note."""
 _NOT_INHERITED: Final = (
     *("ENDPOINTS", "DISCOVERY_SRV", "USER", "PASSWORD"),
     *("CACERT", "CERT", "KEY", "INSECURE_TRANSPORT"),
@@ -76,6 +79,8 @@ def run(plan: Plan, progress: Progress) -> Outcome:
     name, _, password = plan.user.partition(":")
     options = plan.cluster | {"call_faults": True, "users": {name: password} if name else None}
     with start_cluster(plan.size, plan.directory / "members", kinds, **options) as cluster:
+        # A program may enable authentication itself. Faults log in only once they have to.
+        cluster.root_password = cluster.root_password or ROOT
         try:
             return asyncio.run(_Trial(plan, cluster, progress).run())
         except CannotStart as error:
@@ -153,7 +158,7 @@ class _Trial:
             if isinstance(result, Exception):
                 raise result
         outcome.samples = [r for r in self._recorder.records if isinstance(r, history.Sample)]
-        outcome.left_out = self._nemesis.left_out
+        outcome.left_out, outcome.errors = self._nemesis.left_out, self._nemesis.errors
         findings = [
             *self._nemesis.ended,
             *(f for done in self._nemesis.done for f in done.findings),
@@ -203,6 +208,8 @@ class _Trial:
         self._looping = False
         if outcome.failure is not None:
             return None
+        if not self._running and plan.steps is None and (left := end - time.monotonic()) > EARLY_S:
+            outcome.notes.append(f"The program exited {left:.0f} s before the faults were over.")
         outcome.healing = self._recorder.now()
         self._progress.phase("healing")
         for verdict in await self._nemesis.recover():
