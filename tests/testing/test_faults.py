@@ -155,7 +155,8 @@ def test_rollback_loses_later_writes_and_its_backup_has_them(tmp_path, program):
         assert cluster.client().value("k") == "new"
 
 
-def test_a_bad_snapshot_changes_nothing(cluster):
+def test_a_bad_snapshot_changes_nothing(cluster, monkeypatch):
+    monkeypatch.setenv("PATH", "")  # kvstore needs no etcdutl, and etcd's is beside it
     snapshot = cluster.snapshot()
     snapshot.write_bytes(snapshot.read_bytes()[:-40] + b"x" * 40)
     files = set(cluster.directory.iterdir())
