@@ -138,7 +138,9 @@ def outcome(call, *args):
     return "ok"
 
 
-@pytest.fixture(scope="module", params=[False, True], ids=["plain", "tls"])
+@pytest.fixture(
+    scope="module", params=[False, pytest.param(True, marks=pytest.mark.long)], ids=["plain", "tls"]
+)
 def started(request, tmp_path_factory, program):
     directory = tmp_path_factory.mktemp("calls")
     options = {"links": False, "call_faults": True, "tls": request.param}

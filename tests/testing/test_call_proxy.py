@@ -133,6 +133,7 @@ def test_a_websocket_passes(cluster):
         assert json.loads(next_event().data)["result"]["created"]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 @pytest.mark.parametrize("version", ["--http1.1", "--http2"])
 @pytest.mark.parametrize("tls", [False, True])

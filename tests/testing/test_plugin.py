@@ -58,7 +58,7 @@ def test_a_wrong_option_of_the_marker_is_named(pytester: pytest.Pytester) -> Non
     )
     done = pytester.runpytest_subprocess("-p", "no:cacheprovider")
     done.assert_outcomes(errors=2)
-    known = "size, flags, program, links, client_links, tls, users"
+    known = "size, flags, program, links, client_links, call_faults, tls, users"
     done.stdout.fnmatch_lines(
         [
             f"*@pytest.mark.etcd: there is no option 'flag'; it takes {known}",
@@ -132,7 +132,7 @@ def test_a_failure_in_any_phase_shows_the_faults_and_the_logs(pytester: pytest.P
             raise RuntimeError
         """
     )
-    done = pytester.runpytest_subprocess("--tb=short")
+    done = pytester.runpytest_subprocess("--tb=short", "--disable-warnings")
     done.assert_outcomes(passed=2, failed=1, errors=2)
     done.stdout.fnmatch_lines(
         [

@@ -3,7 +3,8 @@
 A fault that lacks a privilege or tool is left out, and the run prints why.
 """
 
-from collections.abc import Iterable
+from collections import ChainMap
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from jepsen.chaos.faults import (
@@ -83,12 +84,10 @@ _FOR_PROGRAMS = (
 PROGRAM_MIX = ("kill", "pause", *(kind.name for kind in _FOR_PROGRAMS))
 """The default mix for a command: the whole catalogue except rollback, which discards data."""
 
-ALL_FAULTS: dict[str, type[Fault]] = {
-    **FAULTS,
-    **{kind.name: kind for kind in _FOR_PROGRAMS},
-    catalogue.Rollback.name: catalogue.Rollback,
-    copies.PauseCopy.name: copies.PauseCopy,
-}
+ALL_FAULTS: Mapping[str, type[Fault]] = ChainMap(
+    FAULTS, {kind.name: kind for kind in (*_FOR_PROGRAMS, catalogue.Rollback, copies.PauseCopy)}
+)
+"""Includes faults that a caller adds to `FAULTS`."""
 
 
 def cluster_options(kinds: Iterable[type[Fault]]) -> dict[str, Any]:
