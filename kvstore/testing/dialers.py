@@ -73,10 +73,11 @@ class Dialers:
     async def _decrypt(self, connection: Connection, flags: PeerFlags) -> None:
         """Accept TLS in place of the member. Nothing may have been read from the connection."""
         plain = connection.near.transport
-        await connection.near.start_tls(flags.server_context())
-        if not connection.near.transport:  # asyncio leaves None if the dialer has just gone
+        try:
+            await connection.near.start_tls(flags.server_context())
+        except AttributeError:  # asyncio takes None for the transport if the dialer has just gone
             connection.near._transport = plain  # type: ignore[attr-defined]
-            raise ConnectionResetError
+            raise ConnectionResetError from None
         session = connection.near.get_extra_info("ssl_object")
         certificate = session and session.getpeercert(binary_form=True)
         holders = (
