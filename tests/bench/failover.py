@@ -25,7 +25,7 @@ from itertools import pairwise
 import grpc
 
 from kvstore.testing.processes import PROGRAM
-from tests.bench.bench import BUILD, etcd_version, machine
+from tests.bench.servers import BUILD, etcd_version, machine
 from tests.e2e.client import AsyncClient
 from tests.e2e.cluster import Cluster
 from tests.e2e.etcdctl import distro_binary

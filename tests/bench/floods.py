@@ -23,7 +23,6 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from kvstore.pb.rpc_pb2 import RangeRequest
-from tests.bench.bench import machine, programs
 from tests.bench.frames import (
     DATA,
     END_HEADERS,
@@ -37,6 +36,7 @@ from tests.bench.frames import (
     message,
     run_load,
 )
+from tests.bench.servers import machine, programs
 from tests.bench.workloads import fill
 from tests.e2e.cluster import Cluster
 

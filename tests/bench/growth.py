@@ -17,8 +17,9 @@ from typing import Final
 
 from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest
 from tests.bench import workloads
-from tests.bench.bench import machine, number, programs
+from tests.bench.bench import number
 from tests.bench.frames import message
+from tests.bench.servers import machine, programs
 from tests.bench.workloads import COST, Figure
 from tests.e2e.cluster import Cluster
 

@@ -28,8 +28,8 @@ from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2 as pb
 from kvstore.testing.processes import free_ports
 from tests.bench import guard_loads
-from tests.bench.bench import programs
 from tests.bench.guard_loads import KEY, LARGE_KEY, LARGE_VALUE, LEASE, LOADS, PASSWORD, TIMEOUT_S
+from tests.bench.servers import programs
 from tests.bench.tls import TlsCluster
 from tests.clients.install import NODE_MODULES
 from tests.e2e.prometheus import increase, scrape

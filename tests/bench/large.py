@@ -24,9 +24,10 @@ from jepsen import document
 from jepsen.power import disk
 from jepsen.power.disk import Disk, DiskError
 from kvstore.pb import rpc_pb2
-from tests.bench.bench import BUILD, etcd_version, machine, number, programs, table
+from tests.bench.bench import number, table
 from tests.bench.failover import Writer
 from tests.bench.memory import MemoryGroup, private_bytes
+from tests.bench.servers import BUILD, etcd_version, machine, programs
 from tests.bench.workloads import BenchFailed, Figure, fill
 from tests.e2e.client import AsyncClient, Client, prefix_end
 from tests.e2e.cluster import Cluster

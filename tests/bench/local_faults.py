@@ -15,8 +15,8 @@ from collections.abc import Iterator
 
 from kvstore.cli.local import client_ports
 from kvstore.testing.processes import free_ports
-from tests.bench.bench import machine
 from tests.bench.frames import run_load
+from tests.bench.servers import machine
 from tests.bench.workloads import BenchFailed, put_bodies
 
 OUTSTANDING = (1, 64)

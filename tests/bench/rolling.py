@@ -12,7 +12,7 @@ import sys
 from collections import Counter
 from collections.abc import Sequence
 
-from tests.bench.bench import BUILD, programs
+from tests.bench.servers import BUILD, programs
 from tests.e2e.cluster import Cluster
 from tests.e2e.rolling import Load, roll
 

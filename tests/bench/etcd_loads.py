@@ -1,0 +1,322 @@
+"""Speed as real clients see it, beside etcd: ``python -m tests.bench.etcd_loads``.
+
+Most loads come from etcd's own `benchmark` program (``tools/benchmark`` in etcd's source), which
+the environment variable ETCD_BENCHMARK names. Each load runs on three fresh members, for one server
+and then for the other. A ratio is the median of the rounds' ratios.
+
+Trade-off: each load does a fixed amount of work, so both servers end with the same data, but the
+faster one is measured for a shorter time.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import itertools
+import json
+import os
+import re
+import shutil
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from dataclasses import asdict, dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import grpc
+
+from kvstore.pb import rpc_pb2
+from tests.bench import profiles
+from tests.bench.frames import message, run_load
+from tests.bench.options import add_selection, positive
+from tests.bench.servers import BUILD, etcd_version, fresh_cluster, in_turn, machine, programs
+from tests.bench.workloads import KEYS, VALUE, BenchFailed, Meter, fill
+from tests.e2e.client import AsyncClient, prefix_end, put_op
+from tests.e2e.cluster import Cluster
+
+ROUNDS = 5
+PATIENCE_S = 300.0
+"""Time allowed for one load on one server, seconds."""
+PREFIX = b"bench/"
+WATCHERS = 200
+WATCH_CHANNELS = 10
+WATCH_OUTSTANDING = 16
+TXN_OUTSTANDING = 64
+GO_WATCH_STREAMS = 10
+GO_WATCHES_PER_STREAM = 50
+
+
+@dataclass(frozen=True, slots=True)
+class Work:
+    """What a load generator did, by its own clock."""
+
+    operations: int
+    seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class Sample:
+    """One load on one server: operations a second, and all members' processor time for each."""
+
+    rate: float
+    cpu_us: float
+
+
+@dataclass(frozen=True, slots=True)
+class Load:
+    """One row of the table."""
+
+    title: str
+    requests: int
+    """Sized so that etcd takes about two seconds on two cores."""
+    run: Callable[[Cluster, int], Work]
+    prepare: Callable[[Cluster], object] | None = None
+    """Writes the keys that `run` reads. It is not measured."""
+    needs_program: bool = True
+
+
+def parse_report(report: str, operations: int) -> Work:
+    """Read what etcd's program printed. Raises BenchFailed unless all `operations` succeeded."""
+    # The program exits with 0 even if every call failed.
+    if "Error distribution:" in report:
+        raise BenchFailed(f"calls failed:{report.partition('Error distribution:')[2]}")
+    # `watch` reports on creating its watches first; `txn-mixed` reports reads and writes apart.
+    measured = report.rpartition("Watch events received summary:")[2]
+    seconds = [float(text) for text in re.findall(r"Total:\s+(\S+) secs", measured)]
+    succeeded = sum(map(int, re.findall(r"^\s+\S+ \[(\d+)\]\t\|", measured, re.MULTILINE)))
+    if succeeded != operations:
+        raise BenchFailed(f"{succeeded:,} of {operations:,} operations were reported:\n{report}")
+    return Work(operations, max(seconds))
+
+
+def _run_program(cluster: Cluster, arguments: str, operations: int) -> Work:
+    endpoints = f"--endpoints={','.join(cluster.endpoints)}"
+    command = [os.environ["ETCD_BENCHMARK"], endpoints, "--precise", *arguments.split()]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S)
+    if done.returncode:
+        raise BenchFailed(f"{command[0]} exited with {done.returncode}:\n{done.stderr[-2000:]}")
+    return parse_report(done.stdout, operations)
+
+
+def _go_calls(arguments: str, cluster: Cluster, requests: int) -> Work:
+    return _run_program(cluster, f"{arguments} --total={requests}", requests)
+
+
+def _go_watchers(cluster: Cluster, puts: int) -> Work:
+    arguments = (
+        f"--conns=10 --clients=10 watch --streams={GO_WATCH_STREAMS}"
+        f" --watch-per-stream={GO_WATCHES_PER_STREAM} --put-total={puts} --put-rate=100000"
+    )
+    return _run_program(cluster, arguments, puts * GO_WATCH_STREAMS * GO_WATCHES_PER_STREAM)
+
+
+async def _grpcio_watchers(endpoints: Sequence[str], puts: int) -> Work:
+    """Watch one prefix on a stream each, until every watcher has received every put."""
+    clients = [AsyncClient(endpoints[i % len(endpoints)]) for i in range(WATCH_CHANNELS)]
+    writers = [AsyncClient(endpoint) for endpoint in endpoints]
+    numbers = iter(range(puts))
+
+    async def write(client: AsyncClient) -> None:
+        for number in numbers:
+            await client.put(PREFIX + b"%08d" % number, VALUE, timeout=PATIENCE_S)
+
+    async def receive(responses: AsyncIterator[Any]) -> None:
+        received = 0
+        async for response in responses:
+            received += len(response.events)
+            if received >= puts or response.canceled:
+                break
+        if received != puts:
+            raise BenchFailed(f"a watcher received {received:,} of {puts:,} events")
+
+    async with contextlib.AsyncExitStack() as stack, asyncio.timeout(PATIENCE_S):
+        for client in (*clients, *writers):
+            stack.push_async_callback(client.close)
+            await client.get(PREFIX)
+        watchers = [
+            clients[i % WATCH_CHANNELS].watch(PREFIX, range_end=prefix_end(PREFIX))
+            for i in range(WATCHERS)
+        ]
+        await asyncio.gather(*map(anext, watchers))
+        begin = time.perf_counter()
+        writing = (write(writers[i % len(writers)]) for i in range(WATCH_OUTSTANDING))
+        await asyncio.gather(*writing, *map(receive, watchers))
+        return Work(puts * WATCHERS, time.perf_counter() - begin)
+
+
+def _stale_update(number: int) -> rpc_pb2.TxnRequest:
+    """Return kube-apiserver's update of an object that has changed since it was read."""
+    key = PREFIX + b"%08d" % number
+    return rpc_pb2.TxnRequest(
+        compare=[rpc_pb2.Compare(key=key, target="MOD", result="EQUAL", mod_revision=1)],
+        success=[put_op(key, VALUE)],
+        failure=[rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key))],
+    )
+
+
+def _failing_compares(cluster: Cluster, requests: int) -> Work:
+    bodies = [message(_stale_update(number).SerializeToString()) for number in range(KEYS)]
+    sent = itertools.islice(itertools.cycle(bodies), requests)
+    revision = cluster.client(0).get(PREFIX).header.revision
+    running = run_load(cluster.endpoints, "/etcdserverpb.KV/Txn", sent, TXN_OUTSTANDING)
+    load = asyncio.run(asyncio.wait_for(running, PATIENCE_S))
+    if load.answered != requests:
+        raise BenchFailed(f"{load.answered:,} of {requests:,} transactions were answered")
+    last = cluster.client(0).call("KV/Txn", _stale_update(0))
+    if last.header.revision != revision or last.responses[0].response_range.count != 1:
+        raise BenchFailed(f"a transaction did not take its failure branch:\n{last}")
+    return Work(requests, load.seconds)
+
+
+def _put_foo(cluster: Cluster) -> None:
+    cluster.client(0).put(b"foo", VALUE)
+
+
+def _go(title: str, requests: int, arguments: str, **more: Any) -> Load:
+    return Load(title, requests, partial(_go_calls, arguments), **more)
+
+
+_PUT = "put --val-size=256 --key-space-size=100000"
+_MIXED = "--conns=8 --clients=64 txn-mixed --val-size=256 --limit=100 --key-space-size=10000"
+_MIXED_KEYS = "--conns=8 --clients=16 txn-put --val-size=256 --txn-ops=100 --key-space-size=10000"
+LOADS: dict[str, Load] = {
+    "put-1": _go("put, one client", 1_500, f"--target-leader {_PUT}"),
+    "put-256": _go("put, 256 clients", 20_000, f"--conns=16 --clients=256 {_PUT}"),
+    "put-1000": _go("put, 1,000 clients", 20_000, f"--conns=100 --clients=1000 {_PUT}"),
+    "put-conns": _go("put, a connection each", 14_000, f"--conns=200 --clients=200 {_PUT}"),
+    "put-20k": _go(
+        "put of 20 kB",
+        4_000,
+        "--conns=4 --clients=32 put --key-size=140 --val-size=20000 --key-space-size=1000",
+    ),
+    "get-1": _go("get, one client", 4_000, "--target-leader range foo", prepare=_put_foo),
+    "get-1000": _go(
+        "get, 1,000 clients", 30_000, "--conns=100 --clients=1000 range foo", prepare=_put_foo
+    ),
+    "txn-put": _go(
+        "transaction of 16 puts",
+        4_000,
+        "--conns=8 --clients=64 txn-put --val-size=256 --txn-ops=16 --key-space-size=100000",
+    ),
+    "txn-mixed": _go(
+        "lists and puts", 2_400, _MIXED, prepare=partial(_go_calls, _MIXED_KEYS, requests=100)
+    ),
+    "stm": _go(
+        "STM", 4_000, "--conns=8 --clients=64 stm --keys=10000 --keys-per-txn=4 --isolation=s"
+    ),
+    "lock": _go("lock", 400, "--conns=8 --clients=16 stm --keys=100 --stm-locker=lock-client"),
+    "keep-alive": _go(
+        "keep-alive, a stream each", 16_000, "--conns=8 --clients=64 lease-keepalive"
+    ),
+    "watch": Load("watch, Go client", 800, _go_watchers),
+    "watch-grpcio": Load(
+        f"watch, {WATCHERS} grpcio watchers of one prefix",
+        600,
+        lambda cluster, puts: asyncio.run(_grpcio_watchers(cluster.endpoints, puts)),
+        needs_program=False,
+    ),
+    "txn-failing": Load(
+        "kube-shaped transaction whose compare fails",
+        20_000,
+        _failing_compares,
+        prepare=partial(fill, prefix=PREFIX, keys=KEYS),
+        needs_program=False,
+    ),
+}
+
+
+def measure(load: Load, program: Sequence[str], scale: float, profile: Path | None) -> Sample:
+    """Run a load on fresh members. With `profile`, record the leader's stacks in that file."""
+    with fresh_cluster(program) as cluster:
+        if load.prepare is not None:
+            load.prepare(cluster)
+        with profiles.recording(cluster, profile) if profile else contextlib.nullcontext():
+            meter = Meter(cluster)
+            work = load.run(cluster, max(1, round(load.requests * scale)))
+            cost = meter.cost(load.title, work.operations)
+    return Sample(work.operations / work.seconds, cost.value)
+
+
+def table(samples: dict[str, dict[str, list[Sample]]]) -> str:
+    """Return a Markdown table of the samples, which are given by load and then by server."""
+    servers = list(next(iter(samples.values())))
+    head = ["Load"]
+    for quantity in ("rate", "CPU"):
+        head += [f"{quantity}, {server}" for server in servers] + ["ratio"] * (len(servers) - 1)
+    lines = [f"| {' | '.join(head)} |", "|:--" + "|--:" * (len(head) - 1) + "|"]
+    for name, sides in samples.items():
+        rates = _cells([[s.rate for s in side] for side in sides.values()], "{:,.0f}/s")
+        costs = _cells([[s.cpu_us for s in side] for side in sides.values()], "{:,.1f} µs")
+        lines.append(f"| {' | '.join([LOADS[name].title, *rates, *costs])} |")
+    return "\n".join(lines)
+
+
+def _cells(sides: list[list[float]], form: str) -> Iterator[str]:
+    """Yield the median of each side, and for two sides their ratio with its range."""
+    yield from (form.format(statistics.median(side)) for side in sides)
+    if len(sides) == 2:
+        ratios = [ours / etcd if etcd else float("inf") for ours, etcd in zip(*sides, strict=True)]
+        spread = f" ({min(ratios):.2f} to {max(ratios):.2f})" if len(ratios) > 1 else ""
+        yield f"{statistics.median(ratios):.2f}{spread}"
+
+
+def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+    """Parse the command line."""
+    parser = argparse.ArgumentParser(prog="etcd_loads", description=__doc__.splitlines()[0])
+    add_selection(parser, list(LOADS))
+    parser.add_argument("--rounds", type=positive(int), default=ROUNDS, help="default %(default)s")
+    parser.add_argument(
+        "--json", type=Path, default=BUILD / "bench-clients.json", help="default %(default)s"
+    )
+    return parser.parse_args(arguments)
+
+
+def runnable(names: Sequence[str]) -> list[str]:
+    """Return the loads that can run here, and say so if etcd's program is missing."""
+    named = os.environ.get("ETCD_BENCHMARK", "")
+    without = [name for name in names if not LOADS[name].needs_program]
+    if shutil.which(named) or len(without) == len(names):
+        return list(names)
+    problem = f"names {named}, which is not a program" if named else "is not set"
+    print(
+        f"ETCD_BENCHMARK {problem}, so {len(names) - len(without)} of {len(names)} loads are"
+        " skipped. Set it to a build of etcd's tools/benchmark."
+    )
+    return without
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the loads and print the table. Return 1 if a server fails, 2 if nothing can run."""
+    options = parse(arguments)
+    servers = programs(options.server)
+    samples = {name: {server: [] for server in servers} for name in runnable(options.only)}
+    if not samples:
+        return 2
+    for turn, name in itertools.product(range(options.rounds), samples):
+        for server in in_turn(list(servers), turn):
+            profile = profiles.path(name) if options.profile and server == "kvstore" else None
+            try:
+                sample = measure(LOADS[name], servers[server], options.scale, profile)
+            except (BenchFailed, TimeoutError, subprocess.TimeoutExpired, grpc.RpcError) as error:
+                print(f"{name} failed on {server}: {str(error) or 'timed out'}", file=sys.stderr)
+                return 1
+            samples[name][server].append(sample)
+            figures = f"{sample.rate:9,.0f}/s {sample.cpu_us:9,.1f} µs"
+            print(f"round {turn + 1}: {name:13}{server:8}{figures}", file=sys.stderr, flush=True)
+    about = machine()
+    if "etcd" in servers:
+        about["etcd"] = etcd_version(servers["etcd"])
+    print(f"\n{about}\n\n{table(samples)}")
+    options.json.parent.mkdir(parents=True, exist_ok=True)
+    result = {"machine": about, "scale": options.scale, "samples": samples}
+    options.json.write_text(json.dumps(result, indent=2, default=asdict) + "\n")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
