@@ -22,7 +22,7 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
@@ -115,37 +115,47 @@ def _go_watchers(cluster: Cluster, puts: int) -> Work:
     return _run_program(cluster, arguments, puts * GO_WATCH_STREAMS * GO_WATCHES_PER_STREAM)
 
 
-async def _grpcio_watchers(endpoints: Sequence[str], puts: int) -> Work:
-    """Watch one prefix on a stream each, until every watcher has received every put."""
+def _grpcio_watchers(streams: int, cluster: Cluster, puts: int) -> Work:
+    return asyncio.run(_watch_puts(cluster.endpoints, streams, puts))
+
+
+async def _watch_puts(endpoints: Sequence[str], streams: int, puts: int) -> Work:
+    """Put keys under a watched prefix, and wait until every watcher has received every put."""
     clients = [AsyncClient(endpoints[i % len(endpoints)]) for i in range(WATCH_CHANNELS)]
     writers = [AsyncClient(endpoint) for endpoint in endpoints]
     numbers = iter(range(puts))
+    watchers = WATCHERS // streams
+    create = rpc_pb2.WatchCreateRequest(key=PREFIX, range_end=prefix_end(PREFIX))
+
+    async def watch(client: AsyncClient) -> grpc.aio.StreamStreamCall:
+        stream = client.rpcs["Watch/Watch"]()
+        for _ in range(watchers):
+            await stream.write(rpc_pb2.WatchRequest(create_request=create))
+            await stream.read()
+        return stream
 
     async def write(client: AsyncClient) -> None:
         for number in numbers:
             await client.put(PREFIX + b"%08d" % number, VALUE, timeout=PATIENCE_S)
 
-    async def receive(responses: AsyncIterator[Any]) -> None:
+    async def receive(stream: grpc.aio.StreamStreamCall) -> None:
         received = 0
-        async for response in responses:
-            received += len(response.events)
-            if received >= puts or response.canceled:
+        while received < puts * watchers:
+            response = await stream.read()
+            if response is grpc.aio.EOF or response.canceled:
                 break
-        if received != puts:
-            raise BenchFailed(f"a watcher received {received:,} of {puts:,} events")
+            received += len(response.events)
+        if received != puts * watchers:
+            raise BenchFailed(f"a stream received {received:,} of {puts * watchers:,} events")
 
     async with contextlib.AsyncExitStack() as stack, asyncio.timeout(PATIENCE_S):
         for client in (*clients, *writers):
             stack.push_async_callback(client.close)
             await client.get(PREFIX)
-        watchers = [
-            clients[i % WATCH_CHANNELS].watch(PREFIX, range_end=prefix_end(PREFIX))
-            for i in range(WATCHERS)
-        ]
-        await asyncio.gather(*map(anext, watchers))
+        opened = await asyncio.gather(*(watch(clients[i % len(clients)]) for i in range(streams)))
         begin = time.perf_counter()
         writing = (write(writers[i % len(writers)]) for i in range(WATCH_OUTSTANDING))
-        await asyncio.gather(*writing, *map(receive, watchers))
+        await asyncio.gather(*writing, *map(receive, opened))
         return Work(puts * WATCHERS, time.perf_counter() - begin)
 
 
@@ -214,10 +224,17 @@ LOADS: dict[str, Load] = {
         "keep-alive, a stream each", 16_000, "--conns=8 --clients=64 lease-keepalive"
     ),
     "watch": Load("watch, Go client", 800, _go_watchers),
+    # etcd merges events only when a stream falls behind, so the number of streams matters.
     "watch-grpcio": Load(
-        f"watch, {WATCHERS} grpcio watchers of one prefix",
-        600,
-        lambda cluster, puts: asyncio.run(_grpcio_watchers(cluster.endpoints, puts)),
+        f"watch, grpcio, {WATCHERS} watchers on {WATCH_CHANNELS} streams",
+        1_500,
+        partial(_grpcio_watchers, WATCH_CHANNELS),
+        needs_program=False,
+    ),
+    "watch-streams": Load(
+        f"watch, grpcio, {WATCHERS} watchers with a stream each",
+        350,
+        partial(_grpcio_watchers, WATCHERS),
         needs_program=False,
     ),
     "txn-failing": Load(
@@ -307,7 +324,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 return 1
             samples[name][server].append(sample)
             figures = f"{sample.rate:9,.0f}/s {sample.cpu_us:9,.1f} µs"
-            print(f"round {turn + 1}: {name:13}{server:8}{figures}", file=sys.stderr, flush=True)
+            print(f"round {turn + 1}: {name:14}{server:8}{figures}", file=sys.stderr, flush=True)
     about = machine()
     if "etcd" in servers:
         about["etcd"] = etcd_version(servers["etcd"])
