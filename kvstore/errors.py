@@ -67,8 +67,9 @@ KEY_NOT_FOUND = _etcd(_INVALID, "key not found")
 VALUE_PROVIDED = _etcd(_INVALID, "value is provided")
 LEASE_PROVIDED = _etcd(_INVALID, "lease is provided")
 TOO_MANY_OPS = _etcd(_INVALID, "too many operations in txn request")
-TOO_MANY_KEYS = _etcd(_INVALID, "too many keys in the ranges of a txn request")
-TOO_MANY_BYTES = _etcd(_INVALID, "too many bytes in the values that a txn request looks at")
+TOO_MANY_KEYS = _etcd(
+    _INVALID, "too many keys in the ranges of a txn request; narrow them or raise --max-txn-keys"
+)
 ANSWER_TOO_LARGE = _etcd(
     Code.RESOURCE_EXHAUSTED, "the answer is too large; writes of the request were carried out"
 )

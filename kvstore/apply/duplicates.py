@@ -15,13 +15,19 @@ than about n log n.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from bisect import bisect_left
+from typing import TypeAlias
 
 from sortedcontainers import SortedDict, SortedList
 
 from kvstore import errors
 from kvstore.errors import EtcdError
-from kvstore.pb.rpc_pb2 import RequestOp
+
+Writes: TypeAlias = tuple[
+    list[bytes], list[tuple[bytes, bytes]], list[tuple["Writes | None", "Writes | None"]]
+]
+"""The writes of a branch: the keys that it puts, the intervals [start, end) that it deletes, and
+the two branches of each nested transaction. None stands for a branch without writes."""
 
 
 class Written:
@@ -80,34 +86,48 @@ class Written:
         return position >= 0 and bool(key < self.deletes.peekitem(position)[1])
 
 
-def written(branch: Iterable[RequestOp]) -> Written:
+def check_duplicates(branch: Writes) -> None:
+    """Raise DUPLICATE_KEY if a branch, with its nested transactions, writes a key twice."""
+    puts, deletes, nested = branch
+    if nested:
+        written(branch)
+    elif len(puts) > 1 or (puts and deletes):
+        _refuse_own(puts, deletes)
+
+
+def written(branch: Writes | None) -> Written:
     """Return the keys that a branch writes, including nested transactions.
 
     Raises:
         EtcdError: DUPLICATE_KEY.
     """
     found = Written()
-    nested, puts = [], []
-    for op in branch:
-        kind = op.WhichOneof("request")
-        if kind == "request_delete_range":
-            delete = op.request_delete_range
-            found.delete(delete.key, delete.range_end or delete.key + b"\0")
-        elif kind == "request_txn":
-            nested.append(op.request_txn)
-        elif kind == "request_put":
-            puts.append(op.request_put.key)
-    for txn in nested:
+    if branch is None:
+        return found
+    puts, deletes, nested = branch
+    _refuse_own(puts, deletes)
+    for start, end in deletes:
+        found.delete(start, end)
+    for success, failure in nested:
         # Only one of the two branches runs. So check both against the earlier writes, but not
         # against each other.
-        then, otherwise = written(txn.success), written(txn.failure)
+        then, otherwise = written(success), written(failure)
         found.refuse_puts(then.puts)
         found.refuse_puts(otherwise.puts)
         then.merge(otherwise)
         found.merge(then)
     own = SortedList(puts)
-    if len(set(puts)) < len(puts):
-        raise EtcdError(errors.DUPLICATE_KEY)
     found.refuse_puts(own)
     found.puts.update(own)
     return found
+
+
+def _refuse_own(puts: list[bytes], deletes: list[tuple[bytes, bytes]]) -> None:
+    """Raise DUPLICATE_KEY if the operations of one list conflict with each other."""
+    if len(set(puts)) < len(puts):
+        raise EtcdError(errors.DUPLICATE_KEY)
+    if deletes:
+        ordered = sorted(puts)
+        for start, end in deletes:
+            if bisect_left(ordered, start) < bisect_left(ordered, end):
+                raise EtcdError(errors.DUPLICATE_KEY)

@@ -1,101 +1,28 @@
-"""Estimate how much work a transaction is, before it is proposed.
+"""Count the keys that a transaction looks at, before it is proposed.
 
 A request of 2 kB can make every member look at millions of keys. Compares decide the outcome, so
-all members evaluate them in one go. The member that the client called also reads the ranges of a
-writing transaction in one go. Nothing else runs on a member in that time, not even heartbeats.
+all members evaluate them. The member that the client called also reads the ranges of a writing
+transaction. Later writes wait for both.
 
-Counting keys costs two bisections per interval; values must be read to know their size. Applying
-uses neither, because members of different versions must agree there: whatever is in the log is
-carried out.
+Counting costs two bisections per interval and reads no value. Applying never counts, because
+members with different flags or versions must agree there: whatever is in the log is carried out.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import islice
-from typing import Final
 
-from kvstore import errors
-from kvstore.errors import EtcdError
 from kvstore.mvcc.index import KeyIndex
 from kvstore.mvcc.range import in_key_order, interval, is_filtered
-from kvstore.mvcc.store import Store
-from kvstore.pb.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
-
-MAX_TXN_KEYS: Final = 100_000
-"""Maximum number of keys in all intervals of one transaction: 0.1 to 0.7 s of work. etcd has no
-such limit; a hundred sorted ranges over 20,000 keys block it for three seconds."""
-
-MAX_TXN_VALUE_BYTES: Final = 256 << 20
-"""Maximum size of the values that one transaction reads without returning them: 0.2 s of work."""
+from kvstore.pb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 
 
-def check_work(index: KeyIndex, request: TxnRequest, *, read_only: bool) -> None:
-    """Raise TOO_MANY_KEYS if a transaction would block members for too long.
+def count_keys(index: KeyIndex, request: TxnRequest, *, read_only: bool) -> int:
+    """Return the number of keys in the intervals on a transaction's costliest path.
 
     Args:
-        read_only: its ranges are read in slices (see `mvcc.steps`), so they do not count.
+        read_only: its ranges delay no write, so only its compares count.
     """
-    if _keys_of(index, request, read_only) > MAX_TXN_KEYS:
-        raise EtcdError(errors.TOO_MANY_KEYS)
-
-
-def check_values(store: Store, request: TxnRequest, *, read_only: bool) -> None:
-    """Raise TOO_MANY_BYTES if the keys that `check_work` has allowed have too large values.
-
-    Values that are returned do not count: the size of the answer bounds them.
-    """
-    values = _Values(store)
-    values.add_compares(request)
-    if not read_only:
-        values.add_branches(request)
-
-
-class _Values:
-    """Sums up the values on the costliest path of a transaction, and stops at the limit."""
-
-    def __init__(self, store: Store) -> None:
-        self._store = store
-        self._sizes: dict[bytes, int] = {}
-        self._sum = 0
-        self._looked_at = 0
-        """Keys on all paths. Nested transactions have many more than the costliest one."""
-
-    def add_compares(self, request: TxnRequest) -> None:
-        for compare in request.compare:
-            if compare.target in (Compare.VALUE, Compare.LEASE):
-                self._add(compare, 0)
-
-    def add_branches(self, request: TxnRequest) -> None:
-        before = most = self._sum
-        for branch in (request.success, request.failure):
-            self._sum = before
-            for op in branch:
-                read = op.request_range
-                if op.HasField("request_txn"):
-                    self.add_compares(op.request_txn)
-                    self.add_branches(op.request_txn)
-                elif read.sort_target == RangeRequest.VALUE and not read.count_only:
-                    self._add(read, 0)
-                elif read.keys_only and not read.count_only:
-                    self._add(read, read.limit)
-            most = max(most, self._sum)
-        self._sum = most
-
-    def _add(self, where: Compare | RangeRequest, limit: int) -> None:
-        keys = self._store.index.live.irange(*interval(where.key, where.range_end), (True, False))
-        for key in islice(keys, limit if limit > 0 else None):
-            if key not in self._sizes:
-                self._sizes[key] = len(self._store.get(key) or b"")
-            self._sum += self._sizes[key]
-            self._looked_at += 1
-            if self._sum > MAX_TXN_VALUE_BYTES:
-                raise EtcdError(errors.TOO_MANY_BYTES)
-            if self._looked_at > 2 * MAX_TXN_KEYS:
-                raise EtcdError(errors.TOO_MANY_KEYS)
-
-
-def _keys_of(index: KeyIndex, request: TxnRequest, read_only: bool) -> int:
     keys = 0
     for compare in request.compare:
         if compare.range_end:
@@ -112,7 +39,7 @@ def _keys_of_ops(index: KeyIndex, ops: Iterable[RequestOp]) -> int:
             if op.request_range.range_end:
                 keys += _keys_of_range(index, op.request_range)
         elif op.HasField("request_txn"):
-            keys += _keys_of(index, op.request_txn, read_only=False)
+            keys += count_keys(index, op.request_txn, read_only=False)
     return keys
 
 

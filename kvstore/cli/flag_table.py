@@ -166,6 +166,8 @@ FLAGS: Final[tuple[Flag, ...]] = (
         _on("backend-batch-limit", Kind.INT, "0",
              "most operations before a backend commit; 0 means 10000"),
         _on("max-txn-ops", Kind.UINT, "128", "operations allowed in one txn"),
+        _on("max-txn-keys", Kind.UINT, "10000000",
+             "keys allowed in the compares and ranges of one txn; 0 turns it off; not in etcd"),
         _on("max-request-bytes", Kind.UINT, "1572864",
              "largest request accepted, up to 128 MiB; gRPC receive limit is this plus 524288"),
         _on("max-concurrent-streams", Kind.UINT32, "4294967295", "HTTP/2 streams per connection"),

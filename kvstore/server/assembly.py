@@ -159,6 +159,7 @@ class Parts:
             loop=loop,
             random=outside.random,
             max_txn_ops=config.max_txn_ops,
+            max_txn_keys=config.max_txn_keys,
             request_timeout_s=limits.request_timeout_s,
             election_s=limits.election_s,
         )

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvstore.apply.duplicates import Written, written
+from kvstore.apply.duplicates import Writes, Written, written
 from kvstore.errors import DUPLICATE_KEY, EtcdError
 from kvstore.pb.rpc_pb2 import RequestOp, TxnRequest
 from tests.mvcc.kv_member import delete_op, put_op
@@ -60,6 +60,19 @@ def one_key(op: RequestOp) -> bytes:
     return op.request_delete_range.key + b"\0"
 
 
+def writes_of(branch: Sequence[RequestOp]) -> Writes:
+    txns = [op.request_txn for op in branch if op.HasField("request_txn")]
+    return (
+        [op.request_put.key for op in branch if op.HasField("request_put")],
+        [
+            (op.request_delete_range.key, op.request_delete_range.range_end or one_key(op))
+            for op in branch
+            if op.HasField("request_delete_range")
+        ],
+        [(writes_of(txn.success), writes_of(txn.failure)) for txn in txns],
+    )
+
+
 def covered(deletes: Sequence[Interval]) -> set[bytes]:
     """The keys of the small key space, and those right behind them, that are deleted."""
     points = [
@@ -77,7 +90,7 @@ def test_writes_meet_where_pairs_of_them_do(branch: list[RequestOp]) -> None:
     except EtcdError:
         puts, deletes = None, []
     try:
-        found = written(branch)
+        found = written(writes_of(branch))
     except EtcdError as refused:
         assert refused.status is DUPLICATE_KEY
         assert puts is None

@@ -7,7 +7,7 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 
 from kvstore import descriptors, errors
-from kvstore.apply import checks, operations, work
+from kvstore.apply import checks, operations
 from kvstore.auth import passwords, records, tokens
 from kvstore.config.config import Config
 from kvstore.front import connection, http1, listener, secure, site, websocket, wire
@@ -85,9 +85,8 @@ _REQUESTS: list[Row] = [
      f"{checks.MAX_NESTED_OPS:,}, or three times the flag if that is more", "--max-txn-ops",
      errors.TOO_MANY_OPS),
     ("Nesting of transactions", txn_depth(), "", "`error unmarshalling request`"),
-    ("Keys in a transaction's ranges", work.MAX_TXN_KEYS, "", errors.TOO_MANY_KEYS),
-    ("Values that a transaction compares or sorts by", size(work.MAX_TXN_VALUE_BYTES), "",
-     errors.TOO_MANY_BYTES),
+    ("Keys in a transaction's compares, and in its ranges if it writes", _CONFIG.max_txn_keys,
+     "--max-txn-keys", errors.TOO_MANY_KEYS),
     ("Response to a write or transaction; **the write still commits**",
      size(operations.MAX_ANSWER_BYTES), "", errors.ANSWER_TOO_LARGE),
     ("One part of a RangeStream", f"about {size(PART_BYTES)}", "", "More parts follow"),
