@@ -14,6 +14,7 @@ from kvstore.mvcc.store import Store
 from kvstore.node.lease_keeper import LeaseKeeper
 from kvstore.node.member import Member
 from kvstore.node.request import Kind, encode
+from kvstore.node.state_machine import StateMachine
 from kvstore.pb import rpc_pb2
 from raft import ProposalDropped
 
@@ -99,10 +100,10 @@ def deposed_leader_keeps_its_expiries(patch: Patches) -> None:
 
 @mutant("followers expire nothing", "LSE-23, scenario 3", *EARLY)
 def followers_expire_leases(patch: Patches) -> None:
-    @patch.around(Member, "_term_began")
-    def began(original: Any, self: Member, term: int) -> None:
+    @patch.around(StateMachine, "_term_began")
+    def began(original: Any, self: StateMachine, term: int) -> None:
         if not self.applier.lessor.is_primary:
-            self.applier.lessor.promote(self.now, 0.0)
+            self.applier.lessor.promote(self.applier.now, 0.0)
 
     patch.set(Lessor, "demote", lambda self: None)
 

@@ -89,7 +89,7 @@ def _is_revoked(leader: Node, lease: int) -> bool:
 def backlog(node: Node, entries: int, entry_s: float) -> Iterator[None]:
     """Propose entries, each of which keeps this member's process busy for `entry_s`."""
     member, process = node.member, node.process
-    delete, time = member._handlers[Kind.DELETE_RANGE], member.reads.time
+    delete, time = member.machine.handlers[Kind.DELETE_RANGE], member.reads.time
     soon = member._schedule
 
     def busy_until() -> float:
@@ -99,7 +99,7 @@ def backlog(node: Node, entries: int, entry_s: float) -> Iterator[None]:
         process.paused_until = busy_until() + entry_s
         return delete(body, answered)
 
-    member._handlers[Kind.DELETE_RANGE], member.reads.time = slow_delete, busy_until
+    member.machine.handlers[Kind.DELETE_RANGE], member.reads.time = slow_delete, busy_until
     # A real event loop polls sockets and timers in each iteration; this one only if time passes.
     member._schedule = partial(node.parts.driver.later, ITERATION_S)
     for _ in range(entries):
@@ -107,5 +107,5 @@ def backlog(node: Node, entries: int, entry_s: float) -> Iterator[None]:
     try:
         yield
     finally:
-        member._handlers[Kind.DELETE_RANGE], member.reads.time = delete, time
+        member.machine.handlers[Kind.DELETE_RANGE], member.reads.time = delete, time
         member._schedule = soon

@@ -6,9 +6,10 @@ import pytest
 
 from kvstore.errors import TIMEOUT, Status
 from kvstore.node import reads as module
-from kvstore.node.member import APPLYING_S, Limits
+from kvstore.node.member import Limits
 from kvstore.node.reads import SERVED_BETWEEN_LOOKS, ReadQueue
 from kvstore.node.request import Kind
+from kvstore.node.state_machine import APPLYING_S
 from kvstore.pb.rpc_pb2 import PutRequest
 from kvstore.storage.backend.memory import MemoryBackend
 from tests.node.single import Single

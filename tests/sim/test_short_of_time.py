@@ -26,7 +26,7 @@ def short_of_time(monkeypatch: pytest.MonkeyPatch) -> None:
         else:
             wake(member)
 
-    monkeypatch.setattr("kvstore.node.member.APPLYING_S", -1.0)
+    monkeypatch.setattr("kvstore.node.state_machine.APPLYING_S", -1.0)
     monkeypatch.setattr(Member, "wake", wake_late)
     monkeypatch.setattr(
         Reader,
