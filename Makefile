@@ -44,9 +44,9 @@ help:
 	@echo "  make hunts         look for etcd's known bugs in kvstore (or BINARY=/path/to/etcd)"
 	@echo
 	@echo "Measure, side by side with etcd:"
-	@echo "  make bench         throughput, latency and CPU time (ARGS='--quick')"
+	@echo "  make bench         throughput, latency and CPU time (ETCD_BENCHMARK=/path/to/it ARGS='--quick')"
 	@echo "  make growth        cost of a call as keys and members grow"
-	@echo "  make floods        latency of a quiet client during floods"
+	@echo "  make floods        a quiet client during floods; elections and stalls during bulk work"
 	@echo "  make failover      outage after the leader is killed (ARGS='--kills 10')"
 	@echo "  make rolling       failed calls during rolling restarts (ARGS='--restarts 100')"
 	@echo "  make test-large    maintenance under load with a million keys (needs root)"

@@ -2,7 +2,8 @@
 
 One client gets a key a few hundred times a second, first alone, and then beside each flood. The
 floods run in a process of their own, so they cannot slow the quiet client down by sharing its
-interpreter. A server may close the connections of a flood; then the flood opens new ones.
+interpreter. A server may close the connections of a flood; then the flood opens new ones. The
+scenarios of `bulk` follow in a table of their own, and decide the exit code.
 
 Trade-off: floods, servers and the quiet client share the machine. A flood takes processor time from
 the servers by being there, whatever they do about it.
@@ -23,6 +24,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from kvstore.pb.rpc_pb2 import RangeRequest
+from tests.bench import bulk
 from tests.bench.frames import (
     DATA,
     END_HEADERS,
@@ -36,6 +38,7 @@ from tests.bench.frames import (
     message,
     run_load,
 )
+from tests.bench.options import positive
 from tests.bench.servers import machine, programs
 from tests.bench.workloads import fill
 from tests.e2e.cluster import Cluster
@@ -220,18 +223,20 @@ def table(found: dict[str, dict[str, tuple[float, float]]]) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run all floods against both servers and print the table."""
+    """Run all floods against both servers and print the table, then run `bulk`."""
     parser = argparse.ArgumentParser(prog="floods", description=__doc__.splitlines()[0])
     parser.add_argument("--only", choices=["kvstore", "etcd"], help="measure one server alone")
     parser.add_argument("--seconds", type=float, default=SECONDS, help="for each, %(default)s")
+    parser.add_argument("--scale", type=positive(float), default=1.0, help="of the bulk scenarios")
     options = parser.parse_args(arguments)
     found = {
         name: measure(program, Path("build/floods") / name, options.seconds)
         for name, program in programs(options.only).items()
     }
     print(json.dumps(machine()))
-    print(table(found))
-    return 0
+    print(table(found), flush=True)
+    only = [f"--server={options.only}"] if options.only else []
+    return bulk.main([f"--scale={options.scale}", *only])
 
 
 if __name__ == "__main__":

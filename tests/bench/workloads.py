@@ -22,7 +22,7 @@ import subprocess
 import tempfile
 import time
 import urllib.request
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -289,15 +289,28 @@ def _h2load_rate(process: subprocess.Popen[str], least_bytes: int) -> float:
     return float(rate[1])
 
 
-def fill(cluster: Cluster, prefix: bytes, keys: int) -> None:
-    """Put `keys` keys under `prefix`, many in one transaction."""
+def fill(
+    cluster: Cluster,
+    prefix: bytes,
+    keys: int,
+    *,
+    value: bytes = VALUE,
+    per_txn: int = _PUTS_PER_TXN,
+    lease_of: Callable[[int], int] | None = None,
+) -> None:
+    """Put `keys` keys under `prefix`, `per_txn` in one transaction, which must fit one frame.
+
+    `lease_of` returns the lease for the number of a key.
+    """
 
     def bodies() -> Iterator[bytes]:
-        for start in range(0, keys, _PUTS_PER_TXN):
+        for start in range(0, keys, per_txn):
             txn = rpc_pb2.TxnRequest()
-            for i in range(start, min(start + _PUTS_PER_TXN, keys)):
+            for i in range(start, min(start + per_txn, keys)):
                 put = txn.success.add().request_put
-                put.key, put.value = prefix + b"%08d" % i, VALUE
+                put.key, put.value = prefix + b"%08d" % i, value
+                if lease_of is not None:
+                    put.lease = lease_of(i)
             yield message(txn.SerializeToString())
 
     path = "/etcdserverpb.KV/Txn"
