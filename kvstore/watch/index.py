@@ -2,21 +2,22 @@
 
 Intervals are half-open [start, end), with end None = no upper bound. There are four kinds, by how
 clients watch: one key (a dict), a prefix (a dict with one look-up per distinct prefix length),
-everything (one group), and any other interval (a list of distinct intervals, each compared).
+everything (one group), and any other interval (a B-tree; see `_Node`).
 
     watch "a"          exact["a"]            key "a"    -> exact["a"], prefix["a"]
     watch prefix "a"   prefix["a"]           key "ab"   -> prefix["a"], prefix["ab"]
     watch prefix "ab"  prefix["ab"]          key "b"    -> nothing
 
-The trade-off: an event costs one comparison for each distinct interval of the last kind, but
-clients hardly use those. Groups are dicts used as ordered sets, so that the delivery order does not
-depend on object addresses.
+Groups are dicts used as ordered sets, and the tree balances itself without random numbers, so that
+the delivery order depends only on the order of the calls.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right, insort
 from collections.abc import Iterator
-from typing import Generic, Protocol, TypeVar
+from operator import attrgetter
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 
 class Ranged(Protocol):
@@ -31,6 +32,13 @@ class Ranged(Protocol):
 T = TypeVar("T", bound=Ranged)
 
 _FIRST_KEY = b"\x00"
+
+LONGEST_HASHED_PREFIX: Final = 256
+"""Longer prefixes go into the tree. A look-up hashes the key once for each distinct prefix length,
+so without a bound its cost would be quadratic in the length of the key."""
+
+FANOUT: Final = 64
+"""Maximum number of entries in a node of the tree. A million intervals need four levels."""
 
 
 def interval(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
@@ -51,23 +59,150 @@ def prefix_end(prefix: bytes) -> bytes | None:
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
 
 
+class _NoEnd(bytes):
+    """The end of an interval without an upper bound. Only `<` and `>` are meaningful."""
+
+    def __gt__(self, other: bytes) -> bool:
+        return other is not self
+
+    def __lt__(self, other: bytes) -> bool:
+        return False
+
+
+_NO_END: Final = _NoEnd()
+_END: Final = attrgetter("end")
+_GROUP: Final = attrgetter("group")
+_POSITION: Final = attrgetter("position")
+
+
+class _Range(Generic[T]):
+    """One distinct interval and the items that watch it."""
+
+    __slots__ = ("end", "group", "position", "start")
+
+    def __init__(self, start: bytes, end: bytes | None) -> None:
+        self.start = start
+        self.end = _NO_END if end is None else end
+        self.position = (start, self.end)
+        self.group: dict[T, None] = {}
+
+
+class _Node(Generic[T]):
+    """A node of a B-tree of ranges, ordered by start. Each node also orders its entries by end.
+
+    One bisection finds the entries that end after a key. A search enters those that start in time,
+    and all of them hold a match, except for at most one on each level. So it visits one node per
+    level, plus the nodes above its matches, which it takes from a leaf as one slice.
+
+    The trade-off: nodes are dropped when empty but never merged, so the height is logarithmic in
+    the number of insertions rather than in the current size.
+
+    Attributes:
+        by_start, by_end: the same entries in two orders: ranges in a leaf, otherwise nodes.
+        groups: in a leaf, the groups of `by_end`.
+        start, position: those of the first range below this node.
+        end: the latest end below this node.
+    """
+
+    __slots__ = ("by_end", "by_start", "end", "groups", "is_leaf", "position", "start")
+
+    def __init__(self, entries: list[Any], *, is_leaf: bool) -> None:
+        """Make a node of at least one entry. `entries` are in order of position."""
+        self.is_leaf = is_leaf
+        self._fill(entries)
+
+    def collect(self, key: bytes, found: list[dict[T, None]]) -> None:
+        """Append the groups of the ranges that contain `key`."""
+        first = bisect_right(self.by_end, key, key=_END)
+        if not self.is_leaf:
+            for child in self.by_end[first:]:
+                if child.start <= key:
+                    child.collect(key, found)
+        elif self.by_start[-1].start <= key:
+            found += self.groups[first:]
+        else:
+            found += [entry.group for entry in self.by_end[first:] if entry.start <= key]
+
+    def insert(self, new: _Range[T]) -> None:
+        """Add a range. The caller splits this node if it then has more than `FANOUT` entries."""
+        if self.is_leaf:
+            self._attach(new)
+        else:
+            child = self._detach(new)
+            child.insert(new)
+            if len(child.by_start) > FANOUT:
+                self._attach(child.split())
+            self._attach(child)
+        self._measure()
+
+    def delete(self, old: _Range[T]) -> None:
+        """Remove a range. The caller drops this node if it is then empty."""
+        child = self._detach(old)
+        if not self.is_leaf:
+            child.delete(old)
+            if child.by_start:
+                self._attach(child)
+        if self.by_start:
+            self._measure()
+
+    def split(self) -> _Node[T]:
+        """Move the later half of the entries to a new node, and return that."""
+        entries, half = self.by_start, len(self.by_start) // 2
+        self._fill(entries[:half])
+        return _Node(entries[half:], is_leaf=self.is_leaf)
+
+    def _fill(self, entries: list[Any]) -> None:
+        self.by_start = entries
+        self.by_end = sorted(entries, key=_END)
+        self._measure()
+
+    def _measure(self) -> None:
+        self.position: tuple[bytes, bytes] = self.by_start[0].position
+        self.start = self.position[0]
+        self.end: bytes = self.by_end[-1].end
+        if self.is_leaf:
+            self.groups: list[dict[T, None]] = list(map(_GROUP, self.by_end))
+
+    def _attach(self, entry: _Range[T] | _Node[T]) -> None:
+        insort(self.by_start, entry, key=_POSITION)
+        insort(self.by_end, entry, key=_END)
+
+    def _detach(self, where: _Range[T]) -> Any:
+        """Remove and return the entry that is the range, holds it, or would hold it."""
+        after = bisect_right(self.by_start, where.position, key=_POSITION)
+        entry = self.by_start.pop(max(after - 1, 0))
+        self.by_end.remove(entry)
+        return entry
+
+
 class WatchIndex(Generic[T]):
     """A collection of ranged items, searched by key. It contains each item at most once."""
 
-    __slots__ = ("_everything", "_exact", "_length_counts", "_lengths", "_others", "_prefix")
+    __slots__ = (
+        "_everything",
+        "_exact",
+        "_length_counts",
+        "_lengths",
+        "_others",
+        "_prefix",
+        "_tree",
+    )
 
     def __init__(self) -> None:
         self._exact: dict[bytes, dict[T, None]] = {}
         self._prefix: dict[bytes, dict[T, None]] = {}
         self._length_counts: dict[int, int] = {}
         self._lengths: list[int] = []  # distinct lengths of the keys of _prefix, ascending
-        self._others: dict[tuple[bytes, bytes | None], dict[T, None]] = {}
+        self._others: dict[tuple[bytes, bytes | None], _Range[T]] = {}
+        self._tree: _Node[T] | None = None  # holds the values of _others
         self._everything: dict[T, None] = {}
 
     def __iter__(self) -> Iterator[T]:
-        for groups in (self._exact, self._prefix, self._others):
+        for groups in (self._exact, self._prefix):
             for group in groups.values():
                 yield from group
+        for other in self._others.values():
+            yield from other.group
         yield from self._everything
 
     def __bool__(self) -> bool:
@@ -80,13 +215,14 @@ class WatchIndex(Generic[T]):
             self._exact.setdefault(key, {})[item] = None
         elif key == _FIRST_KEY and end is None:
             self._everything[item] = None
-        elif end == prefix_end(key):
+        elif len(key) <= LONGEST_HASHED_PREFIX and end == prefix_end(key):
             if key not in self._prefix:
                 self._prefix[key] = {}
                 self._count_length(len(key), 1)
             self._prefix[key][item] = None
         else:
-            self._others.setdefault((key, end), {})[item] = None
+            other = self._others.get((key, end)) or self._add_range(key, end)
+            other.group[item] = None
 
     def remove(self, item: T) -> None:
         """Remove an item.
@@ -101,15 +237,17 @@ class WatchIndex(Generic[T]):
                 del self._exact[key]
         elif key == _FIRST_KEY and end is None:
             del self._everything[item]
-        elif end == prefix_end(key):
+        elif len(key) <= LONGEST_HASHED_PREFIX and end == prefix_end(key):
             del self._prefix[key][item]
             if not self._prefix[key]:
                 del self._prefix[key]
                 self._count_length(len(key), -1)
         else:
-            del self._others[key, end][item]
-            if not self._others[key, end]:
+            other = self._others[key, end]
+            del other.group[item]
+            if not other.group:
                 del self._others[key, end]
+                self._remove_range(other)
 
     def groups(self, key: bytes) -> list[dict[T, None]]:
         """Return the groups whose items all watch `key`. No item is in two of them.
@@ -126,12 +264,32 @@ class WatchIndex(Generic[T]):
                 break
             if group := prefix.get(key[:length]):
                 found.append(group)
-        for (start, end), group in self._others.items():
-            if start <= key and (end is None or key < end):
-                found.append(group)
+        tree = self._tree
+        if tree is not None and tree.start <= key < tree.end:
+            tree.collect(key, found)
         if self._everything:
             found.append(self._everything)
         return found
+
+    def _add_range(self, start: bytes, end: bytes | None) -> _Range[T]:
+        new: _Range[T] = _Range(start, end)
+        self._others[start, end] = new
+        tree = self._tree
+        if tree is None:
+            self._tree = _Node([new], is_leaf=True)
+        else:
+            tree.insert(new)
+            if len(tree.by_start) > FANOUT:
+                self._tree = _Node([tree, tree.split()], is_leaf=False)
+        return new
+
+    def _remove_range(self, old: _Range[T]) -> None:
+        tree = self._tree
+        assert tree is not None
+        tree.delete(old)
+        while not tree.is_leaf and len(tree.by_start) == 1:
+            tree = tree.by_start[0]
+        self._tree = tree if tree.by_start else None
 
     def _count_length(self, length: int, change: int) -> None:
         count = self._length_counts.pop(length, 0) + change
