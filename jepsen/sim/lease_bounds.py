@@ -9,14 +9,15 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 from typing import Final
 
 from jepsen.sim.checks import Checks
 from jepsen.sim.loop import Loop, Violation
 from jepsen.sim.node import Node
 from kvstore.apply.applier import Answer
+from kvstore.apply.operations import Pieces
 from kvstore.lease import wire
+from kvstore.mvcc.steps import Steps
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind, encode
 from kvstore.pb import rpc_pb2
@@ -25,7 +26,6 @@ LATE_S: Final = 1.0
 """Time allowed after the TTL, at the default heartbeat interval."""
 ENTRY_S: Final = (0.06, 0.2)
 """Range of the processor time of one slow entry."""
-ITERATION_S: Final = 0.0001
 ABANDONED: Final = -1
 RENEWED: Final = -2
 """Lease ids that no client uses."""
@@ -88,24 +88,18 @@ def _is_revoked(leader: Node, lease: int) -> bool:
 @contextmanager
 def backlog(node: Node, entries: int, entry_s: float) -> Iterator[None]:
     """Propose entries, each of which keeps this member's process busy for `entry_s`."""
-    member, process = node.member, node.process
-    delete, time = member.machine.handlers[Kind.DELETE_RANGE], member.reads.time
-    soon = member._schedule
+    handlers, process, outside = node.member.machine.handlers, node.process, node.outside
+    delete = handlers[Kind.DELETE_RANGE]
 
-    def busy_until() -> float:
-        return max(process.paused_until, node.loop.now)
-
-    def slow_delete(body: bytes, answered: bool) -> Answer:
-        process.paused_until = busy_until() + entry_s
+    def slow_delete(body: bytes, answered: bool) -> Answer | Steps[Pieces]:
+        process.paused_until = max(process.paused_until, node.loop.now) + entry_s
+        outside.spent_s += entry_s
         return delete(body, answered)
 
-    member.machine.handlers[Kind.DELETE_RANGE], member.reads.time = slow_delete, busy_until
-    # A real event loop polls sockets and timers in each iteration; this one only if time passes.
-    member._schedule = partial(node.parts.driver.later, ITERATION_S)
+    handlers[Kind.DELETE_RANGE] = slow_delete
     for _ in range(entries):
         node.propose(Kind.DELETE_RANGE, _SLOW, lambda result: None)
     try:
         yield
     finally:
-        member.machine.handlers[Kind.DELETE_RANGE], member.reads.time = delete, time
-        member._schedule = soon
+        handlers[Kind.DELETE_RANGE] = delete

@@ -37,6 +37,7 @@ CHECKPOINT_INTERVAL_S = 0.5
 """So short that most leases are checkpointed."""
 WATCH_QUEUE = 4
 """Responses that may wait on a stream: small, so that watchers fall behind."""
+ITERATION_S = 0.0001
 DIAL_S = 0.5
 """Pause between two looks at who can be reached."""
 
@@ -46,8 +47,16 @@ class SimOutside:
 
     def __init__(self, node: Node) -> None:
         self.random = node.loop.random
+        self.spent_s = 0.0
         self._node = node
         self._transport: PeerTransport | SimTransport
+
+    def processor_time(self) -> float:
+        return self.spent_s
+
+    def next_iteration(self, work: Callable[[], None]) -> None:
+        # A real event loop polls sockets and timers in each iteration; this one only if time passes.
+        self._node.aio.call_later(ITERATION_S, work)
 
     def log_writer(
         self, persisted: Callable[[int], None], observe: Callable[[int, float, float], None]
@@ -108,7 +117,7 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
     parts.snapshots.chunk_bytes = node.around.chunk_bytes
     publish, applied, installed = (
         parts.store.on_events,
-        parts.member.on_applied,
+        parts.member.machine.on_applied,
         parts.snapshots.on_installed,
     )
 
@@ -151,7 +160,7 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
     parts.transport.handler = replace(handler, gone=gone)
     parts.store.on_events = on_events
     begin, parts.applier.begin_put = parts.applier.begin_put, begin_put
-    parts.member.on_applied = on_applied
+    parts.member.machine.on_applied = on_applied
     parts.snapshots.on_installed = on_installed
     parts.router.on_failure = node.loop.fail
     if node.around.users:

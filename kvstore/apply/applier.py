@@ -14,9 +14,9 @@ from typing import TypeVar
 from kvstore.apply.alarms import Alarms
 from kvstore.apply.guarded import guarded_put, holds
 from kvstore.apply.lives import Lives, decode_begin
-from kvstore.apply.operations import apply_delete_keys, apply_delete_range, apply_put
+from kvstore.apply.operations import Pieces, apply_put, delete_keys_in, delete_range_steps, whole
 from kvstore.apply.quota import txn_cost
-from kvstore.apply.txn import apply_txn
+from kvstore.apply.txn import txn_steps
 from kvstore.apply.users import Users
 from kvstore.auth.store import AuthStore
 from kvstore.auth.tokens import Tokens
@@ -25,6 +25,7 @@ from kvstore.lease import wire
 from kvstore.lease.lessor import Lessor
 from kvstore.membership import changes
 from kvstore.membership.cluster import Cluster
+from kvstore.mvcc.steps import Steps, sorted_steps
 from kvstore.mvcc.store import Store
 from kvstore.pb import rpc_pb2
 
@@ -49,7 +50,8 @@ class Applier:
     lives of members.
 
     Each method applies one kind of entry, given its body. ``answered`` says whether a caller on
-    this member waits for the answer; methods with long answers use it.
+    this member waits for the answer; methods with long answers use it. Entries that may be large
+    have a second method, which applies them in steps (`mvcc.steps`).
 
     The member sets ``now`` before it applies a batch. Only a leader's lease expiries depend on it,
     and those are not replicated state (LSE-23).
@@ -100,16 +102,22 @@ class Applier:
         self.store.finish_puts()
 
     def delete_range(self, body: bytes, answered: bool = True) -> Answer:
+        return whole(self.delete_range_steps(body, answered))
+
+    def delete_range_steps(self, body: bytes, answered: bool = True) -> Steps[Pieces]:
         if self.alarms.raised:
             self.alarms.refuse(grows=False)
         request = read(rpc_pb2.DeleteRangeRequest.FromString, body)
-        return apply_delete_range(self.store, self.lessor, request, answered)
+        return delete_range_steps(self.store, self.lessor, request, answered)
 
     def txn(self, body: bytes, answered: bool = True) -> Answer:
+        return whole(self.txn_steps(body, answered))
+
+    def txn_steps(self, body: bytes, answered: bool = True) -> Steps[Pieces]:
         request = read(rpc_pb2.TxnRequest.FromString, body)
         if self.alarms.raised:
             self.alarms.refuse(grows=txn_cost(request) > 0)
-        return apply_txn(self.store, self.lessor, request, answered)
+        return txn_steps(self.store, self.lessor, request, answered)
 
     def compact(self, body: bytes, answered: bool = True) -> Answer:
         if self.alarms.raised:
@@ -128,22 +136,33 @@ class Applier:
         return self.store.revision, response.SerializeToString()
 
     def lease_revoke(self, body: bytes, answered: bool = True) -> Answer:
+        return whole(self.lease_revoke_steps(body, answered))
+
+    def lease_revoke_steps(self, body: bytes, answered: bool = True) -> Steps[Pieces]:
         if self.alarms.raised:
             self.alarms.refuse(grows=False)
         return self._revoke(read(rpc_pb2.LeaseRevokeRequest.FromString, body).ID)
 
     def lease_expire(self, body: bytes, answered: bool = True) -> Answer:
         """Revoke an expired lease, unless it was revoked or granted again in the meantime."""
+        return whole(self.lease_expire_steps(body, answered))
+
+    def lease_expire_steps(self, body: bytes, answered: bool = True) -> Steps[Pieces]:
         if self.alarms.raised:
             self.alarms.refuse(grows=False)
         lease_id, grant = read(wire.decode_expiry, body)
         if self.lessor.grant_of(lease_id) != grant:
-            return self.store.revision, b""
-        return self._revoke(lease_id)
+            return self.store.revision, []
+        return (yield from self._revoke(lease_id))
 
-    def _revoke(self, lease_id: int) -> Answer:
-        keys = self.lessor.revoke(lease_id)
-        return apply_delete_keys(self.store, self.lessor, keys), b""
+    def _revoke(self, lease_id: int) -> Steps[Pieces]:
+        """Delete the keys of a lease. The lease itself ends in the step that commits that."""
+        store, lessor = self.store, self.lessor
+        keys = yield from sorted_steps(lessor.keys(lease_id), store.slice_keys)
+        txn = store.begin()
+        yield from delete_keys_in(txn, store, lessor, keys)
+        lessor.revoke(lease_id)
+        return txn.commit(), []
 
     def auth(self, body: bytes, answered: bool = True, index: int = 0) -> Answer:
         """Change users or roles, or log a user in. `index` is that of the entry."""

@@ -11,16 +11,16 @@ happen as on all members.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Final
 
 from kvstore import errors
 from kvstore.apply.ports import Lessor
 from kvstore.errors import EtcdError
-from kvstore.mvcc.keyvalue import length_delimited, varint, without_value
+from kvstore.mvcc.keyvalue import length_delimited, range_pieces, varint, without_value
 from kvstore.mvcc.range import Range, Room, interval, is_filtered, range_steps
-from kvstore.mvcc.steps import SLICE_KEYS, Steps, drain
+from kvstore.mvcc.steps import SLICE_KEYS, Slice, Steps, drain, join_steps
 from kvstore.mvcc.store import Store, WriteTxn
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
@@ -28,14 +28,26 @@ from kvstore.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
 Answer = tuple[int, bytes]
 """(header revision, body)."""
 
+Pieces = tuple[int, list[bytes]]
+"""An `Answer` whose body may be long, in pieces of up to a slice each (see `join_steps`)."""
+
 MAX_ANSWER_BYTES: Final = 256 << 20
 """Maximum size of the answer to a write or a transaction. A hundred ranges over 20 MB of values
 would need 2 GB, which can exhaust a member's memory."""
+
+DELETE_COST: Final = 3
+"""Deleting a key takes as long as looking at so many."""
 
 
 def room_for(answered: bool) -> Room:
     """Return the space for the answer to a write: none if no caller on this member waits for it."""
     return Room(MAX_ANSWER_BYTES if answered else 0)
+
+
+def whole(steps: Steps[Pieces]) -> Answer:
+    """Run all steps without pausing, and join the answer."""
+    revision, pieces = drain(steps)
+    return revision, b"".join(pieces)
 
 
 # Range.
@@ -56,27 +68,47 @@ def range_body_steps(
     Raises:
         EtcdError: FUTURE_REV, COMPACTED; ANSWER_TOO_LARGE if there is not enough `room`.
     """
+    revision, pieces = yield from range_answer_steps(store, request, room)
+    return revision, (yield from join_steps(pieces))
+
+
+def range_answer_steps(
+    store: Store, request: RangeRequest, room: Room | None = None, now: int | None = None
+) -> Steps[Pieces]:
+    """Do the same as `range_body_steps`, in pieces. `now`: see `range_steps`."""
     store.ranges += 1
-    if request.range_end and room is None and _is_plain(request):
-        answer = _latest(store, request)
-        if answer is not None:
-            return answer
-    if request.range_end or request.count_only or is_filtered(request):
-        found = yield from range_steps(store, request, room=room)
-        return found.revision, encode_range(found)
+    body = None
+    if now is None or now == store.newest:
+        body = _at_once(store, request)
+    if body is None:
+        found = yield from range_steps(store, request, now, room)
+        return found.revision, (yield from _encode_steps(found))
+    if room is not None and not room.take(len(body)):
+        raise EtcdError(errors.ANSWER_TOO_LARGE)
+    return store.newest, [body]
+
+
+def _at_once(store: Store, request: RangeRequest) -> bytes | None:
+    """Return the body for a single key or a short plain range; None for all others."""
+    current = request.revision <= 0 and store.newest == store.revision and not store.half_written
+    if request.range_end:
+        return _latest(store, request) if current and _is_plain(request) else None
+    if request.count_only or is_filtered(request):
+        return None
     key = request.key
-    if request.revision <= 0 and room is None and not request.keys_only:
+    if current and not request.keys_only:
+        field = store.fields.kept.get(key)
+        if field is not None:
+            return field + b"\x20\x01"
         record = store.index.records.get(key)
         fields = store.live_fields([key]) if record is not None and record.version else None
-        return store.newest, b"" if fields is None else fields[0] + b"\x20\x01"
+        return b"" if fields is None else fields[0] + b"\x20\x01"
     key_value = store.get(key, request.revision)
     if key_value is None:
-        return store.newest, b""
+        return b""
     if request.keys_only:
         key_value = without_value(key_value)
-    if room is not None and not room.take(len(key_value)):
-        raise EtcdError(errors.ANSWER_TOO_LARGE)
-    return store.newest, b"".join((b"\x12", varint(len(key_value)), key_value, b"\x20\x01"))
+    return b"".join((b"\x12", varint(len(key_value)), key_value, b"\x20\x01"))
 
 
 def _is_plain(request: RangeRequest) -> bool:
@@ -90,11 +122,11 @@ def _is_plain(request: RangeRequest) -> bool:
     )
 
 
-def _latest(store: Store, request: RangeRequest) -> Answer | None:
+def _latest(store: Store, request: RangeRequest) -> bytes | None:
     """Answer a plain range from what is kept. Returns None if it is too long for one slice."""
     start, end = interval(request.key, request.range_end)
     if end is not None and end <= start:
-        return store.newest, b""
+        return b""
     limit, live = max(request.limit, 0), store.index.live
     if limit > SLICE_KEYS:
         return None
@@ -111,7 +143,19 @@ def _latest(store: Store, request: RangeRequest) -> Answer | None:
             parts.append(b"\x18\x01")
     if count:
         parts.append(b"\x20" + varint(count))
-    return store.newest, b"".join(parts)
+    return b"".join(parts)
+
+
+def _encode_steps(found: Range) -> Steps[list[bytes]]:
+    """Return `encode_range` in pieces. Takes the KeyValues out of `found`."""
+    key_values, pieces, first, work = found.key_values, [], 0, Slice()
+    for last, key_value in enumerate(key_values, 1):
+        if work.fills(1, len(key_value)):
+            pieces.append(b"".join(range_pieces(key_values[first:last])))
+            key_values[first:last] = [b""] * (last - first)  # frees them bit by bit
+            first = last
+            yield
+    return [*pieces, encode_range(Range(key_values[first:], found.more, found.count, 0))]
 
 
 def encode_range(found: Range) -> bytes:
@@ -186,9 +230,16 @@ def apply_delete_range(
     Raises:
         EtcdError: ANSWER_TOO_LARGE, after the deletion.
     """
+    return whole(delete_range_steps(store, lessor, request, answered))
+
+
+def delete_range_steps(
+    store: Store, lessor: Lessor, request: DeleteRangeRequest, answered: bool
+) -> Steps[Pieces]:
+    """Do `apply_delete_range` in steps. Nothing else may write between them."""
     txn, room = store.begin(), room_for(answered)
-    body = delete_range_in(txn, store, lessor, request, room)
-    return finish(txn, room, answered), body
+    pieces = yield from delete_range_in(txn, store, lessor, request, room, Slice(store.slice_keys))
+    return finish(txn, room, answered), pieces
 
 
 def finish(txn: WriteTxn, room: Room, answered: bool) -> int:
@@ -200,26 +251,54 @@ def finish(txn: WriteTxn, room: Room, answered: bool) -> int:
 
 
 def delete_range_in(
-    txn: WriteTxn, store: Store, lessor: Lessor, request: DeleteRangeRequest, room: Room
-) -> bytes:
+    txn: WriteTxn,
+    store: Store,
+    lessor: Lessor,
+    request: DeleteRangeRequest,
+    room: Room,
+    work: Slice,
+) -> Steps[list[bytes]]:
     """Delete in an open transaction. Return the DeleteRangeResponse without its header.
 
     Previous values are included as far as there is `room` for them.
     """
     store.deletes += 1
     start, end = interval(request.key, request.range_end)
-    keys = list(store.index.live.irange(start, end, (True, False)))
-    if not keys:
-        return b""
-    parts = [b"\x10", varint(len(keys))]
+    pieces: list[bytes] = []
+    deleted, most = 0, work.keys // DELETE_COST or 1
+    while keys := list(islice(store.index.live.irange(start, end, (True, False)), most)):
+        if request.prev_kv:
+            yield from _previous(store, keys, room, work, pieces)
+        _delete(txn, lessor, keys)
+        deleted += len(keys)
+        if work.fills(DELETE_COST * len(keys)):
+            yield
+        if len(keys) < most:
+            break
+    return [b"\x10" + varint(deleted), *pieces] if deleted else []
+
+
+def _previous(
+    store: Store, keys: Sequence[bytes], room: Room, work: Slice, pieces: list[bytes]
+) -> Steps[None]:
+    """Append the field `prev_kvs` for live keys."""
+    parts: list[bytes] = []
     for key in keys:
-        if request.prev_kv and room.left:
-            previous = store.get(key) or b""
-            if room.take(len(previous)):
-                parts += (b"\x1a", varint(len(previous)), previous)
-        txn.delete(key)
-        lessor.detach(key)
-    return b"".join(parts)
+        if not room.left:
+            break
+        previous = store.get(key) or b""
+        if room.take(len(previous)):
+            parts += (b"\x1a", varint(len(previous)), previous)
+        if work.fills(1, len(previous)):
+            pieces.append(b"".join(parts))
+            parts.clear()
+            yield
+    pieces.append(b"".join(parts))
+
+
+def _delete(txn: WriteTxn, lessor: Lessor, keys: Sequence[bytes]) -> None:
+    txn.delete_many(keys)
+    lessor.detach_many(keys)
 
 
 def apply_delete_keys(store: Store, lessor: Lessor, sorted_keys: Iterable[bytes]) -> int:
@@ -233,11 +312,23 @@ def apply_delete_keys(store: Store, lessor: Lessor, sorted_keys: Iterable[bytes]
         The new revision, or the unchanged one if nothing was deleted.
     """
     txn = store.begin()
-    records = store.index.records
-    for key in sorted_keys:
-        record = records.get(key)
-        if record is not None and record.version:
-            store.deletes += 1
-            txn.delete(key)
-            lessor.detach(key)
+    drain(delete_keys_in(txn, store, lessor, sorted_keys))
     return txn.commit()
+
+
+def delete_keys_in(
+    txn: WriteTxn, store: Store, lessor: Lessor, sorted_keys: Iterable[bytes]
+) -> Steps[None]:
+    """Do `apply_delete_keys` in steps, in an open transaction."""
+    records, rest, most = (
+        store.index.records,
+        iter(sorted_keys),
+        store.slice_keys // DELETE_COST or 1,
+    )
+    while keys := list(islice(rest, most)):
+        live = [key for key in keys if (record := records.get(key)) and record.version]
+        if live:
+            store.deletes += len(live)
+            _delete(txn, lessor, live)
+        if len(keys) == most:
+            yield

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Protocol
 
 
@@ -19,3 +20,6 @@ class Lessor(Protocol):
 
     def detach(self, key: bytes, /) -> None:
         """Detach `key` from its lease. Do nothing if it has none (DEL-05)."""
+
+    def detach_many(self, keys: Sequence[bytes], /) -> None:
+        """Do `detach` for each key."""

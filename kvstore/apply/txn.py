@@ -3,7 +3,7 @@
 The three steps never mix. `_plan` evaluates every compare against the state before the transaction
 (TXN-07). `_check` refuses operations of the taken path that cannot succeed (TXN-13..16). `_run`
 writes and cannot fail. The trade-off: planning adds one more walk over nested transactions, but a
-failing transaction leaves no trace (TXN-14).
+failing transaction leaves no trace (TXN-14). Compares, ranges and deletions run in slices.
 
 Only the member that the client called builds the answer, and only as far as there is room for it.
 On the other members, and when the log is replayed, nobody would use what the ranges return.
@@ -11,38 +11,42 @@ On the other members, and when the log is replayed, nobody would use what the ra
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple, TypeVar
+from operator import attrgetter
+from typing import Any, NamedTuple
 
 from kvstore import errors
+from kvstore.apply.compares import all_hold
 from kvstore.apply.operations import (
     MAX_ANSWER_BYTES,
     Answer,
+    Pieces,
     check_put_state,
     delete_range_in,
-    encode_range,
     finish,
     put_in,
-    range_body,
+    range_answer_steps,
     room_for,
+    whole,
 )
 from kvstore.apply.ports import Lessor
 from kvstore.errors import EtcdError
-from kvstore.mvcc.index import KeyRecord
-from kvstore.mvcc.keyvalue import length_delimited, varint
-from kvstore.mvcc.range import Room, interval, range_steps
-from kvstore.mvcc.steps import SLICE_BYTES, Steps, drain
+from kvstore.mvcc.keyvalue import varint
+from kvstore.mvcc.range import Room
+from kvstore.mvcc.steps import SLICE_BYTES, SLICE_KEYS, Slice, Steps, join_steps
 from kvstore.mvcc.store import Store, WriteTxn
-from kvstore.pb.kv_pb2 import KeyValue
-from kvstore.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
+from kvstore.pb.rpc_pb2 import RangeRequest, TxnRequest
 
 _EMPTY_HEADER = b"\n\x00"
 _SUCCEEDED = b"\x10\x01"
 # Tags of the members of ResponseOp, and of TxnResponse.responses.
 _RANGE, _PUT, _DELETE_RANGE, _TXN = b"\n", b"\x12", b"\x1a", b'"'
 _RESPONSE = b"\x1a"
+_PUTS = b"puts"
+"""In a plan: successive puts that do not depend on the key's previous value."""
 
-Comparable = TypeVar("Comparable", int, bytes)
+_put_fields = attrgetter("key", "value", "lease")
+_put_options = attrgetter("prev_kv", "ignore_value", "ignore_lease")
+_NO_OPTIONS = (False, False, False)
 
 
 def is_read_only_txn(request: TxnRequest) -> bool:
@@ -80,230 +84,190 @@ def apply_txn(store: Store, lessor: Lessor, request: TxnRequest, answered: bool 
         EtcdError: LEASE_NOT_FOUND, KEY_NOT_FOUND, FUTURE_REV or COMPACTED on the taken path, with
             nothing written; or ANSWER_TOO_LARGE, with everything written.
     """
-    succeeded = all(_holds(store, compare) for compare in request.compare)
-    ops = request.success if succeeded else request.failure
-    if len(ops) == 1 and ops[0].WhichOneof("request") == "request_put":
-        return _put_alone(store, lessor, ops[0].request_put, succeeded, answered)
-    plan = _plan_taken(store, succeeded, ops)
+    return whole(txn_steps(store, lessor, request, answered))
+
+
+def txn_steps(store: Store, lessor: Lessor, request: TxnRequest, answered: bool) -> Steps[Pieces]:
+    """Do `apply_txn` in steps. Nothing else may write between them."""
+    work = Slice(store.slice_keys)
+    plan = yield from _plan(store, request, work)
     _check(store, lessor, plan)
     store.txns += 1
     txn, room = store.begin(), room_for(answered)
-    body = _run(txn, store, lessor, plan, room)
-    return finish(txn, room, answered), body
-
-
-def _put_alone(
-    store: Store, lessor: Lessor, request: PutRequest, succeeded: bool, answered: bool
-) -> Answer:
-    """Carry out a taken branch that is one put: what most writing transactions are."""
-    check_put_state(store, lessor, request)
-    store.txns += 1
-    txn = store.begin()
-    body = put_in(txn, store, lessor, request, answered)
-    revision = txn.commit()
-    if not answered:
-        return revision, b""
-    if len(body) >= MAX_ANSWER_BYTES:
-        raise EtcdError(errors.ANSWER_TOO_LARGE)
-    response = length_delimited(_PUT, _inner_header(revision) + body)
-    return revision, _txn_response(succeeded, (response,))
+    pieces = yield from _run(txn, store, lessor, plan, room, work)
+    return finish(txn, room, answered), pieces
 
 
 def read_only_txn_body(store: Store, request: TxnRequest) -> Answer:
     """Run a transaction that satisfies `is_read_only_txn`, in one go. Raises EtcdError."""
-    return drain(read_only_txn_steps(store, request))
+    return whole(read_only_answer_steps(store, request))
 
 
 def read_only_txn_steps(store: Store, request: TxnRequest) -> Steps[Answer]:
     """Run a transaction that satisfies `is_read_only_txn`, in slices (see `kvstore.mvcc.steps`).
 
-    All reads see the same revision (TXN-25). The first slice does compares and checks.
+    All compares and reads see the same revision (TXN-25).
 
     Raises:
         EtcdError: FUTURE_REV, COMPACTED or ANSWER_TOO_LARGE.
     """
-    plan = _plan(store, request)
-    for op in plan.ops:
-        _check_range(store, op.request_range)
-    now = lowest = store.revision
-    for op in plan.ops:
-        if 0 < op.request_range.revision < lowest:
-            lowest = op.request_range.revision
-    responses, room, size = [], Room(MAX_ANSWER_BYTES), 0
-    with store.pinned(lowest):
-        for op in plan.ops:
-            if size >= SLICE_BYTES:
-                size = 0
+    revision, pieces = yield from read_only_answer_steps(store, request)
+    return revision, (yield from join_steps(pieces))
+
+
+def read_only_answer_steps(store: Store, request: TxnRequest) -> Steps[Pieces]:
+    """Do the same as `read_only_txn_steps`, in pieces."""
+    now, work, room = store.revision, Slice(), Room(MAX_ANSWER_BYTES)
+    compacted = store.compact_revision
+    with store.pinned(max(compacted, 0)):  # all that the transaction may read
+        succeeded = yield from all_hold(store, request.compare, now, work)
+        reads = [op.request_range for op in (request.success if succeeded else request.failure)]
+        for read in reads:
+            _check_range(read, now, compacted)
+        header, pieces = _inner_header(now), [_SUCCEEDED] if succeeded else []
+        for read in reads:
+            _, body = yield from range_answer_steps(store, read, room, now)
+            size = _respond(pieces, _RANGE, header, body)
+            if _fills(work, read, size) and read is not reads[-1]:
                 yield
-            found = yield from range_steps(store, op.request_range, now, room)
-            body = _inner_header(now) + encode_range(found)
-            responses.append(length_delimited(_RANGE, body))
-            # Only the answer to a plain get shows how much was read for it.
-            plain = not (op.request_range.range_end or op.request_range.keys_only)
-            size += len(body) if plain else SLICE_BYTES
-    return now, _txn_response(plan.succeeded, responses)
+    return now, pieces
 
 
 class _Plan(NamedTuple):
-    """The taken path: the chosen branch, and the plans of its nested transactions, in order."""
+    """The taken path. Each operation is a tag and its request; for a nested transaction, its plan;
+    for `_PUTS`, a list of (key, value, lease). An operation without a request has no tag."""
 
     succeeded: bool
-    ops: Sequence[RequestOp]
-    nested: list[_Plan]
+    ops: list[tuple[bytes, Any]]
 
 
-def _plan(store: Store, request: TxnRequest) -> _Plan:
-    succeeded = all(_holds(store, compare) for compare in request.compare)
-    return _plan_taken(store, succeeded, request.success if succeeded else request.failure)
+def _plan(store: Store, request: TxnRequest, work: Slice) -> Steps[_Plan]:
+    compares = request.compare
+    succeeded = not compares or (yield from all_hold(store, compares, store.revision, work))
+    ops: list[tuple[bytes, Any]] = []
+    puts: list[tuple[bytes, bytes, int]] | None = None
+    for op in request.success if succeeded else request.failure:
+        kind = op.WhichOneof("request")
+        if kind == "request_put" and _put_options(put := op.request_put) == _NO_OPTIONS:
+            if puts is None or len(puts) >= work.keys:
+                ops.append((_PUTS, puts := []))
+            puts.append(_put_fields(put))
+            continue
+        puts = None
+        if kind == "request_txn":
+            ops.append((_TXN, (yield from _plan(store, op.request_txn, work))))
+        else:
+            ops.append((_TAGS[kind], kind and getattr(op, kind)))
+    return _Plan(succeeded, ops)
 
 
-def _plan_taken(store: Store, succeeded: bool, ops: Sequence[RequestOp]) -> _Plan:
-    nested = [
-        _plan(store, op.request_txn) for op in ops if op.WhichOneof("request") == "request_txn"
-    ]
-    return _Plan(succeeded, ops, nested)
-
-
-# Compares.
-
-
-def _holds(store: Store, compare: Compare) -> bool:
-    """Evaluate a compare. Over an interval, every key must pass (TXN-06)."""
-    records = store.index.records
-    if not compare.range_end:
-        record = records.get(compare.key)
-        if record is None or not record.version:
-            return _missing_holds(compare)
-        return _key_holds(store, compare, compare.key, record)
-    start, end = interval(compare.key, compare.range_end)
-    empty = True
-    for key in store.index.live.irange(start, end, (True, False)):
-        empty = False
-        if not _key_holds(store, compare, key, records[key]):
-            return False
-    return _missing_holds(compare) if empty else True
-
-
-def _missing_holds(compare: Compare) -> bool:
-    """Compare with a missing key: numbers count as 0, a value never passes (TXN-04, TXN-05)."""
-    if compare.target == Compare.VALUE:
-        return False
-    return _passes(0, _wanted_number(compare), compare.result)
-
-
-def _key_holds(store: Store, compare: Compare, key: bytes, record: KeyRecord) -> bool:
-    target = compare.target
-    if target == Compare.MOD:
-        return _passes(record.revisions[-1] >> 1, compare.mod_revision, compare.result)
-    if target == Compare.VERSION:
-        return _passes(record.version, compare.version, compare.result)
-    if target == Compare.CREATE:
-        return _passes(record.create, compare.create_revision, compare.result)
-    if target == Compare.VALUE:
-        return _passes(_stored(store, key).value, compare.value, compare.result)
-    if target == Compare.LEASE:
-        return _passes(_stored(store, key).lease, compare.lease, compare.result)
-    return _passes(0, 0, compare.result)
-
-
-def _stored(store: Store, key: bytes) -> KeyValue:
-    key_value: KeyValue = KeyValue.FromString(store.get(key) or b"")
-    return key_value
-
-
-def _wanted_number(compare: Compare) -> int:
-    """Return the number of the compare's target, 0 if another or none is set (TXN-03)."""
-    match compare.target:
-        case Compare.VERSION:
-            return compare.version
-        case Compare.CREATE:
-            return compare.create_revision
-        case Compare.MOD:
-            return compare.mod_revision
-        case Compare.LEASE:
-            return compare.lease
-        case _:
-            return 0
-
-
-def _passes(actual: Comparable, wanted: Comparable, result: int) -> bool:
-    if result == Compare.EQUAL:
-        return actual == wanted
-    if result == Compare.GREATER:
-        return actual > wanted
-    if result == Compare.LESS:
-        return actual < wanted
-    # As in etcd, an unknown result passes.
-    return actual != wanted if result == Compare.NOT_EQUAL else True
-
+_TAGS = {
+    None: b"",
+    "request_range": _RANGE,
+    "request_put": _PUT,
+    "request_delete_range": _DELETE_RANGE,
+}
 
 # Checks of the taken path.
 
 
 def _check(store: Store, lessor: Lessor, plan: _Plan) -> None:
-    nested = iter(plan.nested)
-    for op in plan.ops:
-        match op.WhichOneof("request"):
-            case "request_range":
-                _check_range(store, op.request_range)
-            case "request_put":
-                check_put_state(store, lessor, op.request_put)
-            case "request_txn":
-                _check(store, lessor, next(nested))
-            case None:
-                raise EtcdError(errors.KEY_NOT_FOUND)  # as in `checks`, before the proposal
+    for tag, op in plan.ops:
+        if tag is _PUTS:
+            for _, _, lease in op:
+                if lease and not lessor.exists(lease):
+                    raise EtcdError(errors.LEASE_NOT_FOUND)
+        elif tag is _RANGE:
+            _check_range(op, store.revision, store.compact_revision)
+        elif tag is _PUT:
+            check_put_state(store, lessor, op)
+        elif tag is _TXN:
+            _check(store, lessor, op)
+        elif not tag:
+            raise EtcdError(errors.KEY_NOT_FOUND)  # as in `checks`, before the proposal
 
 
-def _check_range(store: Store, request: RangeRequest) -> None:
+def _check_range(request: RangeRequest, now: int, compacted: int) -> None:
     """Raise FUTURE_REV or COMPACTED (TXN-15). Negative revisions are compared too (TXN-16)."""
-    if request.revision > store.revision:
+    revision = request.revision
+    if revision > now:
         raise EtcdError(errors.FUTURE_REV)
-    if request.revision != 0 and request.revision < store.compact_revision:
+    if revision != 0 and revision < compacted:
         raise EtcdError(errors.COMPACTED)
 
 
 # The writes.
 
 
-def _run(txn: WriteTxn, store: Store, lessor: Lessor, plan: _Plan, room: Room) -> bytes:
-    """Carry out the taken path. Return the TxnResponse without its header, b"" without `room`."""
-    nested = iter(plan.nested)
-    responses = []
-    for op in plan.ops:
-        match op.WhichOneof("request"):
-            case "request_range":
-                tag, body = _RANGE, _read(store, op.request_range, room)
-            case "request_put":
-                tag, body = _PUT, put_in(txn, store, lessor, op.request_put, room.left > 0)
-                room.take(len(body))
-            case "request_delete_range":
-                tag = _DELETE_RANGE
-                body = delete_range_in(txn, store, lessor, op.request_delete_range, room)
-            case _:
-                tag, body = _TXN, _run(txn, store, lessor, next(nested), room)
+def _run(
+    txn: WriteTxn, store: Store, lessor: Lessor, plan: _Plan, room: Room, work: Slice
+) -> Steps[list[bytes]]:
+    """Carry out the taken path. Return the TxnResponse without its header, nothing without room."""
+    pieces = [_SUCCEEDED] if plan.succeeded else []
+    for tag, op in plan.ops:
+        body: list[bytes] = []
+        if tag is _PUTS:
+            _put_all(txn, lessor, op)
+        elif tag is _RANGE:
+            body = yield from _read(store, op, room)
+        elif tag is _PUT:
+            body = [put_in(txn, store, lessor, op, room.left > 0)]
+            room.take(len(body[0]))
+        elif tag is _DELETE_RANGE:
+            body = yield from delete_range_in(txn, store, lessor, op, room, work)
+        else:
+            body = yield from _run(txn, store, lessor, op, room, work)
+        size = 0
         if room.left:
             header = _EMPTY_HEADER if tag is _TXN else _inner_header(store.newest)
-            responses.append(length_delimited(tag, header + body))
-    return _txn_response(plan.succeeded, responses) if room.left else b""
+            size = _respond(pieces, _PUT if tag is _PUTS else tag, header, body)
+            if tag is _PUTS:
+                pieces[-1] *= len(op)
+        if tag is _RANGE and room.left:
+            full = _fills(work, op, size)
+        else:
+            full = work.fills(len(op) if tag is _PUTS else 1, size)
+        if full:
+            yield
+    return pieces if room.left else []
 
 
-def _read(store: Store, request: RangeRequest, room: Room) -> bytes:
-    """Return the RangeResponse without its header, b"" without `room`."""
+def _put_all(txn: WriteTxn, lessor: Lessor, puts: list[tuple[bytes, bytes, int]]) -> None:
+    lessor.detach_many(txn.put_many(puts))
+    for key, _, lease in puts:
+        if lease:
+            lessor.attach(lease, key)
+
+
+def _read(store: Store, request: RangeRequest, room: Room) -> Steps[list[bytes]]:
+    """Return the RangeResponse without its header, nothing without `room`."""
     if not room.left:
-        return b""
+        return []
     try:
-        return range_body(store, request, room)[1]
+        return (yield from range_answer_steps(store, request, room))[1]
     except EtcdError:
         assert not room.left, "the checks before the first write refuse any other error"
-        return b""
+        return []
+
+
+def _fills(work: Slice, read: RangeRequest, size: int) -> bool:
+    """Count a read with an answer of `size` bytes. Only for a plain get does that show the work."""
+    return work.fills(SLICE_KEYS // 4 if read.range_end or read.keys_only else 1, size)
 
 
 def _inner_header(revision: int) -> bytes:
     """Return the header field of an inner response, which only has a revision (TXN-19)."""
-    return length_delimited(b"\n", b"\x18" + varint(revision))
+    number = varint(revision)
+    return b"\n%c\x18%b" % (len(number) + 1, number)
 
 
-def _txn_response(succeeded: bool, responses: Iterable[bytes]) -> bytes:
-    parts = [_SUCCEEDED] if succeeded else []
-    parts += [length_delimited(_RESPONSE, response) for response in responses]
-    return b"".join(parts)
+def _respond(pieces: list[bytes], tag: bytes, header: bytes, body: list[bytes]) -> int:
+    """Append a ResponseOp to the pieces of a TxnResponse, a short one as one. Return its size."""
+    size = len(header) + sum(map(len, body))
+    length = varint(size)
+    head = _RESPONSE, varint(1 + len(length) + size), tag, length, header
+    if size < SLICE_BYTES:
+        pieces.append(b"".join((*head, *body)))
+    else:
+        pieces += (b"".join(head), *body)
+    return size

@@ -69,7 +69,6 @@ class Method:
     ``handled`` is indexed by :class:`Code`; ``started`` minus its sum is the number in flight.
     ``timing`` is None if durations are not measured. ``waits`` marks calls that wait for other
     clients. ``quick`` may serve a unary call from its bytes alone, and returns whether it has.
-    ``ration`` decides when the other calls are parsed and checked, if that can take long.
     ``send_failures`` and ``receive_failures`` count streams that broke for any reason other than
     the client's leaving. ``on_learner`` returns whether a learner serves a request (None for a
     stream). If ``on_learner`` itself is None, a learner serves none (GEN-15).
@@ -82,7 +81,6 @@ class Method:
     serve: Callable[..., Any]
     waits: bool = False
     quick: Callable[[Call, bytes], bool] | None = None
-    ration: Callable[[Call, Callable[[], None]], None] | None = None
     started: int = 0
     received: int = 0
     sent: int = 0

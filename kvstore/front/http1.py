@@ -17,7 +17,7 @@ from urllib.parse import unquote
 import h11
 
 from kvstore.front.exchange import Exchange, Field
-from kvstore.front.turn import EVENT_BYTES, Turn
+from kvstore.front.turn import Turn
 from kvstore.front.websocket import WebsocketWire
 from kvstore.http2.head import MAX_FIELDS, MAX_LIST_BYTES, size_of
 from kvstore.sockets import end_sending, peer_of
@@ -192,16 +192,16 @@ class Http1Wire(asyncio.Protocol):
         """Whether the client has begun nothing new."""
         return self._h11.their_state is h11.IDLE and not self._h11.trailing_data[0]
 
-    def _advance(self) -> None:
-        """Handle what has arrived, as far as the request under way allows it."""
-        turn = self._turn
+    def _advance(self, *, in_turn: bool = False) -> None:
+        """Handle what has arrived, as far as the request under way and the time allow it."""
+        turn, begun = self._turn, False
         while not self._transport.is_closing():
-            if turn.is_full:
+            if (begun or not in_turn) and not turn.scheduler.has_time():
                 self._putting_off = True
                 self._transport.pause_reading()
-                turn.put_off(self, busy=True)
+                turn.put_off(self, busy=begun)
                 return
-            turn.handled += EVENT_BYTES
+            begun = True
             try:
                 event = self._h11.next_event()
             except h11.RemoteProtocolError as error:
@@ -320,7 +320,7 @@ class Http1Wire(asyncio.Protocol):
         """Handle what was put off (`turn.Wire`)."""
         self._putting_off = False
         self.consumed()
-        self._advance()
+        self._advance(in_turn=True)
 
     def flush(self) -> None:
         """Nothing to do: answers are written at once (`turn.Wire`)."""

@@ -1,6 +1,6 @@
 """The registered RPCs: what every call must pass, and what is counted of it.
 
-The router knows messages, not how they travel. `rpc_wire` brings it the calls of HTTP/2 clients,
+The router knows messages, not how they travel. `site` brings it the calls of HTTP/2 clients,
 the JSON gateway makes calls of its own (`GrpcRouter.invoke`), and the simulation has clients
 without a network.
 """
@@ -38,6 +38,7 @@ from kvstore.front.calls import (
 )
 from kvstore.front.messages import MAX_RECV_BYTES, NO_MESSAGE, PREFIX_BYTES, check_size
 from kvstore.http2.unfinished import UNFINISHED_BYTES, Unfinished
+from kvstore.scheduling.scheduler import Scheduler, Wakeup, Work
 
 SendMessages = Callable[[bytes | Sequence[bytes]], Awaitable[None]]
 UnaryHandler = Callable[[Call, Any], bytes | Awaitable[bytes] | None]
@@ -53,9 +54,6 @@ value would otherwise add a metric series forever."""
 
 OTHER_VERSION: Final = b"other"
 """Label for versions over the limit."""
-
-MESSAGES_IN_A_ROW: Final = 64
-"""Requests of one stream that are handled before other tasks get a turn."""
 
 OK: Final = Status(Code.OK, "")
 
@@ -127,9 +125,13 @@ class GrpcRouter:
         unread_connections: number of those that ended because their client did not read its
             answers.
         unfinished: the requests over HTTP/2 that have not arrived completely.
+        scheduler: gives turns to the calls that are served in tasks or have had to wait.
     """
 
-    def __init__(self, *, max_recv_bytes: int = MAX_RECV_BYTES) -> None:
+    def __init__(
+        self, *, max_recv_bytes: int = MAX_RECV_BYTES, scheduler: Scheduler | None = None
+    ) -> None:
+        self.scheduler = scheduler or Scheduler()
         self.methods: dict[str, Method] = {}
         self.received_bytes = 0
         self.sent_bytes = 0
@@ -260,9 +262,6 @@ class GrpcRouter:
                 serve = partial(self._serve, method, call, body, final=True)
                 self._serve_after(news, method, call, serve)
                 result = None
-            elif method.ration is not None:
-                self._serve_in_turn(method, call, partial(self._serve, method, call, body))
-                result = None
             else:
                 result = self._serve(method, call, body)
         except Exception as error:
@@ -297,30 +296,21 @@ class GrpcRouter:
             needed: whether the call fails if that is not possible. Else what is known must do.
         """
 
-        def go_on(news: asyncio.Future[None]) -> None:
+        def go_on() -> bool:
             error = None if news.cancelled() else news.exception()
             if call.over:
-                return
-            if needed and error is not None:
-                call.fail(error)
-                return
-            self._serve_in_turn(method, call, serve)
-
-        news.add_done_callback(go_on)
-
-    def _serve_in_turn(self, method: Method, call: Call, serve: Callable[[], Outcome]) -> None:
-        def go_on() -> None:
+                return False
             try:
+                if needed and error is not None:
+                    raise error
                 result = serve()
-            except Exception as error:
-                call.fail(error)
+            except Exception as failure:
+                call.fail(failure)
             else:
                 self._settle(method, call, result)
+            return False
 
-        if method.ration is None:
-            go_on()
-        else:
-            method.ration(call, go_on)
+        news.add_done_callback(lambda _: Wakeup(self.scheduler, Work.REQUESTS, go_on).now())
 
     def _serve(self, method: Method, call: Call, body: bytes, *, final: bool = False) -> Outcome:
         """Parse a request, check it, and pass it to its handler. `final`: see `_admit`."""
@@ -477,14 +467,13 @@ class Requests:
     Nothing is read ahead, so a handler that does not read stops its client.
     """
 
-    __slots__ = ("_bad", "_call", "_in_a_row", "_method", "_pipe", "_router")
+    __slots__ = ("_bad", "_call", "_method", "_pipe", "_router")
 
     def __init__(self, router: GrpcRouter, method: Method, pipe: Pipe, call: Call) -> None:
         self._router = router
         self._method = method
         self._pipe = pipe
         self._call = call
-        self._in_a_row = 0
         self._bad: EtcdError | None = None
         """Why the next request is refused."""
 
@@ -508,10 +497,7 @@ class Requests:
         payload = await self._pipe.receive()
         if payload is None:
             raise StopAsyncIteration
-        self._in_a_row += 1
-        if self._in_a_row == MESSAGES_IN_A_ROW:
-            self._in_a_row = 0
-            await asyncio.sleep(0)  # one piece of a body may hold 100,000 messages
+        await self._router.scheduler.turn()  # one piece of a body may hold 100,000 messages
         request = self._parsed(payload)
         await self._admit(request)
         return request

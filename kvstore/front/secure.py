@@ -5,8 +5,8 @@ shakes hands in memory (`ssl.MemoryBIO`). After that the protocol for the client
 that looks like asyncio's. The trade-off: asyncio's own TLS would be less code, but holds 300 KiB
 for each connection.
 
-A handshake takes a millisecond of this thread. So it counts as much as many requests (`turn.Turn`),
-and those who only make requests come first.
+A handshake takes a millisecond of this thread. So on a busy member it is background work, and
+those who only make requests come first.
 """
 
 from __future__ import annotations
@@ -17,8 +17,9 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from kvstore.front.turn import HANDSHAKE_BYTES, Turn
+from kvstore.front.turn import Turn
 from kvstore.problems import Problems
+from kvstore.scheduling.scheduler import Work
 from kvstore.sockets import end_sending, peer_of
 from kvstore.tls.contexts import ServerTls, Session, shown_by
 from kvstore.tls.stream import RECORD_BYTES, SecureTransport
@@ -95,10 +96,10 @@ class Door(asyncio.Protocol):
                 self._incoming, self._outgoing, server_side=True
             )
         self._incoming.write(data)
-        if self._turn.is_full:
+        if not self._turn.scheduler.has_time():
             self._raw.pause_reading()
             self._queued_at = asyncio.get_running_loop().time()
-            self._turn.put_off_handshake(self)
+            self._turn.put_off(self, busy=False, work=Work.BACKGROUND)
         else:
             self._shake_hands()
 
@@ -115,7 +116,6 @@ class Door(asyncio.Protocol):
         """Go on with the handshake, as far as the client has sent its part."""
         session = self._session
         assert session is not None
-        self._turn.handled += HANDSHAKE_BYTES
         try:
             session.do_handshake()
         except ssl.SSLWantReadError:

@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Coroutine
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any, Final
 
 from kvstore.errors import Code, EtcdError, Status
@@ -24,6 +25,7 @@ from kvstore.http2.head import Head, Heads
 from kvstore.http2.hpack import literal
 from kvstore.http2.sending import Stream
 from kvstore.http2.unfinished import Unfinished
+from kvstore.scheduling.scheduler import Scheduler
 
 _GRPC: Final = b"application/grpc"
 _NOT_POST: Final = Status(Code.INTERNAL, "gRPC requests must use the POST method")
@@ -146,10 +148,18 @@ class Site:
         except EtcdError:
             return 0.0
 
-    def serve(self, connection: GrpcConnection, *, secure: bool) -> None:
-        """Serve the requests that have come in on a connection."""
-        router = self._router
-        for number, ((head, timeout), body) in connection.take_requests().items():
+    def serve(
+        self, connection: GrpcConnection, scheduler: Scheduler | None = None, *, secure: bool
+    ) -> bool:
+        """Serve the requests that have come in on a connection: one, and more while there is time.
+
+        Returns whether some are left.
+        """
+        router, requests = self._router, connection.take_requests()
+        for served, (number, ((head, timeout), body)) in enumerate(requests.items()):
+            if served and scheduler is not None and not scheduler.has_time():
+                connection.return_requests(dict(islice(requests.items(), served, None)))
+                return True
             plan = head.plan
             if type(body) is Stream:
                 self._serve_stream(connection, body, plan, timeout, secure=secure)
@@ -164,6 +174,7 @@ class Site:
                 router.refuse(plan, connection, number, failure.status)
             else:
                 router.call(plan, connection, number, timeout, message)
+        return False
 
     def _serve_stream(
         self,

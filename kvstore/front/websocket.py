@@ -17,7 +17,7 @@ from wsproto import ConnectionType, WSConnection, events
 from wsproto.utilities import ProtocolError, RemoteProtocolError
 
 from kvstore.front.exchange import Exchange, Field
-from kvstore.front.turn import EVENT_BYTES, Turn
+from kvstore.front.turn import Turn
 
 if TYPE_CHECKING:
     from kvstore.front.listener import Listener
@@ -169,13 +169,12 @@ class WebsocketWire(asyncio.Protocol):
             self._advance(self._socket.events())
 
     def _advance(self, arrived: Iterator[events.Event]) -> None:
-        """Handle events, up to a turn's share of them."""
+        """Handle events, while there is time."""
         self._events, turn = None, self._turn
         try:
             for event in arrived:
                 self._handle(event)
-                turn.handled += EVENT_BYTES
-                if turn.is_full:
+                if not turn.scheduler.has_time():
                     self._events = arrived
                     turn.put_off(self, busy=True)
                     break

@@ -10,8 +10,9 @@ from kvstore.errors import CONTEXT_DEADLINE_EXCEEDED
 from kvstore.front.connection import GrpcConnection
 from kvstore.front.http1 import Http1Wire
 from kvstore.front.site import Site
-from kvstore.front.turn import QUIET_BYTES, Turn
+from kvstore.front.turn import Turn
 from kvstore.http2.frames import PING, PREFACE, ConnectionFailure, Error, frame
+from kvstore.scheduling.scheduler import Wakeup, Work
 from kvstore.sockets import end_sending, peer_of
 
 if TYPE_CHECKING:
@@ -124,7 +125,8 @@ class Http2Wire(asyncio.Protocol):
         self._heard_at = self._loop.time()
         self._pinged_at = 0.0
         """When the server has asked a silent client for a sign of life; 0 if it has not."""
-        self._draining = self._failed = self._over = self._asked = False
+        self._draining = self._failed = self._over = self._asked = self._waits = False
+        self._push = Wakeup(turn.scheduler, Work.READS, self._send_more)
         self._since: dict[int, float] = {}
         """Since when the body of a request is incomplete."""
 
@@ -149,33 +151,34 @@ class Http2Wire(asyncio.Protocol):
         if self._rest:
             data = self._rest + data
         self._rest = data
-        turn = self._turn
-        quiet = len(data) <= QUIET_BYTES and self.connection.idle
-        if turn.admits_quiet() if quiet else not turn.is_full:
-            turn.handled += len(data)
-            turn.run(self._handle)
+        if self._waits:
+            self._transport.pause_reading()
+        elif self._turn.scheduler.has_time():
+            self._turn.run(self._handle)
         else:
             self._put_off(busy=False)
 
     def _put_off(self, *, busy: bool) -> None:
-        self._transport.pause_reading()
-        self._turn.put_off(self, busy=busy)
+        if not self._waits:
+            self._waits = True
+            self._turn.put_off(self, busy=busy)
 
     def go_on(self) -> None:
         """Handle what was put off."""
+        self._waits = False
         if self._transport.is_closing():
             return
-        if not self.connection.paused:
-            self._transport.resume_reading()
-        self._turn.handled += min(len(self._rest), self._turn.share // 2)
         self._turn.run(self._handle)
+        if not (self._waits or self.connection.paused):
+            self._transport.resume_reading()
 
     def _handle(self) -> None:
         connection, data = self.connection, self._rest
-        used = connection.receive(data, self._heard_at, self._turn.share // 2)
-        self._rest = data[used:]
+        reads = not connection.requests or connection.backed_up
+        if reads:
+            self._rest = data[connection.receive(data, self._heard_at) :]
         self._serve()
-        if connection.busy:
+        if connection.busy if reads else self._rest:
             self._put_off(busy=True)
 
     def _serve(self) -> None:
@@ -188,7 +191,8 @@ class Http2Wire(asyncio.Protocol):
             self._port.asked(self)
         if not connection.backed_up:
             connection.hold_credit(False)
-            self._site.serve(connection, secure=self._secure)
+            if self._site.serve(connection, self._turn.scheduler, secure=self._secure):
+                self._put_off(busy=True)
         elif len(connection.requests) <= WAITING_REQUESTS:
             connection.hold_credit(True)
         else:
@@ -209,8 +213,14 @@ class Http2Wire(asyncio.Protocol):
             self._say_goodbye()
             return
         if connection.unfinished:
-            self._loop.call_soon(connection.push)
-        self._serve()  # if requests have waited for this
+            self._push.later(served=True)
+        if connection.requests and not self._waits and not connection.backed_up:
+            self._put_off(busy=True)  # they have waited for this
+
+    def _send_more(self) -> bool:
+        self.connection.push()
+        self._turn.flush()  # writing is most of the work, so it belongs into this turn
+        return False
 
     def _say_goodbye(self) -> None:
         """Close the sending side, and the rest once the client has read everything.

@@ -167,6 +167,11 @@ class Connection(Sender):
         self.calm.requested(len(taken))
         return taken
 
+    def return_requests(self, requests: dict[int, tuple[Section, bytes | Stream]]) -> None:
+        """Take back those of the last `take_requests` that are not served yet."""
+        self.requests = requests
+        self.calm.requested(-len(requests))
+
     @property
     def idle(self) -> bool:
         """Whether no request is under way."""

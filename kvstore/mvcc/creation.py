@@ -11,22 +11,25 @@ value.
 
 from __future__ import annotations
 
-from itertools import islice
-
+from kvstore.mvcc.range import keys_at
 from kvstore.mvcc.steps import SLICE_KEYS, Steps
 from kvstore.mvcc.store import Store
+from kvstore.pb.kv_pb2 import KeyValue
 
 
 def created(store: Store, key: bytes) -> int:
     """Return the creation revision of a live key, 0 if there is none (TXN-04)."""
     record = store.index.records.get(key)
+    if record is not None and record.revisions[-1] >> 1 > store.newest:
+        return KeyValue.FromString(store.get(key) or b"").create_revision
     return 0 if record is None else record.create
 
 
 def modified(store: Store, key: bytes) -> int:
     """Return the revision of a live key's last write, 0 if there is none (TXN-04)."""
     record = store.index.records.get(key)
-    return record.revisions[-1] >> 1 if record is not None and record.version else 0
+    seen = None if record is None else record.live_at(store.newest)
+    return 0 if seen is None else seen[0]
 
 
 def first_created_steps(store: Store, start: bytes, end: bytes | None) -> Steps[bytes | None]:
@@ -70,5 +73,5 @@ def last_created_before_steps(
 
 def _slice(store: Store, start: bytes, end: bytes | None) -> tuple[list[bytes], bytes | None]:
     """Return the next live keys and where to continue, None at the end of the interval."""
-    keys = list(islice(store.index.live.irange(start, end, (True, False)), SLICE_KEYS))
-    return keys, keys[-1] + b"\0" if len(keys) == SLICE_KEYS else None
+    found, cursor = keys_at(store, start, end, store.newest, SLICE_KEYS)
+    return [key for key, _, _ in found], cursor

@@ -29,6 +29,9 @@ _LOW = [bytes((n & 0x7F | 0x80, n >> 7 | 0x80)) for n in range(_SMALL)]
 
 _RANGE_HEADS = [b"\x12" + size for size in _VARINTS]
 
+_VALUE_HEADS = [b"", *(b"*" + size for size in _VARINTS[1:])]
+"""Tag and length of a KeyValue's value, by its size. An empty one is left out."""
+
 _HEAD_BEFORE: list[bytes | tuple[()]] = [()] * (_SMALL + 3)
 """Tag and length of field 2, by the size of all that it takes. No field takes 2 + 128 bytes: that
 size keeps the empty tuple, which `startswith` never matches."""
@@ -91,13 +94,22 @@ def encode_key_value(
         mod_field: the encoded `mod_revision` field (see `mod_revision_field`). All puts of one
             transaction share it.
     """
-    size, created = varint(len(key)), varint(create)
-    parts = [b"\n", size, key, b"\x10", created, mod_field, b" ", varint(version)]
-    if value:
-        parts += (b"*", varint(len(value)), value)
-    if lease:
-        parts += (b"0", varint(lease))
-    return b"".join(parts)
+    small, key_size, size = _VARINTS, len(key), len(value)
+    return b"".join(
+        (
+            b"\n",
+            small[key_size] if key_size < _SMALL else varint(key_size),
+            key,
+            b"\x10",
+            small[create] if create < _SMALL else varint(create),
+            mod_field,
+            b" ",
+            small[version] if version < _SMALL else varint(version),
+            _VALUE_HEADS[size] if size < _SMALL else b"*" + varint(size),
+            value,
+            b"0" + varint(lease) if lease else b"",
+        )
+    )
 
 
 def plain_put(data: bytes, start: int = 0, end: int | None = None) -> int:

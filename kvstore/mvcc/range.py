@@ -12,7 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeVar
+from heapq import merge
+from itertools import islice
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from kvstore import errors
 from kvstore.errors import EtcdError
@@ -38,6 +41,11 @@ PART_BYTES = 1 << 18
 
 PART_FETCH_KEYS = 16
 """Maximum number of values read at once for a part. This bounds a stream's memory."""
+
+FREED_RUNS = 16
+"""Sorted slices that one step frees."""
+
+_first = itemgetter(0)
 
 
 class Room:
@@ -148,7 +156,7 @@ def range_parts(store: Store, request: RangeRequest) -> Parts[None]:
         return
     while True:
         wanted = min(SLICE_KEYS, limit - sent) if limit else SLICE_KEYS
-        found, rest_start = _slice(store, cursor, end, at, wanted)
+        found, rest_start = keys_at(store, cursor, end, at, wanted)
         sent += len(found)
         key_values = yield from _fetch_parts(store, at, found, request.keys_only)
         if rest_start is None:
@@ -214,10 +222,11 @@ def is_filtered(request: RangeRequest) -> bool:
     )
 
 
-def _slice(
+def keys_at(
     store: Store, start: bytes, end: bytes | None, at: int, limit: int
 ) -> tuple[list[Found], bytes | None]:
-    if at == store.newest:
+    """Return up to `limit` keys of [start, end) at a revision, and where to go on, if anywhere."""
+    if at == store.newest and not store.half_written:
         return store.index.live_slice(start, end, limit)
     return store.index.slice_at(start, end, at, limit, SLICE_KEYS)
 
@@ -230,7 +239,7 @@ def _count(store: Store, start: bytes, end: bytes | None, at: int) -> Steps[int]
         rest = store.index.count_at(cursor, end, at)
         if rest is not None:
             return counted + rest
-        found, cursor = _slice(store, cursor, end, at, SLICE_KEYS)
+        found, cursor = keys_at(store, cursor, end, at, SLICE_KEYS)
         counted += len(found)
         if cursor is not None:
             yield
@@ -251,7 +260,7 @@ def _in_order(
     cursor: bytes = start
     while True:
         wanted = min(SLICE_KEYS, limit - len(key_values)) if limit else SLICE_KEYS
-        found, rest_start = _slice(store, cursor, end, at, wanted)
+        found, rest_start = keys_at(store, cursor, end, at, wanted)
         yield from _fetch(store, found, request.keys_only, key_values, room)
         if rest_start is None:
             return key_values, len(key_values)
@@ -296,31 +305,37 @@ def _sorted(
 
     Returns (KeyValues, count of the selected keys).
     """
-    selected: list[tuple[int | bytes, Found]] = []
-    reader = _Reader(store)
+    runs: list[list[tuple[int | bytes, Found]]] = []
+    """The selected keys of each slice, sorted. Sorting a million in one go would take too long."""
+    reader, count, limit = _Reader(store), 0, max(request.limit, 0)
+    filtered, target = is_filtered(request), request.sort_target
+    # Sorting and merging are stable, even reversed, so equal keys stay in ascending order (RNG-21).
+    order: dict[str, Any] = {"key": _first, "reverse": request.sort_order == RangeRequest.DESCEND}
     cursor: bytes | None = start
     while cursor is not None:
-        found, cursor = _slice(store, cursor, end, at, SLICE_KEYS)
+        found, cursor = keys_at(store, cursor, end, at, SLICE_KEYS)
+        selected = runs.pop() if runs and 0 < limit <= SLICE_KEYS else []
         for entry in found:
             if reader.size >= SLICE_BYTES:
                 reader.size = 0
                 yield
-            if is_filtered(request) and not _passes(reader, request, entry):
-                continue
-            selected.append((_sort_key(reader, request.sort_target, entry), entry))
+            if not filtered or _passes(reader, request, entry):
+                selected.append((_sort_key(reader, target, entry), entry))
+                count += 1
+        selected.sort(**order)
+        runs.append(selected[:limit] if limit else selected)
         if cursor is not None:
             yield
-    # The sort is stable, even reversed, so equal keys stay in ascending order (RNG-21).
-    selected.sort(key=lambda pair: pair[0], reverse=request.sort_order == RangeRequest.DESCEND)
-    limit = request.limit if request.limit > 0 else len(selected)
+    merged = islice(merge(*runs, **order) if len(runs) > 1 else runs[0], limit or None)
     key_values: list[bytes] = []
-    for first in range(0, min(limit, len(selected)), SLICE_KEYS):
-        if first:
+    while entries := [entry for _, entry in islice(merged, SLICE_KEYS)]:
+        if key_values:
             yield
-        last = min(first + SLICE_KEYS, limit)
-        entries = [entry for _, entry in selected[first:last]]
         yield from _fetch(store, entries, request.keys_only, key_values, room)
-    return key_values, len(selected)
+    while len(runs) > 1:  # freeing them takes time, too
+        del runs[-FREED_RUNS:]
+        yield
+    return key_values, count
 
 
 class _Reader:

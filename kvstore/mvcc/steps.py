@@ -6,7 +6,9 @@ generator to its end with `drain`. Closing a generator early releases what it pi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable, Sequence
+from heapq import merge
+from io import BytesIO
 from typing import TypeVar
 
 Result = TypeVar("Result")
@@ -33,3 +35,43 @@ def drain(steps: Steps[Result]) -> Result:
         except StopIteration as stop:
             result: Result = stop.value
             return result
+
+
+class Slice:
+    """Counts the keys and bytes of work that comes in small and unequal parts."""
+
+    __slots__ = ("_left", "keys")
+
+    def __init__(self, keys: int = SLICE_KEYS) -> None:
+        """`keys`: how many fill a slice, if they have no values."""
+        self.keys = self._left = keys
+
+    def fills(self, keys: int, size: int = 0) -> bool:
+        """Count work. Returns True if it completes the slice: the caller yields then."""
+        self._left -= keys + size * SLICE_KEYS // SLICE_BYTES
+        if self._left > 0:
+            return False
+        self._left = self.keys
+        return True
+
+
+def sorted_steps(keys: Sequence[bytes], slice_keys: int = SLICE_KEYS) -> Steps[Iterable[bytes]]:
+    """Sort keys slice by slice. The result merges the slices as it is read."""
+    runs = [sorted(keys[:slice_keys])]
+    for first in range(slice_keys, len(keys), slice_keys):
+        yield
+        runs.append(sorted(keys[first : first + slice_keys]))
+    return merge(*runs) if len(runs) > 1 else runs[0]
+
+
+def join_steps(pieces: list[bytes]) -> Steps[bytes]:
+    """Join pieces of up to a few slices each, and empty the list. Copying 128 MiB in one go takes
+    longer than a heartbeat interval."""
+    if len(pieces) < 3 or sum(map(len, pieces)) <= 8 * SLICE_BYTES:
+        return b"".join(pieces)
+    out, work = BytesIO(), Slice()
+    pieces.reverse()
+    while pieces:
+        if work.fills(0, out.write(pieces.pop())):
+            yield
+    return out.getvalue()  # hands its buffer over without a copy

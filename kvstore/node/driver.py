@@ -73,6 +73,11 @@ class Driver:
         self.member.now = self._now()
         self._run(partial(self.member.persisted, token))
 
+    def run(self, work: Callable[[], None]) -> None:
+        """Run the scheduler's jobs, which include parts of the core."""
+        self.member.now = self._now()
+        self._run(work)
+
     def _run(self, work: Callable[[], None]) -> None:
         """Run a part of the core and end the process if it raises. The exception leaves entries
         half applied. Continuing would acknowledge writes on top of them, while a restart replays

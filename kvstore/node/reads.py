@@ -14,12 +14,6 @@ from operator import itemgetter
 from kvstore.errors import TIMEOUT, Status
 from raft import Raft, ReadIndexDropped
 
-SERVED_AT_ONCE = 500
-"""Reads served in one go, which takes a few milliseconds. An overloaded member has many more."""
-SERVED_S = 0.005
-"""Time after which the others wait for the next go, seconds: answers may be megabytes long."""
-SERVED_BETWEEN_LOOKS = 4
-"""Reads served between two looks at the clock, each of which costs 0.1 µs."""
 RETRY_S = 0.5
 """Time after which a round without an answer is sent again (RFT-03)."""
 
@@ -31,7 +25,6 @@ class ReadQueue:
     """Reads that wait for a read index, or for that index to be applied.
 
     Attributes:
-        time: the current time, seconds. It may stand still while reads are served.
         slow: number of rounds that had to be sent again.
         failed: number of rounds, and of waits for one, that ended without an index.
     """
@@ -46,12 +39,10 @@ class ReadQueue:
         "_waiting",
         "failed",
         "slow",
-        "time",
     )
 
     def __init__(self, first_context: int = 0) -> None:
         """`first_context` keeps the rounds of two queues on one Raft apart."""
-        self.time: Callable[[], float] = lambda: 0.0
         self._waiting: _Waiting = []
         self._round: _Waiting = []
         self._ready: deque[tuple[int, _Waiting]] = deque()
@@ -109,15 +100,20 @@ class ReadQueue:
         while ready and ready[0][0] <= index:
             self._free.extend(ready.popleft()[1])
 
-    def serve(self) -> bool:
-        """Serve the reads that need not wait any longer. Returns whether some are left."""
+    @property
+    def ready(self) -> bool:
+        """Whether `serve` has reads to serve."""
+        return bool(self._free)
+
+    def serve(self, has_time: Callable[[], bool] = lambda: True) -> bool:
+        """Serve the reads that need not wait any longer: one, and more while there is time.
+
+        Returns whether some are left.
+        """
         free = self._free
-        if not free:
-            return False
-        end = self.time() + SERVED_S
-        for served in range(1, min(len(free), SERVED_AT_ONCE) + 1):
+        while free:
             free.popleft()[0](None)
-            if served % SERVED_BETWEEN_LOOKS == 0 and self.time() > end:
+            if not has_time():
                 break
         return bool(free)
 

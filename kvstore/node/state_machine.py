@@ -1,16 +1,30 @@
-"""The replicated state machine: applies committed entries in order, each once, and answers them."""
+"""The replicated state machine: applies committed entries in order, each once, and answers them.
+
+It works in steps that end when the scheduler has no more time. A large entry takes several steps,
+and stays atomic all the same. Between them, the applied index and the store's readable revision are
+those before the entry, so readers and watchers see none of it. What needs more than that, such as a
+commit of the backend, waits in `between_entries`. A crash therefore finds all of the entry or none.
+
+The events of a batch of entries are queued for the watchers before the next batch begins. Many
+watchers thus slow writes down, but no backlog of events can grow.
+"""
 
 from __future__ import annotations
 
 import logging
-import struct
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterable
+from itertools import islice
+from operator import itemgetter
+from typing import TypeVar
 
 from kvstore.apply import guarded
 from kvstore.apply.applier import Answer, Applier
 from kvstore.apply.lives import NO_LIFE
-from kvstore.errors import NO_SPACE, UNREADABLE_ENTRY, EtcdError
+from kvstore.apply.operations import Pieces
+from kvstore.errors import NO_SPACE, OUTCOME_UNKNOWN, UNREADABLE_ENTRY, EtcdError
 from kvstore.mvcc.keyvalue import plain_put
+from kvstore.mvcc.steps import Steps, drain, join_steps
 from kvstore.node import as_user
 from kvstore.node.apply_times import ApplyTimes
 from kvstore.node.conf_changes import ChangeQueue, read
@@ -24,19 +38,53 @@ from raft import CONF_CHANGE, Entry, Raft, Role, SnapshotMeta
 
 log = logging.getLogger("member")
 
-APPLYING_S = 0.05
-"""Time after which further committed entries wait for other events, such as heartbeats."""
+BATCH_ENTRIES = 512
+"""Most entries in a batch, whose plain puts are finished together: two milliseconds of work."""
+
 SHORT_S = 0.001
 """Applies that take longer are always logged one by one."""
 
 _PUT, _TXN = int(Kind.PUT), int(Kind.TXN)
-_AS_USER, _BEGIN_LIFE = int(Kind.AS_USER), int(Kind.BEGIN_LIFE)
-_SWITCHES = frozenset((int(Kind.ALARM), int(Kind.AUTH)))
-"""After these, plain puts may be allowed or not."""
+_AS_USER = int(Kind.AS_USER)
+_SWITCHES = frozenset((int(Kind.ALARM), int(Kind.AUTH), int(Kind.BEGIN_LIFE)))
+"""These end a batch: after them, plain puts may be allowed or not, and lives may differ."""
+
+
+_data = itemgetter(2)
+
+Outcome = TypeVar("Outcome")
+Handler = Callable[[bytes, bool], Answer | Steps[Pieces]]
+"""Applies an entry's body, at once or in steps. Gets whether a caller waits for the answer."""
+
+
+class _Puts:
+    """Plain puts of one kind that have begun. They are finished and timed together."""
+
+    __slots__ = ("_began", "answers", "kind")
+
+    def __init__(self, now: float) -> None:
+        self.kind = 0
+        self.answers: list[tuple[Done, int, int, bytes]] = []
+        """For those who wait for them: (caller, revision, term, response without header)."""
+        self._began = now
+
+    def lap(self, now: float) -> float:
+        """Return the time since the entries before were finished, and count from now."""
+        took, self._began = now - self._began, now
+        return took
 
 
 class StateMachine:
-    """Applies entries, and owns the applied position."""
+    """See the module docstring.
+
+    Attributes:
+        applied_index, applied_term, conf_state: the position of the last applied entry (GEN-02).
+        unfinished: whether an entry is half applied.
+        skipped: number of entries not applied, because they were copies or from an ended life.
+        removals: member id -> index of the entry that removed it, since the last snapshot.
+        publish: queues the events that the store has announced for the watchers.
+        on_applied: called after each batch, and after a snapshot.
+    """
 
     def __init__(
         self,
@@ -53,7 +101,15 @@ class StateMachine:
         election_s: float,
         clock: Callable[[], float],
         wake: Callable[[], None],
+        has_time: Callable[[], bool],
     ) -> None:
+        """Start at a position.
+
+        Args:
+            clock: high-resolution seconds, only used to measure applies.
+            wake: lets the member look for requests that can be proposed now.
+            has_time: whether the present step may go on.
+        """
         self.raft = raft
         self.applier = applier
         self.proposals = proposals
@@ -63,32 +119,42 @@ class StateMachine:
         self.header = header
         self.apply_times = apply_times
         self.applied_index, self.applied_term, self.conf_state = applied
+        self.unfinished = False
         self.skipped = 0
         self.removals: dict[int, int] = {}
+        self.publish: Callable[[], Iterable[None]] = tuple
+        self.on_applied: Callable[[], None] = lambda: None
         self._election_s = election_s
         self._clock = clock
         self._wake = wake
+        self._has_time = has_time
+        self._waiting: deque[Entry] = deque()
+        """Committed entries after the applied one."""
+        self._batch: Steps[None] | None = None
+        self._caller: Done | None = None
+        """Who waits for the unfinished entry."""
+        self._at_boundary: list[Callable[[], None]] = []
         self._outdated = NO_LIFE
         """The ended life that was logged last."""
-        self.handlers: dict[int, Callable[[bytes, bool], Answer]] = {
+        self.handlers: dict[int, Handler] = {
             Kind.PUT: applier.put,
-            Kind.DELETE_RANGE: applier.delete_range,
-            Kind.TXN: applier.txn,
+            Kind.DELETE_RANGE: applier.delete_range_steps,
+            Kind.TXN: applier.txn_steps,
             Kind.COMPACT: applier.compact,
             Kind.LEASE_GRANT: lambda body, answered: applier.lease_grant(
                 body, answered, self.applied_index
             ),
             Kind.MIGRATED_LEASE_GRANT: applier.lease_grant,
-            Kind.LEASE_REVOKE: applier.lease_revoke,
+            Kind.LEASE_REVOKE: applier.lease_revoke_steps,
             Kind.PUBLISH: applier.publish,
             Kind.CLUSTER_LEVEL: applier.cluster_level,
             Kind.ALARM: applier.alarm,
             Kind.LEASE_CHECKPOINT: applier.lease_checkpoint,
-            Kind.LEASE_EXPIRE: applier.lease_expire,
+            Kind.LEASE_EXPIRE: applier.lease_expire_steps,
             Kind.MEMBER_UPDATE: applier.member_update,
             Kind.BEGIN_LIFE: self._begin_life,
             Kind.AUTH: lambda body, answered: applier.auth(body, answered, self.applied_index),
-            Kind.AS_USER: _unreadable,  # `_apply` carries out what is inside
+            Kind.AS_USER: _unreadable,  # `_apply_request` carries out what is inside
         }
         self._change_handlers: dict[int, Callable[[bytes], Answer]] = {
             Kind.MEMBER_ADD: applier.member_add,
@@ -96,50 +162,100 @@ class StateMachine:
             Kind.MEMBER_PROMOTE: applier.member_promote,
         }
 
-    def apply(self, first: int, entries: list[Entry], now: float) -> bool:
-        """Apply committed entries. Returns False if some are left because time has run out."""
-        in_time = True
-        size = check_entries(first, entries)
-        applier, handlers, proposals = self.applier, self.handlers, self.proposals
-        lives, waiters = applier.lives, proposals.waiting
-        own_life = proposals.life
-        window_of, window = NO_LIFE, lives.window(NO_LIFE)
-        quota, store, users = self.quota, applier.store, applier.users
-        near = quota.near(size)
-        times, clock = self.apply_times, self._clock
-        applier.now = now
-        header = self.header
-        index = first - 1
-        begun, usual = store.begun, 0
-        """Short writes of one kind since `began`. They are finished and timed together."""
-        answers: list[tuple[Done, int, int, bytes]] = []
-        """For those who wait for them: (caller, revision, term, response without header)."""
-        checked = users.store.enabled
+    def add(self, first: int, entries: list[Entry]) -> None:
+        """Queue the next committed entries. Raises EntryTooNew."""
+        check_entries(first, entries)
+        self._waiting += entries
+
+    def step(self, now: float) -> bool:
+        """Apply one batch, or as much of it as there is time for. Returns whether more is left."""
+        if self._batch is None:
+            if self.raft.log.snapshot_pending:  # it includes them, and Raft has its configuration
+                self._waiting.clear()
+            if not self._waiting:
+                return False
+            self._batch = self._apply_batch()
+        self.applier.now = now
+        for _ in self._batch:
+            return True
+        self._batch = None
+        return bool(self._waiting)
+
+    def between_entries(self, look: Callable[[], None]) -> None:
+        """Call a function now, or as soon as no entry is half applied."""
+        if self.unfinished:
+            self._at_boundary.append(look)
+        else:
+            look()
+
+    def stop(self) -> None:
+        """Finish the entry that has begun, and apply no further one."""
+        self._waiting.clear()
+        if self._batch is not None:
+            drain(self._batch)
+            self._batch = None
+
+    def replace(self, meta: SnapshotMeta) -> None:
+        """Give up all work: a snapshot is about to replace the state. Then call `replaced`."""
+        self._waiting.clear()
+        if self._batch is not None:
+            self._batch.close()
+            self._batch = None
+        self.applied_index, self.applied_term, self.conf_state = meta
+        self.removals.clear()
+
+    def replaced(self) -> None:
+        """Go on with the state of the snapshot."""
+        if self._caller is not None:
+            self._caller(OUTCOME_UNKNOWN)
+        self.reads.applied(self.applied_index)
+        self.on_applied()
+        self._reach_boundary()
+
+    def _reach_boundary(self) -> None:
+        self.unfinished, self._caller = False, None
+        waiting, self._at_boundary = self._at_boundary, []
+        for look in waiting:
+            look()
+
+    def _apply_batch(self) -> Steps[None]:
+        yield from self._apply_entries()
+        self._note_position()
+        self.on_applied()
+        if self.unfinished:
+            self._reach_boundary()
+        yield from self._publish()
+
+    def _note_position(self) -> None:
+        self.raft.applied_to(self.applied_index)
+        self.reads.applied(self.applied_index)
+
+    def _publish(self) -> Steps[None]:
+        for _ in self.publish():
+            if not self._has_time():
+                yield
+
+    def _apply_entries(self) -> Steps[None]:
+        """Apply the entries of a batch. Plain puts, nearly all of them, take a short way here."""
+        applier, waiting, waiters = self.applier, self._waiting, self.proposals.waiting
+        lives, auth, begun = applier.lives, applier.users.store, applier.store.begun
+        own_life, window_of, window = self.proposals.life, NO_LIFE, lives.window(NO_LIFE)
+        near = self.quota.near(sum(map(len, map(_data, islice(waiting, BATCH_ENTRIES)))))
+        quick = not near and applier.takes_plain_puts and self.apply_times.warning_s > SHORT_S
+        puts = _Puts(self._clock())
         named, body_at = b"", 0
         """Auth revision, user and kind of the last entry that has them, and where its body begins.
         Most entries begin like the one before."""
-        quick = not near and applier.takes_plain_puts and times.warning_s > SHORT_S
-        began, until = clock(), self.reads.time() + APPLYING_S
-        for term, kind, data in entries:
-            index += 1
-            self.applied_index = index
+        checked = auth.enabled
+        for _ in range(min(len(waiting), BATCH_ENTRIES)):
+            term, kind, data = waiting.popleft()
+            self.applied_index += 1
             self.applied_term = term
-            if kind == CONF_CHANGE or not data:
-                if begun:
-                    began = self._finish_puts(usual, answers, began)
-                if kind == CONF_CHANGE:
-                    self._apply_change(data)
-                    window_of, window = NO_LIFE, None  # it may have ended a life
-                else:
-                    self._term_began(term)
-                continue
-            try:
-                request_kind, _, life, number = HEADER.unpack_from(data)
-                handler = handlers[request_kind]
-            except (struct.error, KeyError):
-                # No caller is waiting: this member would not have proposed it.
-                self._passed_over(index, data)
-                continue
+            if kind == CONF_CHANGE or len(data) < HEADER_SIZE or data[0] not in self.handlers:
+                self._finish_puts(puts)
+                self._apply_other(kind, data)
+                return  # it may have ended a life
+            request_kind, _, life, number = HEADER.unpack_from(data)
             if life != window_of:
                 window_of, window = life, lives.window(life)
             if window is not None and number == window.next and not window.missing:
@@ -153,82 +269,113 @@ class StateMachine:
                 if named and data.startswith(named, HEADER_SIZE) and request_kind == _AS_USER:
                     start, inner = body_at, named[-1]
                 elif checked or request_kind == _AS_USER:
-                    revision = users.store.revision if checked else as_user.UNCHECKED
+                    revision = auth.revision if checked else as_user.UNCHECKED
                     start = body_at = as_user.find_request(data, revision)
                     named = data[HEADER_SIZE:start] if start else b""
                     inner = data[start - 1] if start else 0
-                if begun and usual != inner:
-                    began = self._finish_puts(usual, answers, began)
-                usual = inner
+                if puts.kind != inner:
+                    self._finish_puts(puts)
+                    puts.kind = inner
                 if inner == _PUT and (at := plain_put(data, start)):
                     revision = applier.begin_put(data, start, at, len(data))
                     if waiter is not None:
-                        answers.append((waiter[0], revision, term, b""))
+                        puts.answers.append((waiter[0], revision, term, b""))
                     continue
                 if inner == _TXN and (revision := applier.begin_guarded_put(data, start)):
                     if waiter is not None:
-                        answers.append((waiter[0], revision, term, guarded.answer(revision)))
+                        puts.answers.append((waiter[0], revision, term, guarded.answer(revision)))
                     continue
             if begun:
-                began = self._finish_puts(usual, answers, began)
-            try:
-                if users.store.enabled or request_kind == _AS_USER:
-                    identity = None
-                    if request_kind == _AS_USER:
-                        identity, data = as_user.decode_as(data)
-                        request_kind = data[0]
-                        handler = handlers[request_kind]
-                    if users.store.enabled:
-                        as_user.check(users, identity, data)
-                full = near and quota.exceeded_by_entry(request_kind, data)
-                revision, body = handler(data[HEADER_SIZE:], waiter is not None)
-                ended = clock()
-                took, began = ended - began, ended
-                if took > times.warning_s:
-                    times.slow(data, took)
-                times.ok[request_kind].observe(took)
-                if full:
-                    self._filled_up(waiter[0] if waiter is not None else _nobody)
-                elif waiter is not None:
-                    waiter[0](header.encode(revision, term) + body)
-                if request_kind == _BEGIN_LIFE:
-                    own_life, window_of, window = proposals.life, NO_LIFE, None
-                elif request_kind in _SWITCHES:
-                    quick = quick and applier.takes_plain_puts
-                    checked, named = users.store.enabled, b""
-            except EtcdError as error:
-                if store.newest != store.revision:
-                    raise AssertionError("an entry was refused after its first write") from error
-                if error.status is UNREADABLE_ENTRY:
-                    self._passed_over(index, data)
-                ended = clock()
-                times.refused(data, ended - began, error.status)
-                began = ended
-                if waiter is not None:
-                    waiter[0](error.status)
-            if self.reads.time() > until:  # only entries that take this way can be slow
-                in_time = False
-                break
-        if begun:
-            self._finish_puts(usual, answers, began)
-        self.raft.applied_to(index)
-        self.reads.applied(index)
-        return in_time
+                self._finish_puts(puts)
+            done = None if waiter is None else waiter[0]
+            if (yield from self._apply_request(data, done, puts, near=near)) in _SWITCHES:
+                return
+            if self.unfinished or not (waiting and self._has_time()):
+                return
+        self._finish_puts(puts)
 
-    def _finish_puts(
-        self, kind: int, answers: list[tuple[Done, int, int, bytes]], began: float
-    ) -> float:
-        """Finish the puts that have begun, answer them, and note their times. Return the time."""
+    def _apply_request(
+        self, data: bytes, done: Done | None, puts: _Puts, *, near: bool
+    ) -> Steps[int]:
+        """Apply and answer a request. Return its kind. `near`: the quota may be reached."""
+        applier, times, kind = self.applier, self.apply_times, data[0]
+        try:
+            identity = None
+            if kind == _AS_USER:
+                identity, data = as_user.decode_as(data)
+                kind = data[0]
+            if applier.users.store.enabled:
+                as_user.check(applier.users, identity, data)
+            full = near and self.quota.exceeded_by_entry(kind, data)
+            outcome = self.handlers[kind](data[HEADER_SIZE:], done is not None)
+            if isinstance(outcome, tuple):
+                answer = self.header.encode(outcome[0], self.applied_term) + outcome[1]
+            else:
+                revision, pieces = yield from self._in_steps(outcome, done)
+                answer = b""
+                if done is not None:
+                    pieces.insert(0, self.header.encode(revision, self.applied_term))
+                    answer = yield from self._in_steps(join_steps(pieces), done)
+        except EtcdError as error:
+            if applier.store.newest != applier.store.revision:
+                raise AssertionError("an entry was refused after its first write") from error
+            if error.status is UNREADABLE_ENTRY:
+                self._passed_over(self.applied_index, data)
+            times.refused(data, puts.lap(self._clock()), error.status)
+            if done is not None:
+                done(error.status)
+            return kind
+        took = puts.lap(self._clock())
+        if took > times.warning_s:
+            times.slow(data, took)
+        times.ok[kind].observe(took)
+        if full:
+            self._filled_up(done or _nobody)
+        elif done is not None:
+            done(answer)
+        return kind
+
+    def _in_steps(self, steps: Steps[Outcome], done: Done | None) -> Steps[Outcome]:
+        """Run the steps of an entry. While they pause, nothing shows what they have done."""
+        store = self.applier.store
+        while True:
+            try:
+                next(steps)
+            except StopIteration as end:
+                outcome: Outcome = end.value
+                return outcome
+            if self._has_time():
+                continue
+            self.unfinished, self._caller = True, done
+            self.applied_index -= 1
+            store.pause_write()
+            self._note_position()  # the entries before it need not wait
+            yield from self._publish()
+            yield
+            store.resume_write()
+            self.applied_index += 1
+
+    def _apply_other(self, kind: int, data: bytes) -> None:
+        """Apply an entry that is not a request."""
+        if kind == CONF_CHANGE:
+            self._apply_change(data)
+        elif not data:
+            self._term_began(self.applied_term)
+        else:  # no caller is waiting: this member would not have proposed it
+            self._passed_over(self.applied_index, data)
+
+    def _finish_puts(self, puts: _Puts) -> None:
+        """Finish the puts that have begun, if any, answer them, and note their times."""
         begun = self.applier.store.begun
+        if not begun:
+            return
         last, count = begun[-1][0], len(begun)
         self.applier.finish_puts()
         header = self.header
-        for done, revision, term, body in answers:
+        for done, revision, term, body in puts.answers:
             done(header.encode(revision, term) + body)
-        answers.clear()
-        ended = self._clock()
-        self.apply_times.observe(kind, last, count, ended - began)
-        return ended
+        puts.answers.clear()
+        self.apply_times.observe(puts.kind, last, count, puts.lap(self._clock()))
 
     def _begin_life(self, body: bytes, answered: bool) -> Answer:
         """Apply the begin of a member's life, and number this member's requests in its own."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import deque
 from typing import TYPE_CHECKING, cast
 
 from kvstore.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError, Status
@@ -43,10 +42,6 @@ they never reach `MAX_CALLS`, and a flood of one method does not delay lease ren
 KEEPALIVE_S = 2.0
 """Time without a probe after which the receiver of a backlog reports that it is still reading. On a
 slow link, the sender's probe waits behind that backlog."""
-
-CALLS_A_TURN = 100
-"""Most calls that one connection begins in a turn of the event loop. A member that sends thousands
-must not hold up heartbeats."""
 
 
 class Removed(ConnectionRefusedError):
@@ -107,8 +102,6 @@ class Incoming(Connection):
         self._head = b""
         self._timer: asyncio.TimerHandle | None = None
         self._calls: dict[int, asyncio.Future[None]] = {}
-        self._frames: deque[tuple[int, memoryview]] = deque()
-        """What waits for its turn."""
         self._blocked = False
         """Whether the other end does not read its answers."""
 
@@ -149,10 +142,11 @@ class Incoming(Connection):
         self._owner.stats.received[self._peer] += len(data)
         if self.reader.held:
             self._keep_alive()
-        waited = bool(self._frames)
-        self._frames += arrived
-        if not waited:
-            self._handle_frames()
+        try:
+            for frame_type, body in arrived:
+                self._dispatch(frame_type, body)
+        except CodecError as error:
+            self.give_up(error)
 
     def _keep_alive(self) -> None:
         assert self._transport is not None
@@ -161,28 +155,12 @@ class Incoming(Connection):
             self._probed_at = now
             self._transport.write(codec.encode_reply(0, 0, b""))  # no call has this id
 
-    def _handle_frames(self) -> None:
-        """Handle what has arrived, up to a turn's share of calls."""
-        calls = 0
-        try:
-            while self._frames and calls < CALLS_A_TURN:
-                frame_type, body = self._frames.popleft()
-                calls += frame_type == codec.FrameType.CALL
-                self._dispatch(frame_type, body)
-        except CodecError as error:
-            self._frames.clear()
-            self.give_up(error)
-            return
-        if self._frames:
-            asyncio.get_running_loop().call_soon(self._handle_frames)
-        self._read_on()
-
     def _read_on(self) -> None:
-        """Read further frames, unless something waits."""
+        """Read further frames, unless answers wait."""
         assert self._transport is not None
         if self._transport.is_closing():
             return
-        if self._frames or self._blocked:
+        if self._blocked:
             self._transport.pause_reading()
         else:
             self._transport.resume_reading()

@@ -19,6 +19,7 @@ from kvstore.errors import (
     Status,
 )
 from kvstore.rpc.core import Core
+from kvstore.scheduling.scheduler import Scheduler
 
 RETRY_S = 0.05
 """Pause before retrying a call that found no leader, seconds."""
@@ -42,7 +43,8 @@ class PeerMethod(IntEnum):
 class PeerCalls:
     """This member's handlers for calls from other members."""
 
-    def __init__(self) -> None:
+    def __init__(self, scheduler: Scheduler | None = None) -> None:
+        self._scheduler = scheduler or Scheduler()
         self._handlers: dict[int, Handler] = {}
 
     def register(self, method: PeerMethod, handler: Handler) -> None:
@@ -56,6 +58,7 @@ class PeerCalls:
         handler = self._handlers.get(method)
         if handler is None:
             raise EtcdError(Status(Code.UNIMPLEMENTED, f"unknown peer call {method}"))
+        await self._scheduler.turn()
         return await handler(payload)
 
 

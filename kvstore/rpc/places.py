@@ -206,7 +206,7 @@ class Places:
     # Giving it up.
 
     async def _leave(self, place: Place) -> None:
-        await self._core.turnstile.turn()
+        await self._core.scheduler.turn()
         if place.session:
             # Revoking the lease deletes the key and makes a write in flight fail.
             revoke = rpc_pb2.LeaseRevokeRequest(ID=place.lease)

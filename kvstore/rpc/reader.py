@@ -1,8 +1,7 @@
-"""Runs all reads of a member, slice by slice, within a bounded time in each turn of the event loop.
+"""Runs all reads of a member, slice by slice, in the time that the scheduler gives them.
 
-A request of a few bytes may ask for milliseconds of work, and hundreds arrive together. So reads
-begin at once only until their time is used up. The others begin in later turns, one of each client
-after the other.
+A request of a few bytes may ask for milliseconds of work, and hundreds arrive together. Those that
+cannot begin at once begin later, one of each client after the other.
 
 For most reads the first slice is all. A longer one holds what it has read until it is complete, so
 it needs one of a few places. If it gets none, it drops its first slice, waits with empty hands, and
@@ -22,15 +21,9 @@ from kvstore.errors import LEADER_CHANGED, REQUEST_TOO_MANY_REQUESTS, EtcdError
 from kvstore.front.calls import Call
 from kvstore.mvcc.steps import Steps, in_one_slice
 from kvstore.rpc.lanes import Lanes
+from kvstore.scheduling.scheduler import Scheduler, Wakeup, Work
 
 Result = TypeVar("Result")
-
-READING_S: Final = 0.002
-"""Time for slices after which other events come first, seconds."""
-
-SHARE: Final = 0.25
-LONGEST_READING_S: Final = 0.02
-"""If other events take long, slices get a share of that time instead, up to so many seconds."""
 
 PLACES: Final = 12
 PLACES_OF_A_CLIENT: Final = 4
@@ -69,36 +62,33 @@ class Reader:
     """The reads of one member.
 
     Attributes:
-        time: the current time, seconds.
         installs: snapshots installed so far. Each ends the reads that have begun.
         refused: number of reads that found no room to wait.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.time = loop.time
+    def __init__(self, loop: asyncio.AbstractEventLoop, scheduler: Scheduler | None = None) -> None:
+        self._scheduler = scheduler = scheduler or Scheduler()
         self.installs = self.refused = 0
         self._loop = loop
         self._new: Lanes[Read] = Lanes()
         self._unplaced: Lanes[Read] = Lanes()
         self._placed: deque[tuple[Read, Steps[Any], int]] = deque()
         """(read, its remaining slices, `installs` when it began)."""
-        self._left_s = READING_S
-        """Renewed only after a read had to wait, which saves a callback in every other turn."""
-        self._due = False
-        self._due_since = 0.0
+        self._short = Wakeup(scheduler, Work.READS, self._begin_next)
+        self._long = Wakeup(scheduler, Work.READS, self._continue_next)
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self, read: Read) -> None:
         """Begin a read, at once if it need not wait."""
         lanes = self._new.clients
-        if self._left_s > 0 and read.is_welcome() and not (lanes and read.client in lanes):
+        if (
+            self._scheduler.has_time()
+            and read.is_welcome()
+            and not (lanes and read.client in lanes)
+        ):
             self._begin(read)
         else:
             self._queue(self._new, read)
-
-    def ration(self, call: Call, work: Callable[[], None]) -> None:
-        """Do other work for a call in turn with reads. If it raises, the call fails."""
-        self.start(Read(call, partial(in_one_slice, work), lambda _: None, call.fail, call.is_over))
 
     def run(
         self, call: Call | None, begin: Callable[[], Steps[Result]], parsed_bytes: int = 0
@@ -132,7 +122,7 @@ class Reader:
             lanes.add(read.client, read, size)
             if read.call is not None:
                 read.call.on_cancel = partial(self._dequeue, read)
-            self._go_on_soon()
+            (self._short if lanes is self._new else self._long).later()
         else:
             self.refused += 1
             read.failed(EtcdError(REQUEST_TOO_MANY_REQUESTS))
@@ -153,7 +143,7 @@ class Reader:
             return
         if waited or (self._has_place(read) and not self._unplaced.advance(self._has_place)):
             self._placed.append((read, steps, self.installs))
-            self._go_on_soon()
+            self._long.later(served=True)
         else:
             steps.close()
             self._queue(self._unplaced, read)
@@ -168,7 +158,6 @@ class Reader:
 
     def _slice(self, read: Read, steps: Steps[Any]) -> bool:
         """Run the next slice of a read. Returns whether it has more."""
-        began = self.time()
         try:
             if not read.is_given_up():
                 next(steps)
@@ -178,48 +167,42 @@ class Reader:
             read.done(end.value)
         except Exception as failure:
             read.failed(failure)
-        finally:
-            self._left_s -= self.time() - began
         return False
 
-    def _go_on_soon(self) -> None:
-        if not self._due:
-            self._due, self._due_since = True, self.time()
-            self._loop.call_soon(self._next)
+    def _begin_next(self) -> bool:
+        """Begin a read of the next client."""
+        if not self._new.advance(Read.is_welcome):
+            return self._look_again_later()
+        self._begin(self._new.pop())
+        return True
 
-    def _next(self) -> None:
-        """Give long reads their time, and then new ones theirs."""
-        share_s = SHARE * (self.time() - self._due_since)
-        reading_s = min(max(share_s, READING_S), LONGEST_READING_S)
-        self._due, self._left_s = False, reading_s
-        if self._timer is not None:
-            self._timer.cancel()
-        self._continue_long_reads()
-        self._left_s = reading_s
-        while self._left_s > 0 and self._new.advance(Read.is_welcome):
-            self._begin(self._new.pop())
-        self._due_since = self.time()
-        if self._left_s <= 0 or self._placed or self._unplaced.advance(self._has_place):
-            self._go_on_soon()
-        elif self._new.clients or self._unplaced.clients:
-            self._timer = self._loop.call_later(LOOK_AGAIN_S, self._go_on_soon)
-
-    def _continue_long_reads(self) -> None:
-        placed = self._placed
-        begun = len(placed)
-        while self._left_s > 0 and self._unplaced.advance(self._has_place):
+    def _continue_next(self) -> bool:
+        """Give a free place to a long read, or run a slice of one that has a place."""
+        if self._unplaced.advance(self._has_place):
             self._begin(self._unplaced.pop(), waited=True)
-        for _ in range(begun):
-            read, steps, installs = placed[0]
-            if installs != self.installs:
-                steps.close()
-                steps = in_one_slice(_data_replaced)
-            if self._slice(read, steps):
-                placed.rotate(-1)
-            else:
-                placed.popleft()
-            if self._left_s <= 0:
-                return
+            return True
+        if not self._placed:
+            return self._look_again_later()
+        read, steps, installs = self._placed[0]
+        if installs != self.installs:
+            steps.close()
+            steps = in_one_slice(_data_replaced)
+        if self._slice(read, steps):
+            self._placed.rotate(-1)
+        else:
+            self._placed.popleft()
+        return True
+
+    def _look_again_later(self) -> bool:
+        """End a job. The reads that are left wait until their clients have read some answers."""
+        if self._timer is None and (self._new.clients or self._unplaced.clients):
+            self._timer = self._loop.call_later(LOOK_AGAIN_S, self._look_again)
+        return False
+
+    def _look_again(self) -> None:
+        self._timer = None
+        self._short.later()
+        self._long.later()
 
 
 def _data_replaced() -> None:

@@ -12,6 +12,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 
 from kvstore.apply.applier import Applier
 from kvstore.bootstrap.datadir import State
@@ -21,6 +22,7 @@ from kvstore.front.router import GrpcRouter
 from kvstore.front.turn import Turn
 from kvstore.lease.checkpoints import CHECKPOINT_INTERVAL_S
 from kvstore.lease.lessor import Lessor
+from kvstore.mvcc.steps import SLICE_KEYS
 from kvstore.mvcc.store import Store
 from kvstore.node.driver import Driver
 from kvstore.node.lease_keeper import LeaseKeeper
@@ -32,6 +34,7 @@ from kvstore.peer.snapshots import Chunks
 from kvstore.rpc.cluster import Reconfiguration
 from kvstore.rpc.core import Core
 from kvstore.rpc.peer_calls import PeerCalls
+from kvstore.scheduling.scheduler import Scheduler, Wakeup, Work
 from kvstore.server.backend_thread import BackendThread
 from kvstore.server.background import Tasks
 from kvstore.server.backups import Backups
@@ -58,10 +61,12 @@ class Sizes:
     Attributes:
         checkpoint_interval_s: time between two checkpoints of a lease.
         watch_queue: responses that may wait on a watch stream.
+        slice_keys: keys in one step of a large entry, or of its events.
     """
 
     checkpoint_interval_s: float = CHECKPOINT_INTERVAL_S
     watch_queue: int = QUEUE_RESPONSES
+    slice_keys: int = SLICE_KEYS
 
 
 class Parts:
@@ -89,17 +94,21 @@ class Parts:
         self.loop = asyncio.get_running_loop()
         self.tasks = Tasks(outside.fatal)
         self.measured = Measurements()
-        self.turn = Turn(self.loop)
-        self.watchers_behind = asyncio.Event()
+        self.scheduler = Scheduler(outside.processor_time, self._run_jobs_soon)
+        self.turn = Turn(self.loop, self.scheduler)
         self.compaction_due = asyncio.Event()
         self._build_store(sizes or Sizes())
         self._build_core(limits or limits_of(config))
         self._build_services()
         self._connect()
 
+    def _run_jobs_soon(self, jobs: Callable[[], None]) -> None:
+        self.outside.next_iteration(partial(self.driver.run, jobs))
+
     def _build_store(self, sizes: Sizes) -> None:
         config, state = self.config, self.state
         self.store = Store(state.backend, state.contents)
+        self.store.slice_keys = sizes.slice_keys
         state.contents = None  # a received snapshot may replace them
         checkpoints = LEASE_CHECKPOINT in config.feature_gates
         self.lessor = Lessor(
@@ -146,8 +155,8 @@ class Parts:
             now=loop.time(),
             clock=time.perf_counter,
             later=self.driver.later,
+            scheduler=self.scheduler,
         )
-        self.member.reads.time = loop.time
         self.core = Core(
             member=self.member,
             store=self.store,
@@ -171,8 +180,8 @@ class Parts:
     def _build_services(self) -> None:
         config, core, backend, thread = self.config, self.core, self.state.backend, self.thread
         measured, peers = self.measured, self.transport.stats
-        self.calls = PeerCalls()
-        self.router = GrpcRouter(max_recv_bytes=config.max_receive_bytes)
+        self.calls = PeerCalls(self.scheduler)
+        self.router = GrpcRouter(max_recv_bytes=config.max_receive_bytes, scheduler=self.scheduler)
         self.defragmenter = Defragmenter(thread, backend, self.outside.fatal)
         self.services = register_services(
             self.router,
@@ -199,11 +208,10 @@ class Parts:
     def _connect(self) -> None:
         """Subscribe the parts to each other's events."""
         hub, member = self.hub, self.member
-        self.store.on_events = lambda first, changes: hub.publish(
-            first, changes, member.applied_term
-        )
-        hub.on_behind = self.watchers_behind.set
-        member.on_applied = self._applied
+        self.store.on_events = lambda first, changes: hub.note(first, changes, member.applied_term)
+        member.machine.publish = hub.fan_out
+        hub.on_behind = Wakeup(self.scheduler, Work.WATCHES, hub.catch_up).later
+        member.machine.on_applied = self._applied
         self.applier.on_compacted = self.compaction_due.set
         self.applier.on_members_changed = self.membership.changed
         self.snapshots.on_installed = self._installed

@@ -1,4 +1,4 @@
-"""Background work of a running member: tick, catch watchers up, compact."""
+"""Background work of a running member: tick and compact."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from collections.abc import Awaitable, Callable
 from kvstore.config.config import Config
 from kvstore.front.router import GrpcRouter
 from kvstore.rpc.core import Core
+from kvstore.scheduling.scheduler import Work
 from kvstore.server.measurements import Measurements
 from kvstore.server.membership import Membership
 from kvstore.server.quota_warning import QuotaWarning
-from kvstore.watch.hub import WatchHub
 
 log = logging.getLogger("server")
 
@@ -102,19 +102,6 @@ class Ticker:
         log.warning("leader failed to send out heartbeats on time", extra=fields)
 
 
-async def catch_up_forever(hub: WatchHub, behind: asyncio.Event) -> None:
-    """Serve watchers that lag behind, in slices that leave time for everything else."""
-    loop = asyncio.get_running_loop()
-    while True:
-        await behind.wait()
-        behind.clear()
-        began = loop.time()
-        while hub.catch_up():
-            # Sleep for as long as the slice took: half of the time is left for everything else.
-            await asyncio.sleep(loop.time() - began)
-            began = loop.time()
-
-
 async def compact_forever(
     config: Config, core: Core, due: asyncio.Event, measured: Measurements
 ) -> None:
@@ -123,8 +110,10 @@ async def compact_forever(
     while True:
         await due.wait()
         due.clear()
+        await core.scheduler.turn(Work.BACKGROUND)
         while _compact_step(core, config.compaction_batch_limit, measured):
             await asyncio.sleep(config.compaction_sleep_s)
+            await core.scheduler.turn(Work.BACKGROUND)
 
 
 def _compact_step(core: Core, batch: int, measured: Measurements) -> bool:

@@ -9,6 +9,7 @@ import asyncio
 import logging
 import os
 import random
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
 from pathlib import Path
@@ -22,6 +23,7 @@ from kvstore.peer.secure import without_idle_auto
 from kvstore.peer.snapshots import Source
 from kvstore.peer.stats import Stats
 from kvstore.peer.transport import PeerHandler, PeerTransport
+from kvstore.scheduling.scheduler import after_input
 from kvstore.storage.ring import open_ring
 from kvstore.storage.wal import ring_writer
 from kvstore.storage.wal.log import Wal
@@ -66,9 +68,15 @@ class Transport(Network, Protocol):
 
 
 class Outside(Protocol):
-    """Randomness, the log's disk, a thread, the other members, and the end of the process."""
+    """Randomness, the processor, the log's disk, a thread, the other members, and the exit."""
 
     random: random.Random
+
+    def processor_time(self) -> float:
+        """Return seconds of a clock that advances while the member works."""
+
+    def next_iteration(self, work: Callable[[], None]) -> None:
+        """Run `work` in the loop's next iteration, after the input that has arrived by then."""
 
     def log_writer(
         self, persisted: Callable[[int], None], observe: Callable[[int, float, float], None]
@@ -96,6 +104,11 @@ class Machine:
         self._config = config
         self._wal = wal
         self._loop = asyncio.get_running_loop()
+
+    processor_time = staticmethod(time.perf_counter)
+
+    def next_iteration(self, work: Callable[[], None]) -> None:
+        after_input(work)
 
     def log_writer(
         self, persisted: Callable[[int], None], observe: Callable[[int, float, float], None]

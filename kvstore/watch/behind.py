@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from kvstore.mvcc.steps import Slice, Steps
 from kvstore.mvcc.store import Store
 from kvstore.watch import wire
 from kvstore.watch.history import (
@@ -47,6 +48,7 @@ class WatchersBehind:
         self._next: dict[Watcher, None] = {}
         self._sweeping: dict[Watcher, None] = {}
         self._cursor = 0
+        self._sweep_steps: Steps[None] | None = None
 
     def waiting(self) -> int:
         """Return the number of these watchers, except for those on full streams."""
@@ -78,9 +80,19 @@ class WatchersBehind:
     def serve(self) -> bool:
         """Read and send one slice of history. Return whether there is more to do."""
         self._serve_by_keys()
-        if self._sweeping:
-            self._sweep()
+        if self._sweep_steps is None and self._sweeping:
+            self._sweep_steps = self._sweep()
+        if self._sweep_steps is not None:
+            for _ in self._sweep_steps:
+                return True
+            self._sweep_steps = None
         return bool(self._next or self._sweeping)
+
+    def restored(self) -> None:
+        """Give up the sweep that is under way: the history has been replaced."""
+        if self._sweep_steps is not None:
+            self._sweep_steps.close()
+            self._sweep_steps = None
 
     def _settle(self, watcher: Watcher) -> bool:
         """Move a watcher on that needs no history or cannot be served now; False for others."""
@@ -110,7 +122,7 @@ class WatchersBehind:
         Watchers with the same needs are usually next to each other. Their history is read only
         once.
         """
-        store, header = self._store, self._hub.header(self._store.revision)
+        store = self._store
         read: dict[Need, tuple[list[Response], int] | None] = {}
         events = 0
         for watcher in list(islice(self._next, CATCH_UP_WATCHERS)):
@@ -124,8 +136,8 @@ class WatchersBehind:
                 if has_few_keys(store, watcher):
                     cohort = Cohort(*need)
                     end = read_keys(store, cohort)
-                    events += sum(len(fields) for _, fields in cohort.responses)
-                    read[need] = cohort.with_header(header), end + 1
+                    events += sum(response.events for response in cohort.responses)
+                    read[need] = cohort.responses, end + 1
             history = read[need]
             if history is None:
                 self._wait_in(self._sweeping, watcher)
@@ -134,7 +146,7 @@ class WatchersBehind:
             if not self._settle(watcher):
                 self._wait_in(self._next, watcher)
 
-    def _sweep(self) -> None:
+    def _sweep(self) -> Steps[None]:
         """Read one stretch of history and serve all watchers of large ranges in it.
 
         Stretches move up from the watcher furthest behind, and start over at the end. So no watcher
@@ -147,20 +159,23 @@ class WatchersBehind:
             (w.next_revision for w in ready if w.next_revision >= self._cursor),
             default=min(w.next_revision for w in ready),
         )
-        cohorts, end = read_slice(self._store, start, ready)
+        cohorts, end = yield from read_slice(self._store, start, ready)
         self._cursor = end + 1
-        header = self._hub.header(self._store.revision)
+        work = Slice(self._store.slice_keys)
         for cohort in cohorts:
-            responses = cohort.with_header(header)
             for watcher in cohort.members:
-                self._feed(watcher, responses, end + 1)
-                self._settle(watcher)
+                if watcher in self._sweeping:  # else it was cancelled between two steps
+                    self._feed(watcher, cohort.responses, end + 1)
+                    self._settle(watcher)
+                if work.fills(1):
+                    yield
 
     def _feed(self, watcher: Watcher, responses: Sequence[Response], stop: int) -> None:
         """Send a cohort's responses while there is room, and set `next_revision` accordingly."""
-        for first_revision, parts in responses:
+        header = self._hub.header(self._store.revision)
+        for response in responses:
             if watcher.stream.full:
-                watcher.next_revision = first_revision
+                watcher.next_revision = response.first
                 return
-            self._hub.send(watcher, parts)
+            self._hub.send(watcher, (header, *response.fields), response.events)
         watcher.next_revision = stop

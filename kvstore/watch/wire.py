@@ -19,6 +19,10 @@ Message = tuple[bytes, ...]
 
 PREFIX_BYTES = 5
 
+MERGED_BYTES = 256 << 10
+"""Size up to which the events of several new revisions share a response. It is far below the 4 MiB
+that gRPC clients accept by default."""
+
 CREATED = b"\x18\x01"
 """WatchResponse.created = true (field 3)."""
 CANCELED = b"\x20\x01"
@@ -75,6 +79,36 @@ def event(kind: int, kv: bytes, prev_kv: bytes | None) -> bytes:
 def message(parts: tuple[bytes, ...], size: int, id_field: bytes) -> Message:
     """Return the message that consists of `parts`, of `size` bytes in total, and a watch_id."""
     return ((size + len(id_field)).to_bytes(PREFIX_BYTES, "big"), *parts, id_field)
+
+
+def merged(messages: Sequence[Message], events: Sequence[int]) -> list[Message]:
+    """Join the messages of each watch_id into as few as `MERGED_BYTES` allows.
+
+    A joined message has the header of its last part. No event passes a message without events, such
+    as progress, or a fragment.
+
+    Args:
+        events: the number of events in each message.
+    """
+    out: list[Message] = []
+    growing: dict[bytes, tuple[int, int]] = {}
+    """watch_id -> (position in `out`, bytes of events)."""
+    for each, count in zip(messages, events, strict=True):
+        if not count or each[-2] is FRAGMENT:
+            growing.clear()
+            out.append(each)
+            continue
+        header, id_field = each[1], each[-1]
+        size = int.from_bytes(each[0]) - len(header) - len(id_field)
+        at, before = growing.get(id_field, (0, MERGED_BYTES))
+        if before + size > MERGED_BYTES:
+            growing[id_field] = len(out), size
+            out.append(each)
+        else:
+            growing[id_field] = at, before + size
+            parts = header, *out[at][2:-1], *each[2:-1]
+            out[at] = message(parts, len(header) + before + size, id_field)
+    return out
 
 
 def fragments(parts: Sequence[bytes], id_size: int, limit: int) -> list[tuple[bytes, ...]]:
