@@ -77,7 +77,7 @@ def row(title: str, server: str, outcome: Outcome | str) -> str:
         server,
         f"{vitals.seconds:.2f} s",
         str(vitals.elections),
-        "lost" if vitals.lease_lost else "kept",
+        f"{'lost' if vitals.lease_lost else 'kept'}, gap {vitals.renewal_gap_s:.1f} s",
         f"≤ {vitals.iteration_s * 1000:,g} ms" if iteration is None else iteration,
         f"{vitals.probe_s * 1000:,.0f} ms" if vitals.probe_s < math.inf else "failed",
         "; ".join(filter(None, (outcome.error, outcome.note))),

@@ -9,6 +9,7 @@ interpreter's lock.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import math
 import multiprocessing
 import re
@@ -46,6 +47,8 @@ class Vitals:
     elections: int = 0
     """Growth of the term."""
     lease_lost: bool = False
+    renewal_gap_s: float = 0.0
+    """Longest time between two answered renewals."""
     probe_s: float = 0.0
     """Longest wait for a serializable get at any member; infinite if one failed."""
     iteration_s: float | None = None
@@ -94,10 +97,15 @@ def _probe(client: Client, parent: Connection) -> float:
     return longest
 
 
-def _renew(client: Client, lease: int, parent: Connection) -> None:
+def _renew(client: Client, lease: int, parent: Connection) -> float:
+    """Return the longest gap between answered renewals."""
+    answered = [time.perf_counter()]
     while not parent.poll(RENEW_EVERY_S):
         with contextlib.suppress(grpc.RpcError, StopIteration):
             client.keep_alive_once(lease)
+            answered.append(time.perf_counter())
+    answered.append(time.perf_counter())
+    return max(later - earlier for earlier, later in itertools.pairwise(answered))
 
 
 def _lease_survived(client: Client, lease: int) -> bool:
@@ -120,9 +128,9 @@ def _bystander(endpoints: Sequence[str], follower: int, parent: Connection) -> N
     with ThreadPoolExecutor(len(clients)) as threads:
         probes = [threads.submit(_probe, client, parent) for client in clients]
         parent.send("ready")
-        _renew(holder, lease, parent)
+        gap_s = _renew(holder, lease, parent)
         lost = not _lease_survived(holder, lease)
-        parent.send((lost, max(probe.result() for probe in probes)))
+        parent.send((lost, gap_s, max(probe.result() for probe in probes)))
 
 
 def _receive(pipe: Connection, timeout_s: float) -> object:
@@ -155,7 +163,7 @@ def observe(cluster: Cluster, vitals: Vitals) -> Iterator[None]:
         vitals.iteration_s = None if None in bounds else max(bounds)
         vitals.elections = term(cluster) - first_term
         pipe.send("stop")
-        vitals.lease_lost, vitals.probe_s = _receive(pipe, PATIENCE_S)
+        vitals.lease_lost, vitals.renewal_gap_s, vitals.probe_s = _receive(pipe, PATIENCE_S)
     finally:
         process.kill()
         process.join()
