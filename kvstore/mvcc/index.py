@@ -18,43 +18,50 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import chain, islice
+from typing import TypeAlias
 
 from sortedcontainers import SortedList
 
 CHANGES_KEPT = 1 << 16
 """Number of created and deleted keys that are remembered, for counts at recent revisions."""
 
+Numbers: TypeAlias = "array[int] | tuple[int, ...]"
+
 
 class KeyRecord:
     """All stored revisions of one key, oldest first.
 
-    `revisions` holds `main << 1 | tombstone`. While there is only one, it is a tuple, which takes a
-    fifth of the time to make: a start makes millions. `subs` holds the sub-revisions. It is None
-    while all of them are 0, which saves 8 bytes per revision, and an object for most keys. `create`
-    and `version` are those of the newest revision, 0 if it is a tombstone.
+    `revisions` holds `main << 1 | tombstone`, and `subs` the sub-revisions. With one revision, or
+    one and its tombstone, they are tuples. Those take a fifth of the time to make, and the garbage
+    collector ignores them: a start or a large deletion makes millions. `subs` is None while all are
+    0, which saves 8 bytes per revision, and an object for most keys. `create` and `version` are
+    those of the newest revision, 0 if it is a tombstone.
     """
 
     __slots__ = ("create", "revisions", "subs", "version")
 
     def __init__(self, revision: int, sub: int, create: int, version: int) -> None:
         """Begin with the oldest revision: `main << 1 | tombstone` and its sub-revision."""
-        self.revisions: array[int] | tuple[int] = (revision,)
-        self.subs: array[int] | None = array("Q", (sub,)) if sub else None
+        self.revisions: Numbers = (revision,)
+        self.subs: Numbers | None = (sub,) if sub else None
         self.create = create
         self.version = version
 
     def append(self, revision: int, sub: int) -> None:
         """Add the newest revision: `main << 1 | tombstone` and its sub-revision."""
-        revisions = self.revisions
+        revisions, subs = self.revisions, self.subs
+        if subs is None and sub:
+            subs = (0,) if len(revisions) == 1 else array("Q", bytes(8 * len(revisions)))
         if isinstance(revisions, tuple):
+            if revision & 1 and len(revisions) == 1:
+                self.revisions = (revisions[0], revision)
+                self.subs = None if subs is None else (subs[0], sub)
+                return
             revisions = self.revisions = array("Q", revisions)
-        if sub:
-            if self.subs is None:
-                self.subs = array("Q", bytes(8 * len(revisions)))
-            self.subs.append(sub)
-        elif self.subs is not None:
-            self.subs.append(0)
         revisions.append(revision)
+        if subs is not None:
+            subs = self.subs = array("Q", subs) if isinstance(subs, tuple) else subs
+            subs.append(sub)
 
     def sub(self, position: int) -> int:
         """Return the sub-revision of the revision at `position` (negative counts from the end)."""
@@ -103,7 +110,7 @@ class KeyRecord:
         """Remove the `count` oldest revisions."""
         self.revisions = array("Q", self.revisions[count:])
         if self.subs is not None:
-            del self.subs[:count]
+            self.subs = self.subs[count:]
 
 
 def _count(keys: SortedList[bytes], start: bytes, end: bytes | None) -> int:
@@ -160,7 +167,8 @@ class KeyIndex:
     def delete(self, key: bytes, main: int, sub: int) -> tuple[int, int]:
         """Record a tombstone for a live key. Return the (main, sub) of its value before `main`."""
         record = self.records[key]
-        previous = record.revisions[-1] >> 1, record.sub(-1)
+        subs = record.subs
+        previous = record.revisions[-1] >> 1, 0 if subs is None else subs[-1]
         if previous[0] == main:
             previous = record.live_at(main - 1) or (0, 0)
         record.append(main << 1 | 1, sub)

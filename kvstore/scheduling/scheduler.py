@@ -129,7 +129,7 @@ class Scheduler:
         now = self._clock()
         end = now + share_s
         if served and new:  # one goes on, however many new ones there are
-            now = self._give_turn(served.popleft(), served, now + TURN_S)
+            now = self._give_turn(served.popleft(), served, now + min(TURN_S, share_s / 2))
         while new or served:
             job = (new or served).popleft()
             now = self._give_turn(job, served, min(now + TURN_S, end) if new or served else end)

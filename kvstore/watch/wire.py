@@ -23,6 +23,9 @@ MERGED_BYTES = 256 << 10
 """Size up to which the events of several new revisions share a response. It is far below the 4 MiB
 that gRPC clients accept by default."""
 
+MERGED_EVENTS = 1000
+"""The same in events: etcd sends no more revisions than this in one response (WCH-23)."""
+
 CREATED = b"\x18\x01"
 """WatchResponse.created = true (field 3)."""
 CANCELED = b"\x20\x01"
@@ -82,7 +85,7 @@ def message(parts: tuple[bytes, ...], size: int, id_field: bytes) -> Message:
 
 
 def merged(messages: Sequence[Message], events: Sequence[int]) -> list[Message]:
-    """Join the messages of each watch_id into as few as `MERGED_BYTES` allows.
+    """Join the messages of each watch_id into as few as the limits above allow.
 
     A joined message has the header of its last part. No event passes a message without events, such
     as progress, or a fragment.
@@ -91,8 +94,8 @@ def merged(messages: Sequence[Message], events: Sequence[int]) -> list[Message]:
         events: the number of events in each message.
     """
     out: list[Message] = []
-    growing: dict[bytes, tuple[int, int]] = {}
-    """watch_id -> (position in `out`, bytes of events)."""
+    growing: dict[bytes, tuple[int, int, int]] = {}
+    """watch_id -> (position in `out`, bytes of events, their number)."""
     for each, count in zip(messages, events, strict=True):
         if not count or each[-2] is FRAGMENT:
             growing.clear()
@@ -100,12 +103,12 @@ def merged(messages: Sequence[Message], events: Sequence[int]) -> list[Message]:
             continue
         header, id_field = each[1], each[-1]
         size = int.from_bytes(each[0]) - len(header) - len(id_field)
-        at, before = growing.get(id_field, (0, MERGED_BYTES))
-        if before + size > MERGED_BYTES:
-            growing[id_field] = len(out), size
+        at, before, joined = growing.get(id_field, (0, MERGED_BYTES, 0))
+        if before + size > MERGED_BYTES or joined + count > MERGED_EVENTS:
+            growing[id_field] = len(out), size, count
             out.append(each)
         else:
-            growing[id_field] = at, before + size
+            growing[id_field] = at, before + size, joined + count
             parts = header, *out[at][2:-1], *each[2:-1]
             out[at] = message(parts, len(header) + before + size, id_field)
     return out

@@ -22,6 +22,7 @@ from kvstore.node import conf_changes, member, proposals, request
 from kvstore.pb.rpc_pb2 import TxnRequest
 from kvstore.peer import streams
 from kvstore.rpc import auth, lanes, reader, snapshot
+from kvstore.scheduling import scheduler
 from kvstore.server import listeners
 from kvstore.watch import stream
 
@@ -116,10 +117,8 @@ _QUEUES: list[Row] = [
     ("Waiting logins and new passwords of one connection", auth.MAX_WAITING, "", _BUSY),
     (f"Concurrent reads of more than {steps.SLICE_KEYS:,} keys or {size(steps.SLICE_BYTES)}",
      f"{reader.PLACES}; {reader.PLACES_OF_A_CLIENT} per connection", "", _WAITS),
-    ("Time for new reads, and for long ones, before other work runs",
-     f"{time(reader.READING_S)} each; up to {time(reader.LONGEST_READING_S)} under load", "",
-     "Connections take turns"),
-    ("Time for applying writes before other work runs", time(member.APPLYING_S), "", _WAITS),
+    ("Time for applying, requests, reads, watches and background work in one iteration",
+     time(scheduler.BUDGET_S), "", "Classes of work share it, and connections take turns"),
     ("Unsent events of a watch stream", size(stream.QUEUE_BYTES), "",
      "Its watches catch up from history, unless that was compacted"),
     ("Concurrent snapshots", snapshot.MAX_SNAPSHOTS, "", _WAITS),

@@ -23,6 +23,7 @@ from kvstore.gateway.streams import TURN_BYTES, Requests
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.pb.rpc_pb2 import RangeResponse, TxnRequest
 from tests.rpc.harness import turns_during
+from tests.scheduling.processor import always_late
 
 PUT, TXN, WATCH = ROUTES["/v3/kv/put"], ROUTES["/v3/kv/txn"], ROUTES["/v3/watch"]
 
@@ -74,7 +75,7 @@ def test_others_have_their_turns_while_the_body_of_a_stream_is_looked_at() -> No
         async def read(self) -> bytes:
             return pieces.pop(0)
 
-    requests = Requests(WATCH, cast(Exchange, Body()), 10**6)
+    requests = Requests(WATCH, cast(Exchange, Body()), 10**6, always_late())
     turns, request = turns_during(requests.next)
     assert request is None
     assert turns > 100

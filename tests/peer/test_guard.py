@@ -228,29 +228,16 @@ def test_calls_in_flight_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     asyncio.run(scenario())
 
 
-def test_a_flood_of_calls_leaves_time_for_others() -> None:
-    """CALLS_A_TURN: so many begin in one turn of the event loop, and the rest wait in order."""
-
+def test_a_flood_of_calls_is_answered_in_order() -> None:
     async def scenario() -> None:
         async with pair() as (_, second):
-            count = 10 * streams.CALLS_A_TURN
+            count = streams.CALL_WINDOW
             flood = b"".join(codec.encode_call(number, 4, b"") for number in range(count))
             attacker = await Attacker.open(second, flood)
             assert [(await attacker.reply())[0] for _ in range(count)] == list(range(count))
             attacker.writer.close()
 
-    turns = 0
-
-    async def counted() -> None:
-        nonlocal turns
-        running = asyncio.ensure_future(scenario())
-        while not running.done():
-            turns += 1
-            await asyncio.sleep(0)
-        await running
-
-    asyncio.run(counted())
-    assert turns >= 10
+    asyncio.run(scenario())
 
 
 def test_a_member_that_does_not_read_its_answers_is_asked_to_wait() -> None:

@@ -16,12 +16,12 @@ from h2.settings import SettingCodes
 
 from kvstore.front.calls import Call, Deadlines
 from kvstore.front.http1 import IGNORED_BYTES, UNREAD_BYTES
-from kvstore.front.turn import COURTEOUS_TURNS, SHARE_BYTES, SMALL_SHARE_BYTES, Turn
-from kvstore.front.turnstile import TASKS_A_TURN, Turnstile
+from kvstore.front.turn import Turn
 from kvstore.http2.sending import CONNECTION_WINDOW
 from kvstore.mvcc import fields
 from kvstore.mvcc.fields import Fields
 from tests.rpc.harness import SERVICE, WAIT_S, Put, RawClient, Running, frame, put
+from tests.scheduling.processor import always_late
 
 GET = b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n"
 
@@ -102,7 +102,6 @@ class Wire:
 
     def go_on(self) -> None:
         self.went_on += 1
-        self.turn.handled += SHARE_BYTES
         self.turn.put_off(self, busy=True)
 
     def abort(self) -> None:
@@ -111,10 +110,11 @@ class Wire:
 
 def test_connections_that_have_much_to_say_take_turns() -> None:
     async def story() -> None:
-        turn = Turn(asyncio.get_running_loop())
+        turn = Turn(asyncio.get_running_loop(), always_late())
         wires = [Wire(turn) for _ in range(5)]
         for wire in wires:
             turn.put_off(wire, busy=True)
+        await asyncio.sleep(0)
         for expected in range(1, 11):
             await asyncio.sleep(0)
             assert sum(wire.went_on for wire in wires) == expected
@@ -125,7 +125,7 @@ def test_connections_that_have_much_to_say_take_turns() -> None:
 
 def test_a_connection_that_asks_for_little_passes_those_that_never_end() -> None:
     async def story() -> None:
-        turn = Turn(asyncio.get_running_loop())
+        turn = Turn(asyncio.get_running_loop(), always_late())
         for _ in range(100):
             turn.put_off(Wire(turn), busy=True)
         await asyncio.sleep(0)
@@ -134,27 +134,6 @@ def test_a_connection_that_asks_for_little_passes_those_that_never_end() -> None
         for _ in range(3):
             await asyncio.sleep(0)
         assert modest.went_on == 1
-
-    asyncio.run(story())
-
-
-def test_shares_are_small_while_quiet_clients_ask_beside_busy_ones() -> None:
-    async def story() -> None:
-        turn = Turn(asyncio.get_running_loop())
-        assert turn.admits_quiet()
-        assert turn.share == SHARE_BYTES, "nobody else is there"
-        turn.put_off(Wire(turn), busy=True)
-        turn.handled = SMALL_SHARE_BYTES
-        assert turn.admits_quiet()
-        assert turn.share == SMALL_SHARE_BYTES
-        assert turn.is_full
-        assert turn.admits_quiet(), "it passes the others"
-        turn.handled = SHARE_BYTES
-        assert not turn.admits_quiet()
-        for _ in range(COURTEOUS_TURNS):
-            assert turn.share == SMALL_SHARE_BYTES
-            await asyncio.sleep(0)
-        assert turn.share == SHARE_BYTES
 
     asyncio.run(story())
 
@@ -255,27 +234,6 @@ def test_answers_leave_though_another_connection_fails(caplog: pytest.LogCapture
 
     asyncio.run(story())
     assert "a connection has failed" in caplog.text
-
-
-def test_tasks_that_are_ready_together_go_on_a_few_in_a_turn() -> None:
-    async def story() -> None:
-        turnstile = Turnstile()
-        went_on: list[int] = []
-
-        async def one(number: int) -> None:
-            await turnstile.turn()
-            went_on.append(number)
-
-        running = [asyncio.ensure_future(one(number)) for number in range(3 * TASKS_A_TURN)]
-        running[TASKS_A_TURN].cancel()  # a client that leaves takes nobody's place
-        before = 0
-        while not all(task.done() for task in running):
-            await asyncio.sleep(0)
-            assert len(went_on) - before <= TASKS_A_TURN
-            before = len(went_on)
-        assert went_on == [n for n in range(3 * TASKS_A_TURN) if n != TASKS_A_TURN]
-
-    asyncio.run(story())
 
 
 def test_the_client_that_leaves_most_answers_unread_loses_its_connection() -> None:

@@ -20,13 +20,12 @@ from kvstore.http2.head import Heads
 from kvstore.mvcc.steps import Steps
 from kvstore.rpc import lanes
 from kvstore.rpc.reader import (
-    LONGEST_READING_S,
     PLACES,
     PLACES_OF_A_CLIENT,
-    READING_S,
     Read,
     Reader,
 )
+from kvstore.scheduling.scheduler import BUDGET_S, Scheduler
 
 ENDLESS = 10**9
 WAIT_S = 30.0
@@ -36,10 +35,9 @@ class Desk:
     """A reader whose every slice uses up its time."""
 
     def __init__(self) -> None:
-        self.reader = Reader(asyncio.get_running_loop())
-        self.reader.time = lambda: self.slices * 2 * READING_S + self.others_s
         self.slices = 0
-        self.others_s = 0.0
+        scheduler = Scheduler(lambda: self.slices * BUDGET_S)
+        self.reader = Reader(asyncio.get_running_loop(), scheduler)
         self.callers: dict[str, SimpleNamespace] = {}
         self.open: Counter[str] = Counter()
 
@@ -135,18 +133,6 @@ def test_a_client_with_many_unread_answers_gets_no_further_place() -> None:
     asyncio.run(asyncio.wait_for(story(), WAIT_S))
 
 
-def test_reads_get_more_time_when_other_events_take_long() -> None:
-    async def story() -> None:
-        desk = Desk()
-        reads = [desk.read("client", 1) for _ in range(100)]
-        desk.others_s = 1.0
-        await asyncio.sleep(0)
-        assert 0 <= desk.slices - 1 - round(LONGEST_READING_S / (2 * READING_S)) <= 1
-        await asyncio.gather(*reads)
-
-    asyncio.run(story())
-
-
 @pytest.mark.parametrize("how", ["reset", "deadline", "task"])
 def test_a_cancelled_read_frees_its_room_while_others_wait_ahead_of_it(
     monkeypatch: pytest.MonkeyPatch, how: str
@@ -165,7 +151,7 @@ def test_a_cancelled_read_frees_its_room_while_others_wait_ahead_of_it(
                 future = desk.reader.run(call, endless)
             else:
                 desk.reader.start(Read(call, endless, call.reply, call.fail, call.is_over))
-            for _ in range(3):
+            for _ in range(6):
                 await desk.turn()
             return call, future
 

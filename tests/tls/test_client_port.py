@@ -21,14 +21,16 @@ from kvstore.front.exchange import Exchange
 from kvstore.front.listener import Listener
 from kvstore.front.secure import HANDSHAKE_S, Door
 from kvstore.front.site import Site
-from kvstore.front.turn import HANDSHAKE_BYTES, SHARE_BYTES, Turn
+from kvstore.front.turn import Turn
 from kvstore.pb import rpc_pb2
+from kvstore.scheduling.scheduler import Scheduler
 from kvstore.sockets import SocketOptions, listen_tcp
 from kvstore.testing.processes import START_S, wait_until
 from kvstore.tls.certificates import CALLED
 from kvstore.tls.contexts import ServerTls
 from tests.e2e.cluster import Cluster
 from tests.e2e.etcdctl import error, ok
+from tests.scheduling.processor import always_late
 from tests.tls.conftest import HERE, Certificates
 
 WAIT_S = 30.0
@@ -48,9 +50,11 @@ async def echo(exchange: Exchange) -> None:
 
 
 @contextlib.asynccontextmanager
-async def serving(tls: ServerTls, *, plain: bool = False) -> AsyncIterator[tuple[Listener, Turn]]:
+async def serving(
+    tls: ServerTls, *, plain: bool = False, scheduler: Scheduler | None = None
+) -> AsyncIterator[tuple[Listener, Turn]]:
     bound = listen_tcp("127.0.0.1", 0, SocketOptions())
-    turn = Turn(asyncio.get_running_loop())
+    turn = Turn(asyncio.get_running_loop(), scheduler)
     port = Listener(Site(echo), bound, turn, tls=tls, plain=plain)
     await port.start()
     try:
@@ -194,13 +198,13 @@ def test_a_handshake_does_not_time_out_while_it_waits_for_the_server(
     certificates: Certificates,
 ) -> None:
     async def run() -> None:
-        async with serving(ServerTls(certificates.settings())) as (port, turn):
+        tls = ServerTls(certificates.settings())
+        async with serving(tls, scheduler=always_late()) as (port, _):
             reader, writer = await asyncio.open_connection("127.0.0.1", port.port)
             while not port.wires:
                 await asyncio.sleep(0)
             (door,) = port.wires
             assert isinstance(door, Door)
-            turn.handled = turn.share
             door.data_received(client_hello(certificates))
             door.tick(asyncio.get_running_loop().time() + HANDSHAKE_S + 1)
             async with asyncio.timeout(WAIT_S):
@@ -238,13 +242,15 @@ def test_many_clients_at_once_do_not_delay_others(certificates: Certificates) ->
 
     async def run() -> None:
         loop = asyncio.get_running_loop()
-        async with serving(ServerTls(certificates.settings())) as (port, turn):
-            most = 0
+        tls = ServerTls(certificates.settings())
+        async with serving(tls, scheduler=always_late()) as (port, _):
+            most = before = 0
             looking: asyncio.Handle
 
             def look() -> None:
-                nonlocal most, looking
-                most = max(most, turn.handled)
+                nonlocal most, before, looking
+                now = len(answered(new))
+                most, before = max(most, now - before), now
                 looking = loop.call_soon(look)
 
             async with Asker(port, trusting(certificates)) as old:
@@ -263,7 +269,7 @@ def test_many_clients_at_once_do_not_delay_others(certificates: Certificates) ->
                     while len(answered(new)) < MANY:
                         await asyncio.sleep(0)
                     looking.cancel()
-                    assert 0 < most <= SHARE_BYTES + 2 * HANDSHAKE_BYTES
+                    assert most == 1, "handshakes in one iteration"
 
     asyncio.run(run())
 

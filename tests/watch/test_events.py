@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.pb.kv_pb2 import KeyValue
-from kvstore.watch.history import CATCH_UP_RESPONSE_BYTES, CATCH_UP_REVISIONS
+from kvstore.watch.history import CATCH_UP_RESPONSE_BYTES
 from kvstore.watch.hub import (
     MESSAGE_OVERHEAD_BYTES,
 )
@@ -82,8 +82,9 @@ def test_live_headers_carry_the_revision_of_the_event() -> None:
     client.watch(b"a")
     world.put(b"a")
     world.put(b"b")
+    assert [response.header.revision for response in client.take()] == [2]
     world.txn([(b"a", b""), (b"b", b"")])
-    assert [response.header.revision for response in client.take()] == [2, 4]
+    assert [response.header.revision for response in client.take()] == [4]
 
 
 def test_historical_headers_carry_the_store_revision_when_read() -> None:
@@ -196,14 +197,14 @@ def test_watchers_with_and_without_prev_kv_do_not_influence_each_other(live: boo
 def test_a_historical_response_holds_a_bounded_number_of_revisions() -> None:
     """WCH-23."""
     world = World()
-    for _ in range(CATCH_UP_REVISIONS + 1):
+    for _ in range(1001):
         world.put(b"a")
     client = world.client()
     client.watch(b"a", start_revision=2)
     world.catch_up()
     responses = client.take()
-    assert [len(response.events) for response in responses] == [CATCH_UP_REVISIONS, 1]
-    assert revisions(responses) == list(range(2, CATCH_UP_REVISIONS + 3))
+    assert [len(response.events) for response in responses] == [1000, 1]
+    assert revisions(responses) == list(range(2, 1003))
 
 
 def test_a_historical_response_is_bounded_in_bytes_but_never_splits_a_revision() -> None:

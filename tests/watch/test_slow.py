@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kvstore.mvcc.store import Store
 from kvstore.watch import history as watch_history
 from kvstore.watch.behind import CATCH_UP_WATCHERS
 from kvstore.watch.history import CATCH_UP_REVISIONS
@@ -158,8 +159,8 @@ def test_a_slow_watch_at_the_compact_revision_goes_on() -> None:
     world.catch_up()
     received += client.take()
     assert revisions(received) == [2, 3, 4, 5]
-    assert not received[2].events[0].HasField("prev_kv")
-    assert received[2].events[1].prev_kv.mod_revision == 4
+    assert not received[-1].events[0].HasField("prev_kv")
+    assert received[-1].events[1].prev_kv.mod_revision == 4
 
 
 def test_a_compaction_does_not_touch_a_caught_up_watch() -> None:
@@ -222,7 +223,7 @@ def test_an_event_for_all_watches_of_a_stream_fits_its_queue() -> None:
     assert sorted(revisions(received + client.take())) == [3] * watches + [4] * watches
 
 
-def test_one_scan_serves_all_watches_positioned_in_it() -> None:
+def test_one_scan_serves_all_watches_positioned_in_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """WCH-49: a slice is bounded, and shared; for ranges of many keys."""
     world = World()
     world.txn([(b"a%d" % number, b"") for number in range(2 * CATCH_UP_REVISIONS)])
@@ -231,7 +232,10 @@ def test_one_scan_serves_all_watches_positioned_in_it() -> None:
     clients = [world.client() for _ in range(300)]
     for number, client in enumerate(clients):
         client.watch(b"a", b"b", start_revision=3 + number % 20)
-    assert not world.hub.catch_up()
+    scans, history = [], Store.history
+    monkeypatch.setattr(Store, "history", lambda *asked: scans.append(asked) or history(*asked))
+    world.catch_up()
+    assert len(scans) == 1
     for number, client in enumerate(clients):
         assert revisions(client.take()) == list(range(3 + number % 20, CATCH_UP_REVISIONS + 3))
 

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import islice
 from typing import TypeAlias
 from zlib import crc32
 
@@ -16,6 +17,9 @@ from kvstore.storage.backend.readonly import CRC, SUM, SUMS, read_sum
 
 Table: TypeAlias = "tuple[lmdb._Database, int]"
 """A table's handle, and the CRC-32 of its name."""
+
+SORTED_KEYS = 20_000
+"""Keys that are sorted at a time. Sorting holds the GIL, and so stops the event loop."""
 
 
 def write_changes(
@@ -48,21 +52,23 @@ def _write_table(
     with txn.cursor(db) as cursor:
         if total is None:  # a new table, or one from before sums were stored
             total = sum(CRC.unpack_from(raw)[0] for raw in cursor.iternext(keys=False))
-        last = cursor.key() if cursor.last() else b""
-        appended: list[tuple[bytes, bytes]] = []
-        for key in sorted(changes):
-            value = changes[key]
-            if value is None:
-                before = cursor.pop(key)
-            else:
-                crc = crc32(value, crc32(key, seed))
-                total += crc
-                stored = CRC.pack(crc) + value
-                if key > last:  # like all new revisions: there is no previous value
-                    appended.append((key, stored))
-                    continue
-                before = cursor.replace(key, stored)
-            if before is not None:
-                total -= CRC.unpack_from(before)[0]
-        cursor.putmulti(appended, append=True)
+        rest = iter(changes)
+        while keys := sorted(islice(rest, SORTED_KEYS)):
+            last = cursor.key() if cursor.last() else b""
+            appended: list[tuple[bytes, bytes]] = []
+            for key in keys:
+                value = changes[key]
+                if value is None:
+                    before = cursor.pop(key)
+                else:
+                    crc = crc32(value, crc32(key, seed))
+                    total += crc
+                    stored = CRC.pack(crc) + value
+                    if key > last:  # like all new revisions: there is no previous value
+                        appended.append((key, stored))
+                        continue
+                    before = cursor.replace(key, stored)
+                if before is not None:
+                    total -= CRC.unpack_from(before)[0]
+            cursor.putmulti(appended, append=True)
     return total

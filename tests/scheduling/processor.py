@@ -1,0 +1,30 @@
+"""A scheduler whose time passes only by the work that a test charges."""
+
+from __future__ import annotations
+
+from kvstore.scheduling.scheduler import Scheduler
+
+
+class Processor:
+    """Runs iterations of an event loop that has nothing but the scheduler's jobs."""
+
+    def __init__(self):
+        self.now = 0.0
+        self.due = []
+        self.scheduler = Scheduler(lambda: self.now, self.due.append)
+
+    def iterate(self):
+        """Run one iteration and return how long it took."""
+        began = self.now
+        (jobs,) = self.due
+        self.due.clear()
+        jobs()
+        return self.now - began
+
+
+def always_late(soon=None):
+    """Return a scheduler that never has time: each job gets one step in an iteration."""
+    looks = iter(range(10**12))
+    if soon is None:
+        return Scheduler(lambda: float(next(looks)))
+    return Scheduler(lambda: float(next(looks)), soon)
