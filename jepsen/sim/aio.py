@@ -174,6 +174,8 @@ class SimEventLoop(asyncio.AbstractEventLoop):
         self._tasks: list[SimTask] = []
         self.read_bytes_per_s = math.inf
         """How fast the threads of the default pool read data."""
+        self.on_event: Callable[[], None] | None = None
+        """Called before each event of the process."""
         self._label = f"{name} runs"
         self._timer_label = f"{name} timer"
 
@@ -317,6 +319,8 @@ class SimEventLoop(asyncio.AbstractEventLoop):
         loop, outer = self._loop, self._loop.entered
         loop.touched.append(self._process)
         loop.switch_to(self)
+        if self.on_event is not None and outer is not self:
+            self.on_event()
         if outer is not None or self._process.paused_until > loop.now:
             try:
                 return work()
@@ -386,6 +390,7 @@ class SimEventLoop(asyncio.AbstractEventLoop):
         what the closing wakes does not run.
         """
         self._life = -1
+        self.on_event = None
         self._ready.clear()
         for task in self._tasks:
             if not task.done():

@@ -208,6 +208,8 @@ class Connection:
         self._node = node
         self._calls: dict[int, ClientCall] = {}
         self._rest = b""
+        self._packet, self._packet_at = bytearray(), 0.0
+        """The last packet to the member while it is on its way, and when it left."""
         # Texts as bytes: what a server sends is not looked at twice.
         self.h2 = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding=None))
         self.h2.initiate_connection()
@@ -223,15 +225,19 @@ class Connection:
         return number
 
     def flush(self) -> None:
-        """Send what h2 has to say."""
+        """Send what h2 has to say. What is said at one moment shares packets, as with TCP."""
         data, random = self.h2.data_to_send(), self._loop.random
         cut = random.randrange(len(data)) if data and random.random() < SPLIT else 0
-        for part in (data[:cut], data[cut:]):
-            if part:
-                self._there.carry(partial(self._arrive, part))
+        for part, joins in ((data[:cut], True), (data[cut:], not cut)):
+            if joins and self._packet and self._packet_at == self._loop.now:
+                self._packet += part
+            elif part:
+                self._packet, self._packet_at = bytearray(part), self._loop.now
+                self._there.carry(partial(self._arrive, self._packet))
 
-    def _arrive(self, data: bytes) -> None:
-        node = self._node
+    def _arrive(self, packet: bytearray) -> None:
+        node, data = self._node, bytes(packet)
+        packet.clear()
         if self.over and self.socket is None:
             return
         if self.socket is None:

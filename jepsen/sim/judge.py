@@ -223,6 +223,7 @@ class Watch:
         self._who = f"the watch of {client}"
         self._node = node
         self._checks = checks
+        self._last_event = 0
 
     def sent(self, request: rpc_pb2.WatchRequest) -> None:
         """Note what is watched."""
@@ -243,9 +244,11 @@ class Watch:
         elif response.events:
             last = response.events[-1].kv.mod_revision
             self._compare(last, response.events)
-            self._next = last + 1
+            self._next, self._last_event = last + 1, last
             checks.count("filtered watch" if self._create.filters else "watch response")
         else:  # all events up to this revision have been sent
+            if revision < self._last_event:
+                raise Violation(f"{self._who} got progress {revision} after {self._last_event}")
             self._compare(revision, ())
             self._next = max(self._next, revision + 1)
             checks.count("watch progress")

@@ -93,7 +93,7 @@ def backlog(node: Node, entries: int, entry_s: float) -> Iterator[None]:
 
     def slow_delete(body: bytes, answered: bool) -> Answer | Steps[Pieces]:
         process.paused_until = max(process.paused_until, node.loop.now) + entry_s
-        outside.spent_s += entry_s
+        outside.processor.slow_step(entry_s)
         return delete(body, answered)
 
     handlers[Kind.DELETE_RANGE] = slow_delete

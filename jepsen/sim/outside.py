@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from jepsen.sim.disk import DiskFailed, DiskWriter
 from jepsen.sim.loop import Violation
+from jepsen.sim.processor import Processor
 from kvstore.apply.operations import Answer
 from kvstore.auth.passwords import is_right
 from kvstore.bootstrap.datadir import State
@@ -37,7 +38,6 @@ CHECKPOINT_INTERVAL_S = 0.5
 """So short that most leases are checkpointed."""
 WATCH_QUEUE = 4
 """Responses that may wait on a stream: small, so that watchers fall behind."""
-ITERATION_S = 0.0001
 DIAL_S = 0.5
 """Pause between two looks at who can be reached."""
 
@@ -47,16 +47,19 @@ class SimOutside:
 
     def __init__(self, node: Node) -> None:
         self.random = node.loop.random
-        self.spent_s = 0.0
+        self.processor = Processor(node)
         self._node = node
         self._transport: PeerTransport | SimTransport
 
     def processor_time(self) -> float:
-        return self.spent_s
+        return self.processor.spent_s
 
     def next_iteration(self, work: Callable[[], None]) -> None:
-        # A real event loop polls sockets and timers in each iteration; this one only if time passes.
-        self._node.aio.call_later(ITERATION_S, work)
+        # A real event loop polls sockets and timers every iteration; this one only if time passes.
+        # Input that arrives while the process is busy comes first.
+        node = self._node
+        busy_s = max(node.process.paused_until - node.loop.now, 0.0)
+        node.aio.call_later(busy_s + self.processor.pause_s(), work)
 
     def log_writer(
         self, persisted: Callable[[int], None], observe: Callable[[int, float, float], None]
@@ -108,7 +111,7 @@ class SimOutside:
 
 def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
     """Build the server, with small limits, so that it shows the checks what it does."""
-    sizes = Sizes(watch_queue=WATCH_QUEUE)
+    sizes = Sizes(watch_queue=WATCH_QUEUE, slice_keys=node.around.slice_keys)
     if not node.around.unhurried:
         sizes = replace(sizes, checkpoint_interval_s=CHECKPOINT_INTERVAL_S)
     parts = Parts(node.config, state, outside, node.limits, sizes)
@@ -163,6 +166,7 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
     parts.member.machine.on_applied = on_applied
     parts.snapshots.on_installed = on_installed
     parts.router.on_failure = node.loop.fail
+    outside.processor.meter(parts)
     if node.around.users:
         _follow_users(node, parts)
     _check_leases(node, parts)

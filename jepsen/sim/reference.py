@@ -67,7 +67,11 @@ class Reference:
         return rpc_pb2.TxnResponse(succeeded=succeeded, responses=responses)
 
     def _holds(self, compare: Compare) -> bool:
-        seen = self._checks.value_at(compare.key, self._before) or KeyValue()
+        """Over an interval, every key must pass (TXN-06)."""
+        found = self._find(compare.key, compare.range_end, self._before)
+        return all(self._passes(compare, seen) for seen in found or [KeyValue()])
+
+    def _passes(self, compare: Compare, seen: KeyValue) -> bool:
         target = Compare.CompareTarget.Name(compare.target).lower()
         field = f"{target}_revision" if target in ("create", "mod") else target
         if target == "value" and not seen.version:

@@ -67,6 +67,25 @@ class Mixed(Client):
             [step] = self.random.choices([*self._steps], [*self._steps.values()])
             await step(node, connection)
 
+    async def peek(self, node: Node) -> None:
+        """Ask for something that would show half an entry, besides the steps of this client."""
+        if not node.serves:
+            return
+        connection, request = self.connect(node), self._range()
+        [kind] = self.random.choices(("keys", "leased", "txn", "watch"), (5, 2, 2, 1))
+        with contextlib.suppress(Failed):
+            if kind == "keys" or not node.serves_all:
+                await self._read(node, connection, request)
+            elif kind == "leased":
+                request.key, request.range_end = b"lease/", b"lease0"
+                await self._read(node, connection, request)
+            elif kind == "txn":
+                read = rpc_pb2.RequestOp(request_range=request)
+                txn = rpc_pb2.TxnRequest(compare=[self._compare()], success=[read])
+                await connection.send("txn", txn)
+            else:
+                await self._watch(node, connection)
+
     # Keys and values.
 
     async def _ask(self, node: Node, connection: Connection) -> None:
@@ -138,10 +157,14 @@ class Mixed(Client):
         """Draw one that is close to what is there."""
         key, result = self.random.choice(KEYS), self.random.choice(_RESULTS)
         seen = self.checks.value_at(key, self.checks.floor) or KeyValue()
+        compare = Compare(key=key, result=result)
+        if self.random.random() < 0.2:
+            compare.range_end = LAST_KEY
         if self.random.random() < 0.5:
-            return Compare(key=key, target=Compare.VERSION, result=result, version=seen.version)
-        mod = seen.mod_revision
-        return Compare(key=key, target=Compare.MOD, result=result, mod_revision=mod)
+            compare.target, compare.version = Compare.VERSION, seen.version
+        else:
+            compare.target, compare.mod_revision = Compare.MOD, seen.mod_revision
+        return compare
 
     async def _watch(self, node: Node, connection: Connection) -> None:
         """Watch for a while from an earlier revision, without one kind of events."""

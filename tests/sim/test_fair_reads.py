@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-import itertools
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
 
 import pytest
 from google.protobuf.message import Message
@@ -20,7 +22,7 @@ from kvstore.errors import (
     Status,
 )
 from kvstore.front.calls import Call, Plan
-from kvstore.mvcc.steps import SLICE_KEYS
+from kvstore.mvcc.steps import SLICE_KEYS, Steps
 from kvstore.pb.election_pb2 import LeaderRequest
 from kvstore.pb.rpc_pb2 import (
     DeleteRangeRequest,
@@ -33,8 +35,9 @@ from kvstore.pb.rpc_pb2 import (
 )
 from kvstore.rpc import lanes
 from kvstore.rpc.kv import QUICK_BYTES
-from kvstore.rpc.reader import PLACES_OF_A_CLIENT, READING_S
+from kvstore.rpc.reader import PLACES_OF_A_CLIENT, Read
 from kvstore.rpcs import find_rpc
+from kvstore.scheduling.scheduler import BUDGET_S
 from tests.sim.test_requests import Story
 from tests.sim.test_users import change
 
@@ -77,9 +80,9 @@ class Client:
 
 
 class Readers(Story):
-    """A leader on which every read takes all the time that a turn has for reads."""
+    """A leader on which every read takes all the time that an iteration has."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, slow: bool = True) -> None:
         super().__init__(0)
         self.answers: list[tuple[str, Status]] = []
         self.core = self.leader.parts.core
@@ -90,7 +93,19 @@ class Readers(Story):
         for request in (PutRequest(key=b"z", value=bytes(QUICK_BYTES)), READS["large value"]):
             self.ask("writer", request)
             assert self.answered() == [("writer", OK)]
-        self.core.reader.time = itertools.count(0.0, 2 * READING_S).__next__
+        if slow:
+            self.after_each_slice(partial(self.leader.outside.processor.slow_step, BUDGET_S))
+
+    def after_each_slice(self, then: Callable[[], None]) -> None:
+        reader = self.core.reader
+        run_slice = reader._slice
+
+        def run(read: Read, steps: Steps[Any]) -> bool:
+            more = run_slice(read, steps)
+            then()
+            return more
+
+        reader._slice = run  # type: ignore[method-assign]
 
     def ask(self, client: str, request: Message, times: int = 1) -> None:
         path = next(path for path in RULES if find_rpc(path[1:]).request is type(request))
@@ -127,8 +142,7 @@ def test_one_read_overtakes_the_many_of_another_client(name: str) -> None:
 def test_a_long_read_gets_the_next_place_beside_a_client_that_waits_for_many(
     request_: Message,
 ) -> None:
-    story = Readers()
-    story.core.reader.time = lambda: 0.0
+    story = Readers(slow=False)
     story.ask("greedy", request_, MANY)
     story.ask("modest", request_)
     assert story.answered().index(("modest", OK)) <= 3 * PLACES_OF_A_CLIENT
@@ -138,6 +152,7 @@ def test_a_full_queue_refuses_only_clients_that_wait_in_it(monkeypatch: pytest.M
     monkeypatch.setattr(lanes, "QUEUED_BYTES", 10 * (lanes.CALL_BYTES + SHORT.ByteSize()))
     story = Readers()
     for _ in range(2):
+        story.core.scheduler.renew()
         story.ask("greedy", SHORT, 16)  # the first one need not wait
         story.ask("modest", SHORT)
         assert Counter(story.answered()) == {
@@ -191,13 +206,11 @@ def test_an_election_never_names_a_leader_that_went_while_its_read_waited() -> N
     story.ask("slow", LeaderRequest(name=b"e"))
     story.run(1.0)
 
-    def delete_after_the_search() -> float:
-        delete = DeleteRangeRequest(key=b"e/1")
-        if not story.core.reader._new.clients:
-            story.core.loop.call_soon(apply_delete_range, applier.store, applier.lessor, delete)
-        return 0.0
+    def delete_after_the_search() -> None:
+        apply_delete_range(applier.store, applier.lessor, DeleteRangeRequest(key=b"e/1"))
 
-    story.core.reader.time, client.backed_up = delete_after_the_search, False
+    story.after_each_slice(delete_after_the_search)
+    client.backed_up = False
     assert story.answered()[0][1].message == ELECTION_NO_LEADER.message
 
 
@@ -206,11 +219,12 @@ def test_a_long_read_ends_by_the_newest_rules(name: str) -> None:
     """Authentication is enabled between two of its slices."""
     story = Readers()
     reader = story.core.reader
-    reader.time, reader._left_s, reader._due = lambda: 0.0, READING_S, True  # no further turn
+    reader._long.pending = True  # no further turn
     story.ask("stranger", READS[name])
     story.until(lambda: bool(reader._placed))
     change(story, "UserAdd", name="root", hashedPassword="unused")
     change(story, "UserGrantRole", user="root", role="root")
     change(story, "AuthEnable")
-    story.core.loop.call_soon(reader._next)
+    reader._long.pending = False
+    story.core.loop.call_soon(reader._long.later)
     assert story.answered() == [("stranger", USER_EMPTY)]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from jepsen.sim.node import TICK_S
 from kvstore.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError
 from kvstore.node.member import MAX_APPLY_LAG
 from tests.sim.test_requests import Story
@@ -23,6 +24,7 @@ def test_a_member_that_cannot_apply_takes_no_more_proposals(story: Story) -> Non
     story.until(lambda: all(answers))
     raft = slow.member.raft
     story.until(lambda: raft.commit_index - slow.member.applied_index > MAX_APPLY_LAG)
+    story.run(3 * TICK_S)  # a backlog counts once it has lasted
 
     with pytest.raises(EtcdError) as refused:
         story.put(slow, b"refused")

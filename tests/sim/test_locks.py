@@ -6,10 +6,11 @@ client holds it at a time, and nobody waits for a client that wants nothing any 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import pairwise
 from random import Random
+from typing import Any
 
 import pytest
 
@@ -17,9 +18,9 @@ from jepsen.sim.calls import unary
 from jepsen.sim.node import REQUEST_TIMEOUT_S, Node
 from jepsen.sim.rpc import OK, Exchange
 from kvstore.errors import Status
-from kvstore.front.turnstile import TASKS_A_TURN
 from kvstore.pb import election_pb2, lock_pb2
 from kvstore.rpc import places
+from kvstore.scheduling.scheduler import BUDGET_S
 from tests.sim.test_leases import grant, revoke
 from tests.sim.test_requests import Story
 
@@ -201,25 +202,26 @@ def waits(story: Story, *leases: int) -> None:
 
 def test_of_many_locks_taken_at_once_a_turn_of_the_event_loop_takes_a_few(story: Story) -> None:
     """Heartbeats leave in between."""
-    leader, count = story.leader, 10 * TASKS_A_TURN
-    proposed, calls = [0], []
+    leader, count, a_turn = story.leader, 80, 8
+    loop, propose, calls = story.simulation.loop, leader.member.propose, []
+    proposed: Counter[int] = Counter()
+
+    def propose_slowly(*arguments: Any) -> int:
+        leader.outside.processor.slow_step(BUDGET_S / a_turn)
+        proposed[loop.events] += 1
+        return propose(*arguments)
 
     def begin() -> None:
         for number in range(count):
             request = lock_pb2.LockRequest(name=b"%d" % number).SerializeToString()
             call = leader.parts.router.invoke(LOCK, {}, request)
             calls.append(leader.aio.create_task(call))
-        turn()
 
-    def turn() -> None:
-        proposed.append(leader.member.pending)
-        if len(proposed) < 20:
-            leader.aio.call_soon(turn)
-
+    leader.member.propose = propose_slowly  # type: ignore[method-assign, assignment]
     leader.aio.call_soon(begin)
     story.until(lambda: bool(calls) and all(call.done() for call in calls))
-    assert max(proposed) == count
-    assert max(after - before for before, after in pairwise(proposed)) == TASKS_A_TURN
+    assert proposed.total() >= count
+    assert max(proposed.values()) <= a_turn
 
 
 def test_a_call_given_up_at_a_member_that_lags_leaves_the_lock_to_another_call(
