@@ -53,6 +53,8 @@ INVARIANTS: Final[tuple[tuple[str, str], ...]] = (
     ("rules of HTTP/2", r"broke a rule of HTTP/2|ended a connection|reset <"),
     ("bounded buffers", r"wait on a connection"),
     ("a leader that lives stays", r"the living leader"),
+    ("an iteration keeps its budget", r"exceeds its budget"),
+    ("a commit has whole entries", r"commits half an entry"),
 )  # fmt: skip
 """(name, pattern of the simulation's messages). Messages that match none are exceptions in
 members."""

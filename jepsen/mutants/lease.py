@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from jepsen.mutants.registry import Patches, Sim, aimed, mutant
+from kvstore.apply import applier
 from kvstore.apply.applier import Applier
 from kvstore.errors import NOT_PRIMARY_LESSOR, EtcdError
 from kvstore.lease import lessor as lessor_module
@@ -142,17 +143,16 @@ def renewal_leaves_the_checkpoint(patch: Patches) -> None:
 
 @mutant("all keys of a lease go with it", "LSE-12", *KEYS, "liveness")
 def revocation_leaves_a_key(patch: Patches) -> None:
-    @patch.around(Lessor, "revoke")
-    def revoke(original: Any, self: Lessor, lease_id: int) -> Any:
-        return original(self, lease_id)[1:]
+    @patch.around(applier, "delete_keys_in")
+    def delete(original: Any, txn: Any, store: Store, lessor: Lessor, keys: Any) -> Any:
+        return original(txn, store, lessor, [*keys][1:])
 
 
 @mutant("all members delete the keys of a lease", "LSE-12", *KEYS)
 def followers_leave_a_key(patch: Patches) -> None:
-    @patch.around(Lessor, "revoke")
-    def revoke(original: Any, self: Lessor, lease_id: int) -> Any:
-        keys = original(self, lease_id)
-        return keys if self.is_primary else keys[1:]
+    @patch.around(applier, "delete_keys_in")
+    def delete(original: Any, txn: Any, store: Store, lessor: Lessor, keys: Any) -> Any:
+        return original(txn, store, lessor, keys if lessor.is_primary else [*keys][1:])
 
 
 @mutant("attachments survive a restart", "LSE-23", *KEYS)
@@ -232,5 +232,5 @@ def second_revocation_deletes_again(patch: Patches) -> None:
     @patch.around(Applier, "_revoke")
     def revoke(original: Any, self: Applier, lease_id: int) -> Any:
         if self.store.revision % 3 == 0:
-            return self.store.revision, b""
-        return original(self, lease_id)
+            return self.store.revision, []
+        return (yield from original(self, lease_id))

@@ -192,14 +192,14 @@ def restored_index_keeps_old_keys(patch: Patches) -> None:
 @mutant("a key is written at the transaction's revision", "TXN-17", *STATES, *ANSWERS,
         "revisions of a key")  # fmt: skip
 def transaction_commits_after_each_write(patch: Patches) -> None:
-    for name in ("put", "delete"):
+    for name in ("put_many", "delete_many"):
 
         @patch.around(WriteTxn, name)
-        def write(original: Any, self: WriteTxn, *arguments: Any) -> None:
+        def write(original: Any, self: WriteTxn, *arguments: Any) -> Any:
             if self._events:
                 self.commit()
                 WriteTxn.__init__(self, self._store)
-            original(self, *arguments)
+            return original(self, *arguments)
 
 
 @mutant("a range has the values written last", "RNG-01", *ANSWERS)

@@ -7,7 +7,9 @@ from typing import Any
 from jepsen.mutants.registry import Patches, aimed, mutant
 from kvstore.apply.applier import Applier
 from kvstore.apply.lives import Lives, Window
+from kvstore.apply.operations import Pieces
 from kvstore.errors import CONTEXT_DEADLINE_EXCEEDED, NO_SPACE, RAFT_PROPOSAL_DROPPED, EtcdError
+from kvstore.mvcc.steps import Steps
 from kvstore.mvcc.store import Store
 from kvstore.node.header import HeaderEncoder
 from kvstore.node.member import Member
@@ -122,15 +124,13 @@ def quota_refuses_when_applied(patch: Patches) -> None:
 
 @mutant("applying does not depend on who leads", "RFT-11", *STATES, *ANSWERS)
 def leader_applies_otherwise(patch: Patches) -> None:
-    @patch.around(Applier, "lease_revoke")
-    def revoke(original: Any, self: Applier, body: bytes, *rest: Any) -> Any:
-        if self.lessor.is_primary:
-            return original(self, body, *rest)
+    @patch.around(Applier, "lease_revoke_steps")
+    def revoke(original: Any, self: Applier, body: bytes, *rest: Any) -> Steps[Pieces]:
         before = self.store.revision
-        original(self, body, *rest)
-        return before, b""
+        answer: Pieces = yield from original(self, body, *rest)
+        return answer if self.lessor.is_primary else (before, [])
 
-    @patch.around(Applier, "delete_range")
+    @patch.around(Applier, "delete_range_steps")
     def delete(original: Any, self: Applier, body: bytes, *rest: Any) -> Any:
         if self.lessor.is_primary or self.store.revision % 20:
             return original(self, body, *rest)

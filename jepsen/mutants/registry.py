@@ -17,7 +17,7 @@ from typing import Any, Final
 from jepsen.sim.surroundings import Surroundings
 
 TOPICS: Final = ("elections", "log", "members", "reads", "node", "peer", "storage", "mvcc", "txn",
-                 "watch", "lease", "server", "front", "users")  # fmt: skip
+                 "watch", "lease", "server", "front", "users", "scheduling")  # fmt: skip
 """Modules of this package that contain mutants, in the order of the table."""
 
 _ABSENT: Final = object()

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 from jepsen.mutants.registry import Patches, mutant
-from kvstore.apply import applier, operations, txn
+from kvstore.apply import applier, compares, operations, txn
 from kvstore.mvcc.keyvalue import length_delimited
+from kvstore.mvcc.steps import Steps, drain
 from kvstore.mvcc.store import WriteTxn
 from kvstore.pb.rpc_pb2 import Compare
 
@@ -31,19 +33,19 @@ def deletion_answers_without_the_last_prev_kv(patch: Patches) -> None:
     @patch.around(operations, "delete_range_in")
     def delete(
         original: Any, t: WriteTxn, store: Any, lessor: Any, request: Any, *rest: Any
-    ) -> bytes:
-        body = original(t, store, lessor, request, *rest)
-        return bytes(body[:2]) if body and not request.range_end else bytes(body)
+    ) -> Steps[list[bytes]]:
+        pieces: list[bytes] = yield from original(t, store, lessor, request, *rest)
+        return pieces if request.range_end else pieces[:1]
 
 
 @mutant("compares see the state before the transaction", "TXN-04", *ANSWERS)
 def compares_of_missing_keys_pass(patch: Patches) -> None:
-    patch.set(txn, "_missing_holds", lambda compare: True)
+    patch.set(compares, "_missing_holds", lambda compare: True)
 
 
 @mutant("a compare of equal is equal", "TXN-02", *ANSWERS)
 def equal_means_not_less(patch: Patches) -> None:
-    @patch.around(txn, "_passes")
+    @patch.around(compares, "_passes")
     def passes(original: Any, actual: Any, wanted: Any, result: int) -> bool:
         if result == Compare.EQUAL:
             return bool(actual >= wanted)
@@ -57,34 +59,38 @@ def usual_transaction_always_succeeds(patch: Patches) -> None:
 
 @mutant("a failed compare takes the other branch", "TXN-01", *ANSWERS)
 def failed_compare_answers_success(patch: Patches) -> None:
-    @patch.around(txn, "_txn_response")
-    def response(original: Any, succeeded: bool, responses: Any) -> bytes:
-        return bytes(original(True, responses))
+    @patch.around(txn, "_plan")
+    def plan(original: Any, *arguments: Any) -> Steps[Any]:
+        return (yield from original(*arguments))._replace(succeeded=True)
 
 
 @mutant("all compares must hold", "TXN-01", *ANSWERS)
 def one_compare_is_enough(patch: Patches) -> None:
-    @patch.around(txn, "_plan")
-    def plan(original: Any, store: Any, request: Any) -> Any:
-        found = original(store, request)
-        if len(request.compare) < 2:
-            return found
-        held = any(txn._holds(store, compare) for compare in request.compare)
-        if held == found.succeeded:
-            return found
-        only = type(request)(success=request.success)
-        return original(store, only)
+    @patch.around(txn, "all_hold")
+    def hold(original: Any, store: Any, wanted: Any, *rest: Any) -> Steps[bool]:
+        for compare in wanted:
+            if (yield from original(store, [compare], *rest)):
+                return True
+        return not wanted
+
+
+@mutant("a compare over a range holds for all of its keys", "TXN-06", *ANSWERS)
+def range_compare_looks_at_one_key(patch: Patches) -> None:
+    @patch.around(compares, "keys_at")
+    def keys_at(original: Any, *arguments: Any) -> Any:
+        found, cursor = original(*arguments)
+        return found, None if found else cursor
 
 
 @mutant("a transaction sees its own writes", "TXN-08", *ANSWERS)
 def transaction_reads_the_state_before_it(patch: Patches) -> None:
     @patch.around(txn, "_read")
-    def read(original: Any, store: Any, request: Any, room: Any) -> bytes:
-        newest, store.newest = store.newest, store.revision
-        try:
-            return bytes(original(store, request, room))
-        finally:
-            store.newest = newest
+    def read(original: Any, store: Any, request: Any, room: Any) -> Steps[list[bytes]]:
+        store.pause_write()
+        pieces: list[bytes] = drain(original(store, request, room))
+        store.resume_write()
+        yield
+        return pieces
 
 
 @mutant("a transaction that fails leaves no trace", "TXN-14, scenario 21", *ANSWERS, *STATES,
@@ -96,9 +102,11 @@ def failing_transaction_writes_its_first_half(patch: Patches) -> None:
             original(store, lessor, plan)
         except BaseException:
             written = store.begin()
-            for op in plan.ops:
-                if op.WhichOneof("request") == "request_put" and not op.request_put.lease:
-                    operations.put_in(written, store, lessor, op.request_put, True)
+            for tag, op in plan.ops:
+                if tag is txn._PUT and not op.lease:
+                    operations.put_in(written, store, lessor, op, True)
+                elif tag is txn._PUTS and not op[0][2]:
+                    txn._put_all(written, lessor, op[:1])
                 else:
                     break
             written.commit()
@@ -108,21 +116,30 @@ def failing_transaction_writes_its_first_half(patch: Patches) -> None:
 @mutant("a nested transaction compares with the state before the outer one", "TXN-07", *ANSWERS,
         *STATES)  # fmt: skip
 def nested_compares_see_outer_writes(patch: Patches) -> None:
+    plan_of = txn._plan
+
+    @patch.around(txn, "_plan")
+    def plan(original: Any, store: Any, request: Any, work: Any) -> Steps[Any]:
+        found = yield from original(store, request, work)
+        return SimpleNamespace(**found._asdict(), request=request)
+
     @patch.around(txn, "_run")
-    def run(original: Any, t: WriteTxn, store: Any, lessor: Any, plan: Any, room: Any) -> bytes:
-        parts = []
-        for op in plan.ops:
-            inner = op.WhichOneof("request") == "request_txn"
-            nested = [txn._plan(store, op.request_txn)] if inner else []
-            parts.append(original(t, store, lessor, plan._replace(ops=[op], nested=nested), room))
-        return b"".join(parts)  # joining encoded messages merges them
+    def run(
+        original: Any, t: WriteTxn, store: Any, lessor: Any, plan: Any, room: Any, work: Any
+    ) -> Any:
+        if t.changed:  # only a nested one begins after a write
+            before, store.revision = store.revision, store.newest
+            plan = drain(plan_of(store, plan.request, work))
+            store.revision = before
+        return original(t, store, lessor, plan, room, work)
 
 
 @mutant("a deletion of many keys is one revision", "DEL-03", *ANSWERS, *STATES)
 def range_deletion_takes_several_revisions(patch: Patches) -> None:
-    @patch.around(WriteTxn, "delete")
-    def delete(original: Any, self: WriteTxn, key: bytes) -> None:
-        if self._events:
-            self.commit()
-            WriteTxn.__init__(self, self._store)
-        original(self, key)
+    @patch.around(WriteTxn, "delete_many")
+    def delete(original: Any, self: WriteTxn, keys: Any) -> None:
+        for key in keys:
+            if self._events:
+                self.commit()
+                WriteTxn.__init__(self, self._store)
+            original(self, [key])
