@@ -93,6 +93,8 @@ def txn_steps(store: Store, lessor: Lessor, request: TxnRequest, answered: bool)
     plan = yield from _plan(store, request, work)
     _check(store, lessor, plan)
     store.txns += 1
+    if not answered and all(tag is _RANGE for tag, _ in plan.ops):
+        return store.revision, []
     txn, room = store.begin(), room_for(answered)
     pieces = yield from _run(txn, store, lessor, plan, room, work)
     return finish(txn, room, answered), pieces

@@ -6,6 +6,7 @@ The decision is made once for each distinct header section (`http2.head.Heads`),
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Coroutine
 from dataclasses import dataclass
@@ -208,7 +209,9 @@ class Site:
 
     async def _serve_call(self, plan: Plan, call: RpcStream, timeout: bytes) -> None:
         assert self._router is not None
-        call.end(await self._router.run(plan, call, timeout))
+        # A cancelled task keeps the exception, whose frames keep the task: garbage for each call.
+        with contextlib.suppress(asyncio.CancelledError):
+            call.end(await self._router.run(plan, call, timeout))
 
     async def serve_http(self, exchange: Exchange) -> None:
         """Serve a request that is not gRPC. Answers a failure of the application with 500."""

@@ -31,6 +31,7 @@ class AsyncStream:
     def _changed(self) -> None:
         stream = self.stream
         if stream.gone:
+            stream.on_change = nothing  # a cycle would be left to the garbage collector
             if self.task is not None:
                 self.task.cancel()
             return

@@ -10,9 +10,13 @@ import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 
 from kvstore.scheduling.scheduler import Scheduler, Work
+
+LAZY_S: Final = 0.01
+"""Longest wait of the answer to a PING for other output. Go's gRPC sends a PING for each response
+that it gets, so answering at once would double the writes of both sides."""
 
 log = logging.getLogger(__name__)
 
@@ -41,6 +45,7 @@ class Turn:
         self.scheduler = scheduler or Scheduler()
         self._loop = loop
         self._touched: list[Wire] = []
+        self._lazy: dict[Wire, None] = {}
         self._gathering = False
 
     def touch(self, wire: Wire) -> None:
@@ -48,6 +53,17 @@ class Turn:
         if not self._touched and not self._gathering:
             self._loop.call_soon(self.flush)
         self._touched.append(wire)
+
+    def touch_lazily(self, wire: Wire) -> None:
+        """Flush a connection within `LAZY_S`."""
+        if not self._lazy:
+            self._loop.call_later(LAZY_S, self._touch_lazy)
+        self._lazy[wire] = None
+
+    def _touch_lazy(self) -> None:
+        lazy, self._lazy = self._lazy, {}
+        for wire in lazy:
+            self.touch(wire)
 
     def run(self, work: Callable[[], object]) -> None:
         """Do something that may answer many clients, and send all answers at its end."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvstore.errors import CONTEXT_DEADLINE_EXCEEDED
@@ -136,6 +137,7 @@ class Http2Wire(asyncio.Protocol):
         transport.set_write_buffer_limits(BUFFER_BYTES)
         self.connection.peer = peer_of(transport.get_extra_info("peername"))
         self.connection.on_output = self._touch
+        self.connection.on_lazy_output = partial(self._turn.touch_lazily, self)
         self._secure = transport.get_extra_info("ssl_object") is not None
         self.connection.common_name = self._site.common_name(transport)
         if self._secure:

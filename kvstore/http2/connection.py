@@ -338,6 +338,9 @@ class Connection(Sender):
                         self._skip(stream)
                     self._highest = stream
                     room -= 1
+                    if section[0].streamed:
+                        self._begin(stream, section, ended=False)
+                        continue
                     # The body comes next, nearly always.
                     if end + HEAD_BYTES <= size:
                         word, flags, number = read_head(data, end)
@@ -540,8 +543,6 @@ class Connection(Sender):
             return
         self._begin(stream, section, ended=ended)
         head = section[0]
-        if head.streamed:
-            return
         if decoder.changes != before:
             decoder.remember(block, head)
             return
@@ -660,7 +661,7 @@ class Connection(Sender):
             raise ConnectionFailure(Error.FRAME_SIZE_ERROR, "PING of a wrong size")
         if not flags & ACK:
             self.calm.pinged(self._now, active=not self.idle)
-            self.emit(frames.frame(PING, ACK, 0, payload))
+            self.emit_lazily(frames.frame(PING, ACK, 0, payload))
         elif self.drain_pending and payload == _DRAIN_PING:
             self.drain()
 

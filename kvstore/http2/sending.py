@@ -51,6 +51,7 @@ class Sender:
     Attributes:
         out: frames that are to be sent, in order.
         on_output: called when `out` gets its first frame.
+        on_lazy_output: called instead for a frame of `emit_lazily`; None: no frame waits.
         paused: whether the socket takes no more for now; set it with `pause` and `resume`.
         window: bytes of bodies that the client takes on all streams.
         stream_window: the same for each new stream.
@@ -62,9 +63,11 @@ class Sender:
 
     __slots__ = (
         "_grown",
+        "_lazy",
         "_lead",
         "_ready",
         "_sent",
+        "on_lazy_output",
         "on_output",
         "out",
         "paused",
@@ -78,6 +81,8 @@ class Sender:
     def __init__(self) -> None:
         self.out: list[bytes | memoryview] = []
         self.on_output: Callable[[], None] = nothing
+        self.on_lazy_output: Callable[[], None] | None = None
+        self._lazy: list[bytes] = []
         self.paused = False
         self.window = self.stream_window = INITIAL_WINDOW
         self.waiting_bytes = self.waiting_answers = 0
@@ -97,6 +102,15 @@ class Sender:
             self.on_output()
         self.out += parts
 
+    def emit_lazily(self, frame: bytes) -> None:
+        """Send a frame that may wait a moment for others, to save a write of its own."""
+        if self.out or self.on_lazy_output is None:
+            self.emit(frame)
+            return
+        if not self._lazy:
+            self.on_lazy_output()
+        self._lazy.append(frame)
+
     def section(self, number: int, block: bytes, *, last: bool) -> None:
         """Send a header section; `last` ends the answer with it."""
         if self._lead:
@@ -113,6 +127,8 @@ class Sender:
     def take(self) -> bytes:
         """Return everything that is to be sent now. If `unfinished` is set then, call this again in
         the next turn."""
+        if self._lazy:
+            self.out[:0], self._lazy = self._lazy, []
         data = b"".join(self.out)
         self.out.clear()
         if self._sent:

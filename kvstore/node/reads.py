@@ -14,6 +14,9 @@ from operator import itemgetter
 from kvstore.errors import TIMEOUT, Status
 from raft import Raft, ReadIndexDropped
 
+STEP_READS = 64
+"""Reads in one step. Without time, those that cost much only join the `Reader`'s queue. They must
+get there soon, because only there do clients take turns."""
 RETRY_S = 0.5
 """Time after which a round without an answer is sent again (RFT-03)."""
 
@@ -106,14 +109,14 @@ class ReadQueue:
         return bool(self._free)
 
     def serve(self, has_time: Callable[[], bool] = lambda: True) -> bool:
-        """Serve the reads that need not wait any longer: one, and more while there is time.
+        """Serve the reads that need not wait any longer, step by step while there is time.
 
         Returns whether some are left.
         """
         free = self._free
         while free:
             free.popleft()[0](None)
-            if not has_time():
+            if not len(free) % STEP_READS and not has_time():
                 break
         return bool(free)
 

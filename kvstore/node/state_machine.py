@@ -24,7 +24,7 @@ from kvstore.apply.lives import NO_LIFE
 from kvstore.apply.operations import Pieces
 from kvstore.errors import NO_SPACE, OUTCOME_UNKNOWN, UNREADABLE_ENTRY, EtcdError
 from kvstore.mvcc.keyvalue import plain_put
-from kvstore.mvcc.steps import Steps, drain, join_steps
+from kvstore.mvcc.steps import SLICE_BYTES, Steps, drain, join_steps
 from kvstore.node import as_user
 from kvstore.node.apply_times import ApplyTimes
 from kvstore.node.conf_changes import ChangeQueue, read
@@ -309,12 +309,15 @@ class StateMachine:
             full = near and self.quota.exceeded_by_entry(kind, data)
             outcome = self.handlers[kind](data[HEADER_SIZE:], done is not None)
             if isinstance(outcome, tuple):
-                answer = self.header.encode(outcome[0], self.applied_term) + outcome[1]
+                revision, pieces = outcome[0], [outcome[1]]
             else:
                 revision, pieces = yield from self._in_steps(outcome, done)
-                answer = b""
-                if done is not None:
-                    pieces.insert(0, self.header.encode(revision, self.applied_term))
+            answer = b""
+            if done is not None:
+                pieces.insert(0, self.header.encode(revision, self.applied_term))
+                if sum(map(len, pieces)) <= SLICE_BYTES:
+                    answer = b"".join(pieces)
+                else:
                     answer = yield from self._in_steps(join_steps(pieces), done)
         except EtcdError as error:
             if applier.store.newest != applier.store.revision:

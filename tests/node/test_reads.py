@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvstore.errors import TIMEOUT, Status
 from kvstore.node.member import Limits
-from kvstore.node.reads import ReadQueue
+from kvstore.node.reads import STEP_READS, ReadQueue
 from kvstore.node.request import Kind
 from kvstore.pb.rpc_pb2 import PutRequest
 from kvstore.storage.backend.memory import MemoryBackend
@@ -26,19 +26,19 @@ def test_an_index_that_is_never_reached_fails_its_own_reads_only() -> None:
     assert answers["lost"] == TIMEOUT
 
 
-def test_a_member_without_time_serves_one_read_in_each_iteration() -> None:
+def test_a_member_without_time_serves_one_step_of_reads_in_each_iteration() -> None:
     """Its heartbeats leave in between, and events meanwhile do not serve more."""
     single = Single(MemoryBackend(), Limits(), late=True)
     answers: list[Status | None] = []
-    for _ in range(5):
+    for _ in range(3 * STEP_READS):
         single.member.read_index(answers.append)
     seen = []
     while single._due:
         single._due.pop(0)()
         single.member.tick(0.0)
         seen.append(len(answers))
-    assert seen == [0, 1, 2, 3, 4, 5]
-    assert answers == [None] * 5
+    assert seen == [steps * STEP_READS for steps in range(4)]
+    assert answers == [None] * 3 * STEP_READS
 
 
 def test_slow_entries_are_applied_in_several_turns_and_a_read_waits_for_all() -> None:
