@@ -153,7 +153,7 @@ def batch_applied_twice_after_an_error(patch: Patches) -> None:
     @patch.around(Applier, "put")
     def put(original: Any, self: Applier, body: bytes, *rest: Any) -> Any:
         answer = original(self, body, *rest)
-        if self.store.backend.pending_ops % 64 == 63:
+        if self.store.backend.pending_ops % 16 == 15:
             answer = original(self, body, *rest)
         return answer
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
 
-from jepsen.mutants.registry import Patches, mutant
+from jepsen.mutants.registry import Patches, Sim, mutant
 from kvstore.apply import applier, compares, operations, txn
+from kvstore.errors import EtcdError
 from kvstore.mvcc.keyvalue import length_delimited
 from kvstore.mvcc.steps import Steps, drain
 from kvstore.mvcc.store import WriteTxn
@@ -114,7 +116,7 @@ def failing_transaction_writes_its_first_half(patch: Patches) -> None:
 
 
 @mutant("a nested transaction compares with the state before the outer one", "TXN-07", *ANSWERS,
-        *STATES)  # fmt: skip
+        *STATES, hunt=Sim(members=1, transactors=2, watchers=0))  # fmt: skip
 def nested_compares_see_outer_writes(patch: Patches) -> None:
     plan_of = txn._plan
 
@@ -129,8 +131,11 @@ def nested_compares_see_outer_writes(patch: Patches) -> None:
     ) -> Any:
         if t.changed:  # only a nested one begins after a write
             before, store.revision = store.revision, store.newest
-            plan = drain(plan_of(store, plan.request, work))
+            again = drain(plan_of(store, plan.request, work))
             store.revision = before
+            with suppress(EtcdError):  # it is too late to refuse the other branch
+                txn._check(store, lessor, again)
+                plan = again
         return original(t, store, lessor, plan, room, work)
 
 

@@ -65,7 +65,7 @@ class Filling(Simulation):
         else:
             return
         try:
-            node.member.propose(Kind.ALARM, request.SerializeToString(), _ignore)
+            node.propose(Kind.ALARM, request.SerializeToString(), _ignore)
         except EtcdError:
             return
 
