@@ -13,6 +13,7 @@ from pathlib import Path
 import grpc
 import pytest
 
+from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import PROGRAM, free_ports, wait_until
 from tests.e2e.client import put_op
 from tests.e2e.cluster import Cluster, reference_under_test
@@ -71,6 +72,19 @@ def test_requests_are_limited_in_bytes_and_transactions_in_operations(tmp_path: 
             grpc.StatusCode.INVALID_ARGUMENT,
             "too many operations in txn request",
             lambda: client.txn(success=ops),
+        )
+
+
+def test_the_keys_that_a_transaction_looks_at_are_limited(tmp_path: Path) -> None:
+    compare = rpc_pb2.Compare(key=b"k", range_end=b"l", target="VERSION", version=1)
+    with single(tmp_path, "--max-txn-keys=20") as cluster:
+        client = cluster.client(0)
+        client.txn(success=[put_op(b"k%d" % i, b"") for i in range(10)])
+        assert client.txn(compare=[compare] * 2, success=[put_op(b"a", b"")]).succeeded
+        refused(
+            grpc.StatusCode.INVALID_ARGUMENT,
+            "--max-txn-keys",
+            lambda: client.txn(compare=[compare] * 3, success=[put_op(b"a", b"")]),
         )
 
 

@@ -82,8 +82,11 @@ def test_a_frozen_member_answers_no_ping_and_greets_no_client(cluster):
         assert next(stream).created
         with cluster.paused(0):
             assert stream.code() is grpc.StatusCode.UNAVAILABLE
-            with pytest.raises(grpc.FutureTimeoutError):
-                grpc.channel_ready_future(channel).result(0.5)
+            with (
+                grpc.insecure_channel(cluster.endpoints[0], options) as new,
+                pytest.raises(grpc.FutureTimeoutError),
+            ):
+                grpc.channel_ready_future(new).result(0.5)
 
 
 def test_a_dead_member_refuses_connections_unless_it_is_cut_off(cluster):

@@ -41,7 +41,7 @@ def write_changes(
 def _write_table(
     txn: lmdb.Transaction[bytes],
     table: Table,
-    changes: dict[bytes, bytes | None],
+    changes: Mapping[bytes, bytes | None],
     total: int | None,
 ) -> int:
     """Write changes to one table. `total` is the sum of its CRCs before; return the new sum.

@@ -12,12 +12,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from heapq import merge as merge_sorted
-from itertools import islice
 from typing import TYPE_CHECKING, Final, Protocol
 
 from sortedcontainers import SortedList
 
 from kvstore.formats import DATABASE
+from kvstore.storage.backend.changes import PART_KEYS, ManyChanges, in_order
 
 if TYPE_CHECKING:
     from os import PathLike
@@ -36,7 +36,8 @@ MAX_KEY_BYTES = 511
 """Maximum length of a table's key: LMDB's limit. User keys are never table keys and may be
 longer."""
 
-Writes = dict[str, dict[bytes, bytes | None]]
+Changes = dict[bytes, bytes | None] | ManyChanges
+Writes = dict[str, Changes]
 """Changes by table and key; None deletes."""
 
 
@@ -234,7 +235,13 @@ class WriteBuffer:
         sizes = list(map(len, keys))
         if 0 in sizes or max(sizes, default=0) > MAX_KEY_BYTES:
             raise ValueError(f"a key in table {table} is empty or above {MAX_KEY_BYTES} bytes")
-        self.pending[table].update(zip(keys, values, strict=True))
+        changes = self.pending[table]
+        if isinstance(changes, dict) and len(changes) >= PART_KEYS:
+            changes = self.pending[table] = ManyChanges(changes, self._keys[table])
+        if isinstance(changes, dict):
+            changes.update(zip(keys, values, strict=True))
+        else:
+            changes.put_many(keys, values)
         self.ops += len(keys)
         self.bytes += sum(sizes) + sum(map(len, values))
 
@@ -267,11 +274,10 @@ class WriteBuffer:
     ) -> list[tuple[bytes, bytes | None]]:
         """Return the changes to keys in [start, end), ascending, up to the `limit`-th value."""
         pending = self.pending[table]
-        keys = _in_order(pending, self._keys[table]).irange(start, end, (True, False))
+        keys = _ascending(pending, self._keys[table], start, end)
         frozen = self.frozen[table] if self.frozen is not None else {}
         if frozen:
-            others = _in_order(frozen, self._frozen_keys[table])
-            keys = merge_sorted(keys, others.irange(start, end, (True, False)))
+            keys = merge_sorted(keys, _ascending(frozen, self._frozen_keys[table], start, end))
         changes: dict[bytes, bytes | None] = {}
         for key in keys:
             if key in changes:
@@ -288,11 +294,13 @@ def _no_keys() -> dict[str, SortedList[bytes]]:
     return {table: SortedList() for table in TABLES}
 
 
-def _in_order(changes: dict[bytes, bytes | None], known: SortedList[bytes]) -> SortedList[bytes]:
-    """Return the keys of `changes` in order. `known` has those of the last call; none leave."""
-    if len(known) < len(changes):
-        known.update(islice(reversed(changes), len(changes) - len(known)))
-    return known
+def _ascending(
+    changes: Changes, known: SortedList[bytes], start: bytes, end: bytes | None
+) -> Iterator[bytes]:
+    if isinstance(changes, ManyChanges):
+        return changes.ascending(start, end)
+    keys: Iterator[bytes] = in_order(changes, known).irange(start, end, (True, False))
+    return keys
 
 
 def merge(
