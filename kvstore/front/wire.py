@@ -26,8 +26,9 @@ GREETING_S: Final = 10.0
 WAITING_REQUESTS: Final = 100_000
 """Requests that may wait while a connection is backed up. Its window bounds their bytes."""
 
-BUFFER_BYTES: Final = 1 << 20
-"""Bytes that may wait in the socket's buffer in this process."""
+BUFFER_BYTES: Final = 1 << 17
+"""Bytes that may wait for the socket in this process, and again in the kernel. A watch event has to
+queue behind them, while it can pass the rest of a long answer."""
 
 GOODBYE_S: Final = 2.0
 """Time for a client to close a connection that has ended, seconds."""

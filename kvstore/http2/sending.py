@@ -37,7 +37,7 @@ STREAM_WINDOW: Final = 1 << 20
 CONNECTION_WINDOW: Final = 16 << 20
 """Bytes of requests that a client may send before the server has read them."""
 
-TURN_BYTES: Final = 1 << 20
+TURN_BYTES: Final = 1 << 18
 """Most bytes of waiting answers that one turn hands to the socket."""
 
 

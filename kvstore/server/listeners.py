@@ -23,6 +23,7 @@ from kvstore.front.listener import Listener
 from kvstore.front.router import GrpcRouter
 from kvstore.front.site import Limits, Site
 from kvstore.front.turn import Turn
+from kvstore.front.wire import BUFFER_BYTES
 from kvstore.gateway.app import JSON_PER_BYTE, Gateway
 from kvstore.gateway.routes import ALIAS, PREFIX
 from kvstore.membership.urls import is_tls, is_unix, split_host_port
@@ -32,6 +33,7 @@ from kvstore.server.health import HealthChecks
 from kvstore.server.metrics import ServerMetrics
 from kvstore.server.welcome import welcome_page, welcome_routes
 from kvstore.sockets import close_unix, listen_tcp, listen_unix, unix_path
+from kvstore.system.tcp import limit_unsent
 from kvstore.tls.contexts import ServerTls, with_own_certificate
 from kvstore.tls.settings import TlsSettings
 from kvstore.version import versions
@@ -211,4 +213,6 @@ def _warn_of_plain(urls: tuple[str, ...], config: Config) -> None:
 def _bind(url: str, config: Config) -> socket.socket:
     if is_unix(url):
         return listen_unix(unix_path(url))
-    return listen_tcp(*split_host_port(url), config.client_sockets)
+    bound = listen_tcp(*split_host_port(url), config.client_sockets)
+    limit_unsent(bound, BUFFER_BYTES)  # its connections inherit this
+    return bound

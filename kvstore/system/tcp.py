@@ -30,6 +30,11 @@ def set_user_timeout(sock: socket.socket, seconds: float) -> None:
         _set(sock, socket.IPPROTO_TCP, "TCP_USER_TIMEOUT", milliseconds)
 
 
+def limit_unsent(sock: socket.socket, size: int) -> None:
+    """Let only about `size` bytes wait in the kernel that it has not begun to send."""
+    _set(sock, socket.IPPROTO_TCP, "TCP_NOTSENT_LOWAT", size)
+
+
 def reset_on_close(sock: socket.socket) -> None:
     """Make closing the socket send RST instead of FIN."""
     _set(sock, socket.SOL_SOCKET, "SO_LINGER", struct.pack("ii", 1, 0))
