@@ -6,9 +6,6 @@ the leader after each read began. Rounds are numbered, and every heartbeat carri
 number. An answer confirms all rounds up to its number, so the next heartbeat makes up for a lost
 one.
 
-A `thrifty` leader sends a round only to the quorum that was first to answer the last one. That
-halves the messages of a read. If the answers are late, its owner calls `Raft.ask_all`.
-
 A follower numbers its forwarded batches itself. The upper half of the number is drawn at random
 when the member starts. A duplicate answer, or one delayed past a restart, therefore matches no
 waiting read.
@@ -41,17 +38,13 @@ Request = tuple[int, int]
 class ReadOnly:
     """The reads on a leader. Rounds count from 1 in each term; 0 means none."""
 
-    __slots__ = ("_count", "_rounds", "acks", "last_round", "pending", "quickest", "unasked")
+    __slots__ = ("_count", "_rounds", "acks", "last_round", "pending")
 
     def __init__(self) -> None:
         self.pending: list[Request] = []
         self.last_round = 0
         self.acks: dict[int, int] = {}
         """The last round that each member answered."""
-        self.quickest: list[int] = []
-        """The members whose answers confirmed the last round."""
-        self.unasked: list[int] = []
-        """The voters that were not sent the last round, as long as it is not confirmed."""
         self._rounds: deque[tuple[int, int, list[Request]]] = deque()
         self._count = 0
 
@@ -60,7 +53,6 @@ class ReadOnly:
         self.pending = []
         self.last_round = self._count = 0
         self.acks.clear()
-        self.quickest, self.unasked = [], []
         self._rounds.clear()
 
     def add(self, member: int, context: int) -> bool:
@@ -94,10 +86,6 @@ class ReadOnly:
             _, index, requests = self._rounds.popleft()
             self._count -= len(requests)
             confirmed.append((index, requests))
-        if confirmed:
-            self.quickest = [member for member, last in self.acks.items() if last >= number]
-            if not self._rounds:
-                self.unasked = []
         return confirmed
 
 

@@ -192,24 +192,11 @@ def report_snapshot(r: Raft, peer: int, *, ok: bool) -> None:
 
 def start_read_round(r: Raft) -> None:
     """Send heartbeats for all waiting reads, at the current commit index (thesis 6.4)."""
-    reads = r.read_only
-    reads.start_round(r.id, r.log.commit_index)
-    few = r.thrifty and r.tracker.quorum_value(dict.fromkeys(reads.quickest, 1))
-    reads.unasked = []
+    r.read_only.start_round(r.id, r.log.commit_index)
     for voter in r.tracker.voters():
-        if few and voter not in reads.quickest:
-            reads.unasked.append(voter)
-        elif voter != r.id:
+        if voter != r.id:
             _send_heartbeat(r, voter, r.tracker.progress[voter])
     read_only.confirm_reads(r)
-
-
-def ask_all(r: Raft) -> None:
-    """Send an unconfirmed round to the voters that a `thrifty` leader has left out."""
-    unasked, r.read_only.unasked = r.read_only.unasked, []
-    for voter in unasked:
-        if voter != r.id and (pr := r.tracker.progress.get(voter)) is not None:
-            _send_heartbeat(r, voter, pr)
 
 
 # -- follower ------------------------------------------------------------------------------------
