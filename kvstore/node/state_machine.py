@@ -5,8 +5,8 @@ and stays atomic all the same. Between them, the applied index and the store's r
 those before the entry, so readers and watchers see none of it. What needs more than that, such as a
 commit of the backend, waits in `between_entries`. A crash therefore finds all of the entry or none.
 
-The events of a batch of entries are queued for the watchers before the next batch begins. Many
-watchers thus slow writes down, but no backlog of events can grow.
+Events are queued for the watchers between two batches of entries. Many watchers thus slow writes
+down, but no backlog of events can grow.
 """
 
 from __future__ import annotations
@@ -82,7 +82,8 @@ class StateMachine:
         unfinished: whether an entry is half applied.
         skipped: number of entries not applied, because they were copies or from an ended life.
         removals: member id -> index of the entry that removed it, since the last snapshot.
-        publish: queues the events that the store has announced for the watchers.
+        publish: queues the events that the store has announced for the watchers. It is called
+            after each batch, and in a step that finds no entry.
         on_applied: called after each batch, and after a snapshot.
     """
 
@@ -172,9 +173,7 @@ class StateMachine:
         if self._batch is None:
             if self.raft.log.snapshot_pending:  # it includes them, and Raft has its configuration
                 self._waiting.clear()
-            if not self._waiting:
-                return False
-            self._batch = self._apply_batch()
+            self._batch = self._apply_batch() if self._waiting else self._publish()
         self.applier.now = now
         for _ in self._batch:
             return True

@@ -49,6 +49,7 @@ from kvstore.server.outside import Outside
 from kvstore.server.services import register_services
 from kvstore.server.snapshots import MemberSnapshots, restore_leases
 from kvstore.watch.hub import WatchHub
+from kvstore.watch.pace import Pacer
 from kvstore.watch.stream import QUEUE_RESPONSES
 from raft import Config as RaftConfig
 from raft import Message, Raft, SnapshotMeta
@@ -209,7 +210,8 @@ class Parts:
         """Subscribe the parts to each other's events."""
         hub, member = self.hub, self.member
         self.store.on_events = lambda first, changes: hub.note(first, changes, member.applied_term)
-        member.machine.publish = hub.fan_out
+        pacer = Pacer(hub, self.loop.time, self.driver.later, member.publish_soon)
+        member.machine.publish = pacer.fan_out
         hub.on_behind = Wakeup(self.scheduler, Work.WATCHES, hub.catch_up).later
         member.machine.on_applied = self._applied
         self.applier.on_compacted = self.compaction_due.set
