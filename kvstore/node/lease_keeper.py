@@ -103,7 +103,7 @@ class LeaseKeeper:
 
         def confirmed(error: Status | None) -> None:
             if error is not None or not lessor.is_primary:
-                done(error or NO_LEADER)
+                done(error or self._renew_unpromoted(lease_ids))
                 return
             now = self._now()
             ttls = [lessor.renew(lease_id, now, now - arrived) for lease_id in lease_ids]
@@ -117,14 +117,35 @@ class LeaseKeeper:
 
         self._member.confirm_leadership(confirmed)
 
+    def _renew_unpromoted(self, lease_ids: Sequence[int]) -> list[int] | Status:
+        """Answer renewals on a new leader that still applies the entries of earlier terms.
+
+        Those may take seconds, and clients give up after one TTL. The promotion restarts every TTL
+        anyway, unless a checkpoint shortens it or one of those entries ends the lease.
+        """
+        lessor, raft = self._lessor, self._member.raft
+        if not self._member.is_leader or raft.commit_index < raft.term_start:
+            return NO_LEADER
+        undecided = self._changing().union(*map(_decided_by_leader, self._unapplied()))
+        return [
+            lessor.ttl(i)
+            if lessor.exists(i) and i not in undecided and not lessor.is_checkpointed(i)
+            else RENEW_EXPIRED
+            for i in lease_ids
+        ]
+
     def _changing(self) -> set[int]:
         """Return the leases that committed, unapplied entries grant or revoke. A faster member may
         have acknowledged those entries already (LSE-10)."""
+        return set(map(_lease_of, self._unapplied())) - {0}
+
+    def _unapplied(self) -> list[bytes]:
+        """Return the requests that are committed and not applied."""
         first, log = self._member.applied_index + 1, self._member.raft.log
         if first > log.commit_index:
-            return set()
+            return []
         entries = log.slice(first, log.commit_index + 1, sys.maxsize)
-        return {_lease_of(data) for _, kind, data in entries if kind == NORMAL and data} - {0}
+        return [data for _, kind, data in entries if kind == NORMAL and data]
 
     def _take_back(self, lease_ids: Sequence[int]) -> None:
         """Replicate an entry that restores the full TTL of leases. If that fails, the next renewal
@@ -142,6 +163,16 @@ class LeaseKeeper:
         with suppress(EtcdError):
             self._member.propose(Kind.LEASE_CHECKPOINT, body, applied)
             self._taking_back.update(lease_ids)
+
+
+def _decided_by_leader(data: bytes) -> list[int]:
+    """Return the leases that an entry expires or checkpoints."""
+    with suppress(EtcdError):  # applying skips an unreadable entry
+        if data[0] == Kind.LEASE_EXPIRE:
+            return [read(wire.decode_expiry, data[HEADER_SIZE:])[0]]
+        if data[0] == Kind.LEASE_CHECKPOINT:
+            return [lease for lease, _, _ in read(wire.decode_checkpoints, data[HEADER_SIZE:])]
+    return []
 
 
 def _lease_of(data: bytes) -> int:

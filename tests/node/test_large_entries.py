@@ -9,9 +9,12 @@ import pytest
 from kvstore.apply.kv import range_body, read_only_txn_body
 from kvstore.errors import OUTCOME_UNKNOWN, REQUEST_TOO_MANY_REQUESTS, EtcdError
 from kvstore.front.messages import unframed
+from kvstore.lease import wire
+from kvstore.lease.lessor import RENEW_EXPIRED
 from kvstore.mvcc.creation import created, first_created_steps, modified
 from kvstore.mvcc.steps import drain
 from kvstore.mvcc.store import Store
+from kvstore.node.lease_keeper import LeaseKeeper
 from kvstore.node.member import MAX_APPLY_LAG, Limits
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2 as pb
@@ -212,3 +215,33 @@ def test_a_large_batch_refuses_no_write_but_a_backlog_that_stays_does():
     with pytest.raises(EtcdError) as refused:
         member.propose(Kind.PUT, body, lambda result: None)
     assert refused.value.status is REQUEST_TOO_MANY_REQUESTS
+
+
+def test_a_new_leader_renews_while_it_applies_what_its_predecessor_has_left():
+    """Only leases that those entries end or shorten have to wait for them."""
+    story = Story()
+    member, lessor = story.member, story.single.applier.lessor
+    kept, expired, shortened, revoked, unknown = leases = [11, 12, 13, 14, 15]
+    for lease in leases[:-1]:
+        request = pb.LeaseGrantRequest(ID=lease, TTL=9)
+        story.single.propose(Kind.LEASE_GRANT, request.SerializeToString())
+    story.half_written("delete")
+    for kind, body in (
+        (Kind.LEASE_EXPIRE, wire.encode_expiry(expired, lessor.grant_of(expired))),
+        (
+            Kind.LEASE_CHECKPOINT,
+            wire.encode_checkpoints([(shortened, lessor.grant_of(shortened), 1)]),
+        ),
+        (Kind.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=revoked).SerializeToString()),
+    ):
+        member.propose_as_leader(kind, body)
+    lessor.demote()  # as a new leader's is, until it has applied its own first entry
+    while member.raft.commit_index < member.raft.last_index:
+        story.single._due.pop(0)()
+    answers = []
+    LeaseKeeper(member, lambda: 0.0).renew(
+        [kept, expired, shortened, revoked, unknown], answers.append
+    )
+    member.pump()
+    assert story.machine.unfinished
+    assert answers == [[9, *[RENEW_EXPIRED] * 4]]
