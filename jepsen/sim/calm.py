@@ -86,6 +86,9 @@ class Calm:
                 self._burster.put_in_calm(node)
         if self._loop.run_until(self._loop.now + ANSWERED_S * self._slower, lambda: not unanswered):
             return True
+        removed = {node.name for node in self._checks.nodes if node.gone}
+        if all(error.partition(":")[0] in removed for error in unanswered.values()):
+            return False  # a removal that was under way has ended the members that were asked
         if any(NO_SPACE.message in error for error in unanswered.values()):
             return True  # the burst itself has filled the quota
         if any(USER_EMPTY.message in error for error in unanswered.values()):
