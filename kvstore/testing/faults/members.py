@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import signal
 import socket
+import time
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -22,8 +23,8 @@ if TYPE_CHECKING:
     from kvstore.testing.cluster import Cluster
 
 _PROBE_S: Final = 0.25
-_PROBES: Final = 3
-"""A process may still answer once while a signal is on its way."""
+_SIGNAL_S: Final = 2.0
+"""Time for a signal to take effect. Until the thread that gets it runs, the others still answer."""
 
 
 def kill(self: Cluster, *numbers: Target) -> Injection:
@@ -130,7 +131,8 @@ def require_silence(cluster: Cluster, number: int, after: str) -> None:
     if (member.program or cluster.program) == PROGRAM:
         return
     call = Rpcs(cluster.channel(number))["Maintenance/Status"]
-    for _ in range(_PROBES):
+    deadline = time.monotonic() + _SIGNAL_S
+    while time.monotonic() < deadline:
         try:
             call(rpc_pb2.StatusRequest(), timeout=_PROBE_S if member.running else probes.ASK_S)
         except grpc.RpcError as error:
