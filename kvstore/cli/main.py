@@ -26,6 +26,9 @@ ETCDCTL_COMMANDS: Final = frozenset(
 
 KEY_COMMANDS: Final = frozenset({"put", "get", "del", "watch"})
 
+CLIENT_COMMANDS: Final = KEY_COMMANDS | {"status", "ui"}
+"""Commands whose flags may come first: etcdctl's documentation writes ``--endpoints=... get``."""
+
 _USAGE = """Usage:
 
   kvstore server [flags]     run one member; the flags are etcd's
@@ -33,6 +36,8 @@ _USAGE = """Usage:
   kvstore fault NAME ...     inject a fault into that cluster, to test your own program
   kvstore put | get | del | watch ...
                              read and write keys; flags and output are etcdctl's
+  kvstore status [options]   say whether the cluster is healthy, and what helps if not
+  kvstore ui [options]       serve a dashboard for any etcd cluster
   kvstore certs [options]    make the certificates of a cluster, and show the flags that use them
   kvstore snapshot ...       save, check or restore a snapshot; files and flags are etcd's
   kvstore defrag --data-dir DIR
@@ -59,8 +64,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     as_etcd = arguments is None and os.path.basename(sys.argv[0]) == "etcd"
     if as_etcd or (words and _is_server_flag(words[0])):
         words.insert(0, "server")  # launchers made for etcd take a program and no subcommand
-    if words and words[0].startswith("--") and (named := KEY_COMMANDS.intersection(words)):
-        # etcdctl's documentation writes ``--endpoints=... get KEY``.
+    if words and words[0].startswith("--") and (named := CLIENT_COMMANDS.intersection(words)):
         words.insert(0, words.pop(min(map(words.index, named))))
     command, rest = (words[0], words[1:]) if words else ("", [])
     if command == "server":
@@ -91,6 +95,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from kvstore.cli import keys
 
         return keys.main(words)
+    if command == "status":
+        from kvstore.cli import status
+
+        return status.main(rest)
+    if command == "ui":
+        from kvstore.cli import ui
+
+        return ui.main(rest)
     if command == "chaos":
         # Run as a separate program: the server must not depend on the code that breaks it.
         # -P: modules in the working directory must not hide ours.

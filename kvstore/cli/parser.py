@@ -1,0 +1,84 @@
+"""An argument parser whose errors suggest the flag, subcommand or choice that was meant.
+
+It accepts and refuses exactly what argparse does. The suggestions come from the arguments, not
+from argparse's messages, which differ between Python versions.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import takewhile
+from typing import Any, NoReturn
+
+from kvstore.cli.spelling import did_you_mean, meant
+
+
+class Parser(argparse.ArgumentParser):
+    """`argparse.ArgumentParser` with "did you mean". Its subparsers are of this class, too."""
+
+    _words: Sequence[str] = ()
+
+    def parse_known_args(self, args: Iterable[str] | None = None, namespace: Any = None) -> Any:
+        """Parse as argparse does."""
+        return super().parse_known_args(self._remember(args), namespace)
+
+    def parse_known_intermixed_args(
+        self, args: Iterable[str] | None = None, namespace: Any = None
+    ) -> Any:
+        """Parse as argparse does."""
+        return super().parse_known_intermixed_args(self._remember(args), namespace)
+
+    def error(self, message: str) -> NoReturn:
+        """Print the usage and ``message``, suggest a flag for each unknown one, and exit with 2.
+
+        Any error may have a misspelt flag as its cause: a required flag seems to be missing, or
+        the flag's value is taken for a subcommand.
+        """
+        super().error(message + did_you_mean(*self._flags_meant(self._words)))
+
+    def _check_value(self, action: argparse.Action, value: Any) -> None:
+        try:
+            super()._check_value(action, value)
+        except argparse.ArgumentError:
+            similar = meant(str(value), map(str, action.choices or ()))
+            if not similar:
+                raise
+            problem = f"invalid choice: {value!r}{did_you_mean(similar)}"
+            raise argparse.ArgumentError(action, problem) from None
+
+    def _remember(self, args: Iterable[str] | None) -> list[str]:
+        self._words = words = list(sys.argv[1:] if args is None else args)
+        return words
+
+    def _flags_meant(self, words: Sequence[str]) -> Iterator[str]:
+        commands = self._commands()
+        own = list(takewhile(lambda word: word != "--" and word not in commands, words))
+        command, *rest = words[len(own) :] or [""]
+        subparser = commands.get(command)
+        for flag in filter(self._is_unknown_flag, (word.partition("=")[0] for word in own)):
+            if similar := meant(flag, self._documented_flags()):
+                yield similar
+            elif subparser and (similar := meant(flag, subparser._documented_flags())):
+                yield f"{similar} after {command}"
+        if subparser:
+            yield from subparser._flags_meant(rest)
+
+    def _commands(self) -> dict[str, Parser]:
+        return {
+            name: parser
+            for action in self._actions
+            if isinstance(action.choices, dict)
+            for name, parser in action.choices.items()
+            if isinstance(parser, Parser)
+        }
+
+    def _documented_flags(self) -> list[str]:
+        shown = (action for action in self._actions if action.help != argparse.SUPPRESS)
+        return [flag for action in shown for flag in action.option_strings]
+
+    def _is_unknown_flag(self, word: str) -> bool:
+        flags = [flag for action in self._actions for flag in action.option_strings]
+        abbreviates = self.allow_abbrev and any(flag.startswith(word) for flag in flags)
+        return word.startswith("-") and " " not in word and word not in flags and not abbreviates
