@@ -14,7 +14,8 @@ os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 import grpc
 
 from kvstore.cli.go_syntax import ValueSyntaxError, parse_duration_ns
-from kvstore.client import Client, Tls
+from kvstore.client import Client, InvalidSetting, Tls
+from kvstore.client.settings import Settings
 
 FLAGS: Final[Mapping[str, tuple[str, str]]] = {
     "endpoints": ("127.0.0.1:2379", "members to connect to, separated by commas"),
@@ -46,19 +47,31 @@ def add_flags(parser: argparse.ArgumentParser, environment: Mapping[str, str]) -
         parser.add_argument(f"--{name}", type=kind, default=value, help=shown)
 
 
-def connect(options: argparse.Namespace) -> Client:
-    """Return a client. It asks for a password if there is a user without one."""
+def settings_of(options: argparse.Namespace) -> Settings:
+    """Return a client's settings. It asks for a password if there is a user without one."""
     user, colon, password = options.user.partition(":")
     if user and not colon:
-        password = options.password or getpass.getpass()
+        try:
+            password = options.password or getpass.getpass()
+        except EOFError:
+            raise InvalidSetting("there is no password: pass --user NAME:PASSWORD") from None
     files = (options.cacert, options.cert, options.key)
+    tls = Tls(*files) if any(files) else None
+    return Settings(
+        options.endpoints, tls, user, password, options.command_timeout, options.dial_timeout
+    )
+
+
+def connect(options: argparse.Namespace) -> Client:
+    """Return a client with `settings_of`."""
+    settings = settings_of(options)
     return Client(
-        options.endpoints,
-        tls=Tls(*files) if any(files) else None,
-        user=user,
-        password=password,
-        timeout_s=options.command_timeout,
-        dial_timeout_s=options.dial_timeout,
+        settings.endpoints,
+        tls=settings.tls,
+        user=settings.user,
+        password=settings.password,
+        timeout_s=settings.timeout_s,
+        dial_timeout_s=settings.dial_timeout_s,
     )
 
 

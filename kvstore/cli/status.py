@@ -1,0 +1,106 @@
+"""``kvstore status``: the dashboard's cluster page in words."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+import textwrap
+from collections.abc import Sequence
+from dataclasses import asdict
+from typing import Final
+
+from kvstore.cli.certs import table
+from kvstore.cli.connection import add_flags, settings_of
+from kvstore.cli.parser import Parser
+from kvstore.client import InvalidSetting
+from kvstore.client.settings import Settings
+from kvstore.monitor.cluster import FRESH_S, ClusterMonitor
+from kvstore.monitor.commands import exports, printable
+from kvstore.monitor.state import ClusterState, MemberState
+
+EXIT_ATTENTION: Final = 1
+EXIT_USAGE: Final = 2
+EXIT_CTRL_C: Final = 130
+_WIDTH: Final = 100
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run ``kvstore status`` with ``arguments``; return the exit code."""
+    parser = Parser(
+        prog="kvstore status",
+        description="Say whether an etcd cluster is healthy, and what helps if it is not.",
+        epilog="Exit code: 0 healthy, 1 something needs attention, 2 bad arguments.",
+        allow_abbrev=False,
+    )
+    add_flags(parser, os.environ)
+    out = "json" if os.environ.get("ETCDCTL_WRITE_OUT") == "json" else "simple"
+    parser.add_argument("-w", "--write-out", choices=("simple", "table", "json"), default=out)
+    options = parser.parse_args(arguments)
+    try:
+        settings = settings_of(options)
+        state, endpoints = asyncio.run(_observe(settings))
+    except (InvalidSetting, OSError) as error:
+        sys.stderr.write(f"kvstore status: {error}\n")
+        return EXIT_USAGE
+    except KeyboardInterrupt:
+        return EXIT_CTRL_C
+    if options.write_out == "json":
+        print(json.dumps({"healthy": not state.problems, **asdict(state)}))
+    else:
+        print(in_words(state, settings, endpoints))
+    return EXIT_ATTENTION if state.problems else 0
+
+
+async def _observe(settings: Settings) -> tuple[ClusterState, str]:
+    monitor = ClusterMonitor(settings)
+    try:
+        state = await monitor.state()
+        if all(member.serves for member in state.members):  # rates need a second look
+            await asyncio.sleep(FRESH_S)
+            state = await monitor.state()
+        return state, monitor.endpoints
+    finally:
+        await monitor.close()
+
+
+def in_words(state: ClusterState, settings: Settings, endpoints: str) -> str:
+    """Return the summary, a table of members, and the problems with their commands."""
+    head = ("NAME", "STATE", "ENDPOINT", "VERSION", "BEHIND", "READ", "FSYNC", "DATABASE")
+    rows = [head, *(_row(member, state) for member in state.members)]
+    parts = [printable(state.summary)]
+    if any(member.answers for member in state.members):
+        parts += [table([list(map(printable, row)) for row in rows]), _activity(state)]
+    for problem in state.problems:
+        text = textwrap.fill(f"! {printable(problem.text)}", _WIDTH, subsequent_indent="  ")
+        parts.append(f"{text}\n    {problem.command}")
+    unaddressed = any(problem.command.startswith("etcdctl") for problem in state.problems)
+    if unaddressed or (state.problems and (settings.tls or settings.user)):
+        parts.append(f"These commands need:\n    {exports(settings, endpoints)}")
+    return "\n\n".join(filter(None, parts))
+
+
+def _row(member: MemberState, state: ClusterState) -> tuple[str, ...]:
+    if not member.serves:
+        role = "not serving" if member.answers else "no answer"
+    else:
+        role = "learner" if member.learner else "follower"
+        role = "leader" if member.id and member.id == state.leader else role
+    size = "-" if member.db_bytes is None else f"{member.db_bytes / 2**20:,.1f} MiB"
+    if member.db_bytes is not None and member.quota_bytes:
+        size += f", {member.db_bytes / member.quota_bytes:.0%} of quota"
+    lag = "-" if member.lag is None else f"{member.lag:,}"
+    times = ("-" if ms is None else f"{ms:.1f} ms" for ms in (member.read_ms, member.fsync_ms))
+    return (member.name, role, member.endpoint or "-", member.version or "-", lag, *times, size)
+
+
+def _activity(state: ClusterState) -> str:
+    facts = [f"Revision {state.revision:,}, term {state.term:,}"] if state.revision else []
+    if state.writes_per_s is not None:
+        facts.append(f"{state.writes_per_s:,.0f} writes/s")
+    if reads := [m.reads_per_s for m in state.members if m.reads_per_s is not None]:
+        facts.append(f"{sum(reads):,.0f} reads/s")
+    if watchers := [m.watchers for m in state.members if m.watchers is not None]:
+        facts.append(f"{sum(watchers):,} watcher{'s' * (sum(watchers) != 1)}")
+    return ", ".join(facts)

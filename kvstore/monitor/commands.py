@@ -1,0 +1,90 @@
+"""Shell commands that people can paste. Keys and values may hold any bytes.
+
+A process's arguments cannot contain a null byte. Such keys, and all guarded writes, go through
+``etcdctl txn``, which reads Go's string literals from standard input.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+
+from kvstore.client.settings import Settings
+
+_ESCAPES = {"\n": r"\n", "\t": r"\t", "\r": r"\r"}
+
+
+def printable(text: str) -> str:
+    """Return text with escapes for the characters that a terminal would obey or hide."""
+    return "".join(c if c.isprintable() else _escape(c) for c in text)
+
+
+def _escape(character: str) -> str:
+    data = character.encode("utf-8", "surrogateescape")
+    return _ESCAPES.get(character) or "".join(f"\\x{byte:02x}" for byte in data)
+
+
+def _literal(text: str, quote: str) -> str:
+    return quote + printable(text.replace("\\", "\\\\").replace(quote, "\\" + quote)) + quote
+
+
+def shell_word(text: str) -> str:
+    """Quote one argument for bash or zsh."""
+    return shlex.quote(text) if text.isprintable() else "$" + _literal(text, "'")
+
+
+def go_string(text: str) -> str:
+    """Quote one argument for ``etcdctl txn`` and ``etcdctl watch -i``."""
+    return _literal(text, '"')
+
+
+def exports(settings: Settings, endpoints: str) -> str:
+    """Return the line that points etcdctl at a cluster. It never contains the password.
+
+    Variables are used because etcdctl refuses a flag whose variable is also set.
+    """
+    variables = {"ENDPOINTS": endpoints, "USER": settings.user}
+    if tls := settings.tls:
+        files = {"CACERT": tls.cacert, "CERT": tls.cert, "KEY": tls.key}
+        variables |= {name: os.path.abspath(path) for name, path in files.items() if path}
+    return "export " + " ".join(
+        f"ETCDCTL_{name}={shell_word(value)}" for name, value in variables.items() if value
+    )
+
+
+def etcdctl(verb: str, key: str, *flags: str) -> str:
+    """Return ``get``, ``del`` or ``watch`` of a key."""
+    if "\0" not in key:
+        separator = ["--"] if key.startswith("-") else []
+        if verb != "watch" or not separator:  # there, "--" introduces a program to run
+            return " ".join(["etcdctl", verb, *flags, *separator, shell_word(key)])
+    if verb == "watch":
+        line = " ".join([verb, *flags, go_string(key)])
+        return f"{{ printf '%s\\n' {shlex.quote(line)}; cat; }} | etcdctl watch -i"
+    return _txn("", " ".join([verb, *flags, "--", go_string(key)]))
+
+
+def grep(command: str, wanted: str) -> str:
+    """Return a command whose output is filtered by a text, ignoring case."""
+    first, newline, rest = command.partition("\n")  # the rest is a here document
+    word = shell_word(wanted.partition("\0")[0])
+    return f"{first} | grep -aiF -- {word}{newline}{rest}"
+
+
+def guarded_put(key: str, value: str, mod_revision: int, *, keep_lease: bool) -> str:
+    """Return a put that fails if the key has changed since `mod_revision` (0: is missing)."""
+    verb = "put --ignore-lease" if keep_lease else "put"
+    return _txn(_unchanged(key, mod_revision), f"{verb} -- {go_string(key)} {go_string(value)}")
+
+
+def guarded_delete(key: str, mod_revision: int) -> str:
+    """Return a delete that fails if the key has changed since `mod_revision`."""
+    return _txn(_unchanged(key, mod_revision), f"del -- {go_string(key)}")
+
+
+def _unchanged(key: str, mod_revision: int) -> str:
+    return f'mod({go_string(key)}) = "{mod_revision}"\n'
+
+
+def _txn(compare: str, request: str) -> str:
+    return f"etcdctl txn <<'END'\n{compare}\n{request}\n\n\nEND"

@@ -1,0 +1,131 @@
+"""Puts a cluster's state into words: one sentence, and its problems with commands that help."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from kvstore.monitor.commands import shell_word
+from kvstore.monitor.state import ClusterState, MemberState, Problem
+
+MAX_LAG: Final = 10_000
+"""Entries. Members are asked at slightly different times, which under load looks like lag."""
+FULL: Final = 0.8
+"""Share of the quota at which the server starts to warn, too."""
+_STATUS: Final = "etcdctl endpoint status --cluster -w table"
+
+
+def summary_of(state: ClusterState) -> str:
+    """Return the state in one sentence."""
+    total = len(state.members)
+    if state.quorum:
+        leader = next((m.name for m in state.members if m.id and m.id == state.leader), "")
+        serving = _some(sum(member.serves for member in state.members), total, "serve")
+        return f"{serving}; {leader} leads." if leader else f"{serving}."
+    if answering := sum(member.answers for member in state.members):
+        return f"No quorum: {_some(answering, total, 'answer')}, and none has a leader."
+    return "No member answers."
+
+
+def _some(count: int, total: int, verb: str) -> str:
+    return f"{count} of {total} member{'s' * (total != 1)} {verb}{'s' * (count == 1)}"
+
+
+def problems_of(state: ClusterState, strays: Sequence[MemberState] = ()) -> list[Problem]:
+    """Return what needs attention, the most serious first.
+
+    Args:
+        strays: endpoints that the user gave and that belong to no member.
+    """
+    problems = [*_of_cluster(state), *_of_space(state)]
+    for member in state.members:
+        problems += _of_member(member, state)
+    problems += _of_links(state)
+    for stray in strays:
+        why = "is not a member of this cluster" if stray.answers else _silence(stray)
+        text = f"The endpoint {stray.endpoint} {why}. Compare it with the member list."
+        problems.append(Problem("endpoint", text, "etcdctl member list -w table"))
+    return problems
+
+
+def _at(member: MemberState, command: str) -> str:
+    return f"ETCDCTL_ENDPOINTS={shell_word(member.endpoint)} etcdctl {command}"
+
+
+def _silence(member: MemberState) -> str:
+    return f"does not answer ({member.error})"
+
+
+def _of_cluster(state: ClusterState) -> Iterator[Problem]:
+    answering = [member for member in state.members if member.answers]
+    if answering and not state.quorum:
+        newest = max(answering, key=lambda member: member.applied_index or 0)
+        text = (
+            "Nothing can be written, and reads may be stale. Service resumes when a majority of"
+            f" the members is connected. If they are lost for good, {newest.name} has the newest"
+            " data: save it, then follow the runbook for a lost quorum."
+        )
+        yield Problem("quorum", text, _at(newest, "snapshot save backup.db"))
+    if error := next((member.login_error for member in answering if member.login_error), ""):
+        text = f"The cluster refuses the login ({error}). Pass a user and the right password."
+        yield Problem("login", text, "kvstore status --user root")
+    names = {member.id: member.name for member in state.members}
+    for id_ in sorted(_alarms(state, "CORRUPT")):
+        text = (
+            f"Alarm CORRUPT from {names.get(id_, 'a member')}: the cluster refuses writes. Find the"
+            " member whose hash differs, replace it, then run etcdctl alarm disarm."
+        )
+        yield Problem("corrupt", text, "etcdctl endpoint hashkv --cluster -w table")
+
+
+def _alarms(state: ClusterState, kind: str) -> set[str]:
+    """Return the ids of the members with an alarm. A member that is cut off knows old ones."""
+    current = [member for member in state.members if member.serves or not state.quorum]
+    return {id_ for member in current for name, id_ in member.alarms if name == kind}
+
+
+def _of_space(state: ClusterState) -> Iterator[Problem]:
+    # Compacting twice at one revision is an error, which must not keep the rest from running.
+    free = f"etcdctl compaction --physical {state.revision}; etcdctl defrag --cluster"
+    advice = "Delete keys that you do not need, then discard the history and defragment."
+    if _alarms(state, "NOSPACE"):
+        text = f"Alarm NOSPACE: a database has reached its quota, so puts are refused. {advice}"
+        yield Problem("nospace", text, f"{free} && etcdctl alarm disarm")
+        return
+    shares = [
+        (m.db_bytes / m.quota_bytes, m.name) for m in state.members if m.db_bytes and m.quota_bytes
+    ]
+    share, name = max(shares, default=(0.0, ""))
+    if share >= FULL:
+        yield Problem("quota", f"{name} has used {share:.0%} of its quota. {advice}", free)
+
+
+def _of_member(member: MemberState, state: ClusterState) -> Iterator[Problem]:
+    name = member.name
+    if not member.endpoint:
+        text = f"Member {name} was added but has not started. Start it, or remove it."
+        yield Problem("unstarted", text, f"etcdctl member remove {member.id}")
+    elif not member.answers:
+        seen = any(other.peers.get(member.id) for other in state.members)
+        advice = (
+            "Its peers are still connected to it, so it is frozen or cannot be reached from here."
+            if seen
+            else "Start it, or check its address and the TLS flags."
+        )
+        text = f"{name} {_silence(member)}. {advice}"
+        yield Problem("down", text, _at(member, "endpoint health"))
+    elif not member.serves and state.quorum:
+        text = f"{name} answers but does not serve ({member.error}). Check its links and its log."
+        yield Problem("not-serving", text, _STATUS)
+    elif member.lag is not None and member.lag > MAX_LAG:
+        text = f"{name} is {member.lag:,} entries behind. Check its disk, processor and links."
+        yield Problem("lag", text, _STATUS)
+
+
+def _of_links(state: ClusterState) -> Iterator[Problem]:
+    serving = {member.id: member.name for member in state.members if member.serves}
+    for link in state.links:
+        if link.up is False and all(end in serving for end in link.ends):
+            one, other = (serving[end] for end in link.ends)
+            text = f"{one} and {other} are not connected. Check their peer URLs and the network."
+            yield Problem("link", text, "etcdctl member list -w table")

@@ -1,0 +1,80 @@
+"""Fetches the few series of ``/metrics`` that the monitor uses."""
+
+from __future__ import annotations
+
+import re
+import ssl
+from collections import defaultdict
+from typing import Final
+
+import aiohttp
+
+from kvstore.client import Endpoint, Tls
+
+_SAMPLE: Final = re.compile(
+    r"^(etcd_(?:server_(?:id|is_leader|is_learner|quota_backend_bytes"
+    r"|proposals_(?:applied|committed)_total)|mvcc_(?:range_total|db_total_size_in_bytes)"
+    r"|debugging_mvcc_watcher_total|debugging_server_alarms|network_active_peers"
+    r"|disk_wal_fsync_duration_seconds_(?:sum|count)))(?:\{(.*)\})? (\d[\d.e+-]*)$",
+    re.MULTILINE,
+)
+_LABEL: Final = re.compile(r'(\w+)="([^"]*)"')
+
+
+class Metrics:
+    """One scrape. It is empty if the member did not answer."""
+
+    def __init__(self, text: str = "") -> None:
+        self._samples: dict[str, list[tuple[dict[str, str], float]]] = defaultdict(list)
+        for name, labels, value in _SAMPLE.findall(text):
+            self._samples[name].append((dict(_LABEL.findall(labels)), float(value)))
+
+    def series(self, name: str) -> list[tuple[dict[str, str], float]]:
+        """Return the labels and value of each series of a metric."""
+        return self._samples.get(name, [])
+
+    def value(self, name: str) -> float | None:
+        """Return the sum of a metric's series, or None if it has none."""
+        series = self.series(name)
+        return sum(value for _, value in series) if series else None
+
+
+class Scraper:
+    """Reads one member's ``/metrics`` on its client port."""
+
+    def __init__(self, endpoint: Endpoint, tls: Tls | None, timeout_s: float) -> None:
+        secure = endpoint.secure or (tls is not None and endpoint.secure is None)
+        address = endpoint.target
+        connector: aiohttp.BaseConnector
+        if address.startswith("unix:"):
+            connector = aiohttp.UnixConnector(address.removeprefix("unix:"))
+            address = "localhost"
+        else:
+            connector = aiohttp.TCPConnector()
+        self._url = f"{'https' if secure else 'http'}://{address}/metrics"
+        self._context = _context(tls or Tls()) if secure else True
+        self._session = aiohttp.ClientSession(
+            connector=connector,
+            timeout=aiohttp.ClientTimeout(total=timeout_s),
+        )
+
+    async def scrape(self) -> Metrics:
+        """Return the metrics. Some deployments serve none here, which is not an error."""
+        try:
+            async with self._session.get(
+                self._url, ssl=self._context, allow_redirects=False
+            ) as response:
+                return Metrics((await response.read()).decode(errors="replace"))
+        except (aiohttp.ClientError, OSError, ValueError):
+            return Metrics()
+
+    async def close(self) -> None:
+        await self._session.close()
+
+
+def _context(tls: Tls) -> ssl.SSLContext:
+    context = ssl.create_default_context(cafile=tls.cacert or None)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # accept what gRPC and etcdctl accept
+    if tls.cert:
+        context.load_cert_chain(tls.cert, tls.key)
+    return context

@@ -1,0 +1,78 @@
+"""What the monitor knows about a cluster. These fields are ``kvstore status -w json``.
+
+Ids are hexadecimal, as etcdctl prints them. None means that the member did not say.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+
+@dataclass(slots=True)
+class MemberState:
+    """One member, or an endpoint whose member is not known yet."""
+
+    id: str = ""
+    name: str = ""
+    endpoint: str = ""
+    """Empty if the member was added but has never started."""
+    learner: bool = False
+    answers: bool = False
+    serves: bool = False
+    """It has answered a linearizable read; a learner, a serializable one."""
+    error: str = ""
+    claims_to_lead: bool = False
+    cluster_id: str = ""
+    version: str = ""
+    term: int = 0
+    revision: int = 0
+    commit_index: int | None = None
+    applied_index: int | None = None
+    lag: int | None = None
+    """Entries that the leader has committed and this member has not applied."""
+    read_ms: float | None = None
+    fsync_ms: float | None = None
+    reads_per_s: float | None = None
+    watchers: int | None = None
+    db_bytes: int | None = None
+    db_in_use_bytes: int | None = None
+    quota_bytes: int | None = None
+    alarms: list[tuple[str, str]] = field(default_factory=list)
+    """(kind, member id) of all alarms that this member knows."""
+    peers: dict[str, bool] = field(default_factory=dict)
+    """Whether it is connected to each peer."""
+    login_error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Link:
+    """The connection between two members. It is up if neither end reports it down."""
+
+    ends: tuple[str, str]
+    up: bool | None
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """Something that needs attention, and the command that helps."""
+
+    kind: str
+    text: str
+    command: str
+
+
+@dataclass(slots=True)
+class ClusterState:
+    """The whole cluster at one moment."""
+
+    members: list[MemberState]
+    links: list[Link] = field(default_factory=list)
+    summary: str = ""
+    problems: list[Problem] = field(default_factory=list)
+    quorum: bool = False
+    leader: str = ""
+    """The leader's id."""
+    term: int = 0
+    revision: int = 0
+    writes_per_s: float | None = None
+    """New revisions: a transaction counts once."""
