@@ -29,7 +29,7 @@ _POLL_S: Final = 0.1
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A fault of the catalogue with its arguments, or "heal", or "list"."""
+    """A fault of the catalogue with its arguments, "heal", "list", or "state" (as JSON)."""
 
     name: str
     arguments: list[Any] = field(default_factory=list)

@@ -32,6 +32,8 @@ from kvstore.cli.local_cluster import LocalCluster
 from kvstore.cli.local_layout import HOST, member_name
 from kvstore.cli.local_output import Printer
 from kvstore.cli.local_supervisor import StartFailed, Supervisor
+from kvstore.cli.local_ui import LocalDashboard
+from kvstore.cli.parser import Parser
 from kvstore.testing.security import ROOT
 from kvstore.testing.watchdog import WATCHDOG
 
@@ -158,7 +160,7 @@ def _temporary_directory() -> Iterator[Path]:
 
 
 def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(
+    parser = Parser(
         prog="kvstore local",
         description="Run a cluster of real server processes on 127.0.0.1 until Ctrl-C.",
         epilog="Up to three members listen for clients on ports 2379, 22379 and 32379, as in "
@@ -195,7 +197,14 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
         action="store_true",
         help="add the proxies that kvstore fault needs for faults on links and calls (slower)",
     )
+    ui = parser.add_mutually_exclusive_group()
+    ui.add_argument(
+        "--ui-port", type=int, default=0, help="port of the dashboard (default: a free one)"
+    )
+    ui.add_argument("--no-ui", action="store_true", help="do not start the dashboard")
     options = parser.parse_args(arguments)
+    if not 0 <= options.ui_port <= MAX_PORT:
+        parser.error(f"--ui-port must be 0 to {MAX_PORT} (set to {options.ui_port})")
     options.data_dir = options.data_dir or (DEFAULT_TLS_DIR if options.tls else DEFAULT_DATA_DIR)
     if not 1 <= options.size <= MAX_SIZE:
         parser.error(f"--size must be 1 to {MAX_SIZE} (set to {options.size})")
@@ -223,7 +232,11 @@ def _run(options: argparse.Namespace, printer: Printer) -> None:
             printer.write(f"kvstore fault will not reach this cluster: {error}\n")
         cluster = LocalCluster(ports, data_dir, folder, faults=options.faults)
         stack.callback(cluster.close)
-        Supervisor(cluster, printer, show_logs=options.logs).run(server)
+        dashboard = None
+        if not options.no_ui:
+            dashboard = LocalDashboard(cluster, options.ui_port, faults=server is not None)
+            stack.callback(dashboard.close)
+        Supervisor(cluster, printer, show_logs=options.logs, dashboard=dashboard).run(server)
 
 
 def main(arguments: Sequence[str]) -> int:

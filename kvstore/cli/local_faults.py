@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import threading
 import time
 import warnings
@@ -41,6 +42,8 @@ class LocalFaults:
         cluster = self._cluster
         if request.name == "list":
             return Answer(self._list())
+        if request.name == "state":
+            return Answer(json.dumps(self._state()))
         with cluster.busy:
             if cluster.stopping:
                 return Answer(error="the cluster is stopping")
@@ -127,6 +130,17 @@ class LocalFaults:
         missed = "; ".join(f"{each} hit no {each.unit}" for each in ended if not each.hits)
         output = "\n".join(lines or ["No fault was active."]) + "\n"
         return Answer(output, missed and f"all faults are healed, but {missed}")
+
+    def _state(self) -> dict[str, object]:
+        cluster = self._cluster
+        return {
+            "links": cluster.links is not None,
+            "running": [member.name for member in cluster.members if member.running],
+            "faults": [
+                {"name": fault.name, "targets": fault.targets, "text": str(fault)}
+                for fault in cluster.faults
+            ],
+        }
 
     def _list(self) -> str:
         rows = []

@@ -57,7 +57,7 @@ def pid(member: Member) -> int:
 
 def greeting(cluster: LocalCluster, roles: Sequence[str]) -> str:
     """Return the table of members, and commands to try."""
-    command, scheme = _command(), "https" if cluster.folder else "http"
+    command, scheme = program(), "https" if cluster.folder else "http"
     urls = [f"{scheme}://{member.endpoint}" for member in cluster.members]
     rows = [("NAME", "CLIENT URL", "PEER URL", "PID", "ROLE")]
     rows += [
@@ -66,15 +66,15 @@ def greeting(cluster: LocalCluster, roles: Sequence[str]) -> str:
     ]
     if cluster.folder is None:
         endpoints = ",".join(member.endpoint for member in cluster.members)
-        where, more = f", or open {urls[0]} in a browser", ""
+        more = ""
     else:
-        endpoints, where, variables = ",".join(urls), "", cluster.folder.client_variables(ROOT)
+        endpoints, variables = ",".join(urls), cluster.folder.client_variables(ROOT)
         more = "".join(f"  export ETCDCTL_{shlex.quote(variable)}\n" for variable in variables)
     default = cluster.directory in (DEFAULT_DATA_DIR, DEFAULT_TLS_DIR)
     data_dir = "" if default else f" --data-dir={shlex.quote(str(cluster.directory))}"
     return f"""{table(rows)}
 
-Try it in another terminal{where}:
+Try it in another terminal:
 
   export ETCDCTL_ENDPOINTS={endpoints}
 {more}  {command} put greeting hello
@@ -107,7 +107,7 @@ def how_it_ended(cluster: LocalCluster, member: Member) -> str:
 """
 
 
-def _command() -> str:
+def program() -> str:
     """Return the command that runs this program in another terminal, in the same directory."""
     script = Path(sys.executable).with_name("kvstore")
     if not script.exists():

@@ -18,6 +18,7 @@ from kvstore.cli.local_cluster import SERVED_FILE, LocalCluster, has_data
 from kvstore.cli.local_faults import LocalFaults
 from kvstore.cli.local_logs import Logs
 from kvstore.cli.local_output import Printer, greeting, how_it_ended, log_tail, pid
+from kvstore.cli.local_ui import LocalDashboard
 from kvstore.testing import probes
 from kvstore.testing.processes import Member, MemberEnded
 
@@ -39,7 +40,15 @@ class StartFailed(Exception):
 class Supervisor:
     """The main thread's loop. Faults run in other threads, while they hold ``cluster.busy``."""
 
-    def __init__(self, cluster: LocalCluster, printer: Printer, *, show_logs: bool) -> None:
+    def __init__(
+        self,
+        cluster: LocalCluster,
+        printer: Printer,
+        *,
+        show_logs: bool,
+        dashboard: LocalDashboard | None = None,
+    ) -> None:
+        self._dashboard = dashboard
         self._cluster, self._printer = cluster, printer
         self._members = cluster.members
         self._show_logs = show_logs
@@ -98,7 +107,8 @@ class Supervisor:
             else:
                 roles.append("follower")
         logs = "" if self._show_logs else f"Logs: {cluster.directory}/*.log\n"
-        self._printer.write(f"{greeting(cluster, roles)}{logs}Ctrl-C stops the cluster.\n")
+        ui = f"Dashboard: {self._dashboard.start()}\n" if self._dashboard else ""
+        self._printer.write(f"{greeting(cluster, roles)}{ui}{logs}Ctrl-C stops the cluster.\n")
 
     def _wait_serving(self) -> set[int]:
         """Wait until each member serves or has ended; return those that serve."""
@@ -136,6 +146,8 @@ class Supervisor:
 
     def _report(self) -> None:
         elected = self._logs.read()
+        if self._dashboard and (ended := self._dashboard.report_end()):
+            self._printer.write(ended)
         if self._cluster.busy.acquire(blocking=False):
             try:
                 self._faults.report()

@@ -8,6 +8,7 @@ They open before the client ports, so that probes get an answer while the cluste
 from __future__ import annotations
 
 import logging
+import os
 import socket
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -31,7 +32,7 @@ from kvstore.rpc.core import Core
 from kvstore.server.debug_vars import debug_vars
 from kvstore.server.health import HealthChecks
 from kvstore.server.metrics import ServerMetrics
-from kvstore.server.welcome import welcome_page, welcome_routes
+from kvstore.server.welcome import DASHBOARD_VARIABLE, welcome_page, welcome_routes
 from kvstore.sockets import close_unix, listen_tcp, listen_unix, unix_path
 from kvstore.system.tcp import limit_unsent
 from kvstore.tls.contexts import ServerTls, with_own_certificate
@@ -77,7 +78,8 @@ def build_sites(
         raft, members = core.member.raft, core.cluster.members
         lost = [peer for peer in members if peer != raft.id and not core.member.reaches(peer)]
         alarms = core.member.applier.alarms.active()
-        return welcome_page(raft.id, raft.leader, list(members.values()), lost, alarms)
+        dashboard = os.environ.get(DASHBOARD_VARIABLE, "")
+        return welcome_page(raft.id, raft.leader, list(members.values()), lost, alarms, dashboard)
 
     http = HttpRouter({**watched, **status, **welcome_routes(page)})
     guarded = AccessControl(http, origins=config.cors, hosts=config.host_whitelist)

@@ -18,6 +18,8 @@ from kvstore.pb.rpc_pb2 import AlarmType
 from kvstore.version import VERSION, own_version
 
 HTML: Final = "text/html; charset=utf-8"
+DASHBOARD_VARIABLE: Final = "KVSTORE_DASHBOARD_URL"
+"""Set by ``kvstore local`` for its members."""
 
 _STYLE: Final = """
 :root { color-scheme: light dark; --fg: #1b1f24; --dim: #5b6470; --line: #d5d9e0; --card: #f6f7f9;
@@ -48,6 +50,7 @@ def welcome_page(
     members: Sequence[MemberInfo],
     lost: Container[int] = (),
     alarms: Sequence[tuple[int, int]] = (),
+    dashboard: str = "",
 ) -> str:
     """Return the page.
 
@@ -56,6 +59,7 @@ def welcome_page(
         leader: id of the leader, 0 if there is none.
         lost: ids of members that are not connected to this one.
         alarms: (member id, type) of the raised alarms.
+        dashboard: the address of a running ``kvstore ui``, without its token.
     """
     name = next((member.name for member in members if member.id == here), "")
     endpoints = [member.client_urls[0] for member in members if member.client_urls]
@@ -79,6 +83,11 @@ def welcome_page(
         f'\n<p role="alert"><b>Alarm {AlarmType.Name(alarm)}:</b> {escape(ADVICE[alarm])}.</p>'
         for alarm in sorted({alarm for _, alarm in alarms})
     )
+    more = (
+        f'Keys, history and faults are in the <a href="{escape(dashboard)}">dashboard</a>.'
+        if dashboard.startswith("http://")
+        else "For a dashboard with keys and their history, run <b>kvstore ui</b>."
+    )
     return f"""<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
@@ -91,6 +100,7 @@ to it at this address.</p>
 <p class="dim">kvstore {escape(own_version())}, compatible with etcd {VERSION}</p>
 <h2>{state}</h2>{raised}
 <table>{"".join(_row(member, here, leader, lost) for member in members)}</table>
+<p>{more}</p>
 <h2>Try it in a terminal</h2>{secure}
 <code>{escape(chr(10).join(commands))}</code>
 <p class="dim">In a clone, the program is .venv/bin/kvstore. <b>etcdctl</b> works in its place.

@@ -1,0 +1,120 @@
+"""``kvstore ui``: serves the dashboard of `kvstore.ui` until Ctrl-C."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import os
+import secrets
+import signal
+import socket
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from kvstore.cli import fault_socket
+from kvstore.cli.connection import add_flags, settings_of
+from kvstore.cli.parser import Parser
+from kvstore.client import InvalidSetting, Tls
+from kvstore.client.settings import Settings
+from kvstore.monitor.commands import shell_word
+from kvstore.ui.app import serving
+from kvstore.ui.faults import Faults
+
+HOST: Final = "127.0.0.1"
+MAX_PORT: Final = 65_535
+EXIT_CTRL_C: Final = 130
+
+
+def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
+    parser = Parser(
+        prog="kvstore ui",
+        description="Serve a dashboard for any etcd cluster, on 127.0.0.1, until Ctrl-C.",
+        epilog="Whoever has the printed address can act with your credentials.",
+        allow_abbrev=False,
+    )
+    parser.add_argument("--port", type=int, default=0, help="port to listen on (a free one)")
+    parser.add_argument("--write", action="store_true", help="allow changes; else it is read-only")
+    parser.add_argument(
+        "--data-dir",
+        type=Path,
+        metavar="DIR",
+        help="data directory of a running kvstore local, to inject faults (needs --write)",
+    )
+    parser.add_argument("--inherit", type=int, help=argparse.SUPPRESS)  # see `local_ui`
+    add_flags(parser, os.environ)
+    options = parser.parse_args(arguments)
+    if not 0 <= options.port <= MAX_PORT:
+        parser.error(f"--port must be 0 to {MAX_PORT} (set to {options.port})")
+    if options.data_dir and not options.write:
+        parser.error("--data-dir allows faults, so it needs --write")
+    if options.data_dir and not (options.data_dir / fault_socket.SOCKET_FILE).is_socket():
+        parser.error(f"--data-dir {options.data_dir}: no kvstore local runs there")
+    return options
+
+
+def _send_fault(name: str, arguments: list[object]) -> tuple[str, str]:
+    try:
+        with fault_socket.connect(Path()) as connection:
+            answer = fault_socket.ask(connection, fault_socket.Request(name, arguments))
+    except OSError as error:
+        return "", f"kvstore local does not answer: {error.strerror or error}"
+    return answer.output, answer.error
+
+
+def _enter_data_dir(data_dir: Path, settings: Settings) -> tuple[Faults, Settings]:
+    """Work in the directory: its path may be too long for a socket's address."""
+    command = f"kvstore fault --data-dir={shell_word(str(data_dir.absolute()))}"
+    if tls := settings.tls:
+        files = (path and os.path.abspath(path) for path in (tls.cacert, tls.cert, tls.key))
+        settings = replace(settings, tls=Tls(*files))
+    os.chdir(data_dir)
+    return Faults(_send_fault, command), settings
+
+
+def _listen(port: int) -> socket.socket:
+    try:
+        return socket.create_server((HOST, port))
+    except OSError as error:
+        raise OSError(f"--port {port}: {os.strerror(error.errno or 0)}") from None
+
+
+async def _run(options: argparse.Namespace, settings: Settings) -> None:
+    faults = None
+    if options.data_dir:
+        faults, settings = _enter_data_dir(options.data_dir, settings)
+    loop, stop = asyncio.get_running_loop(), asyncio.Event()
+    if options.inherit is None:
+        listener, token = _listen(options.port), secrets.token_urlsafe(24)
+    else:
+        listener, token = socket.socket(fileno=options.inherit), sys.stdin.readline().strip()
+        if not token:
+            return
+        loop.add_reader(sys.stdin, stop.set)  # the pipe closes when the parent ends
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        loop.add_signal_handler(number, stop.set)
+    async with serving(listener, token, settings, write=options.write, faults=faults):
+        if options.inherit is None:
+            mode = "can change keys" if options.write else "is read-only (--write allows changes)"
+            with contextlib.suppress(BrokenPipeError):
+                print(f"Dashboard: http://{HOST}:{listener.getsockname()[1]}/?token={token}")
+                print(f"It {mode}. Ctrl-C stops it.", flush=True)
+        await stop.wait()
+        if options.inherit is not None:
+            loop.remove_reader(sys.stdin)
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run ``kvstore ui`` with ``arguments``; return the exit code."""
+    options = _arguments(arguments)
+    try:
+        asyncio.run(_run(options, settings_of(options)))
+    except (InvalidSetting, OSError) as error:
+        sys.stderr.write(f"kvstore ui: {error}\n")
+        return 1
+    except KeyboardInterrupt:
+        return EXIT_CTRL_C
+    return 0

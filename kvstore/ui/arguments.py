@@ -1,0 +1,66 @@
+"""The checked fields of a request from the page, and the errors that it gets."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from kvstore.client.values import decode, encode
+
+Json = dict[str, Any]
+PREVIEW_BYTES: Final = 200
+_MAX_NUMBER: Final = 2**63 - 2
+
+
+class Refused(Exception):
+    """The request cannot be served. `details` join the text in the answer."""
+
+    def __init__(self, status: int, text: str, **details: object) -> None:
+        super().__init__(text)
+        self.status, self.details = status, details
+
+
+class Arguments:
+    """The body of a request. Missing fields are empty; malformed ones raise `Refused`."""
+
+    def __init__(self, body: object) -> None:
+        if not isinstance(body, dict):
+            raise Refused(400, "The request must be a JSON object.")
+        self._body = body
+
+    def data(self, name: str, *, required: bool = False) -> bytes:
+        """Return a key or value."""
+        value = self._body.get(name, None if required else "")
+        if not isinstance(value, str):
+            raise Refused(400, f"The field {name} must be a string.")
+        try:
+            return encode(value)
+        except UnicodeEncodeError:
+            raise Refused(400, f"The field {name} contains half of a surrogate pair.") from None
+
+    def key(self, name: str = "key") -> bytes:
+        """Return a key, which cannot be empty."""
+        if key := self.data(name):
+            return key
+        raise Refused(400, f"The {name} cannot be empty.")
+
+    def number(self, name: str, *, required: bool = False) -> int:
+        """Return a revision or offset."""
+        value = self._body.get(name, None if required else 0)
+        if type(value) is not int or not 0 <= value <= _MAX_NUMBER:
+            raise Refused(400, f"The field {name} must be a whole number, 0 or more.")
+        return value
+
+    def flag(self, name: str) -> bool:
+        return self._body.get(name) is True
+
+
+def text(data: bytes) -> str:
+    """Return bytes for the page."""
+    return decode(data, "")
+
+
+def preview(data: bytes) -> str:
+    """Return the beginning of a value, without cutting a character in two."""
+    if len(data) <= PREVIEW_BYTES:
+        return text(data)
+    return text(data[: PREVIEW_BYTES + 3])[:-3] + "…"

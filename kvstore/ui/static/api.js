@@ -1,0 +1,83 @@
+// Calls to the dashboard's process, and the state that all pages share.
+
+import {draw} from "./dom.js";
+
+const token = new URLSearchParams(location.search).get("token");
+try {
+  localStorage.setItem("token", token); // for locked.js
+} catch {
+  // Storage is switched off.
+}
+
+export const app = {session: null, cluster: null, disconnected: "", command: "", notice: null};
+
+export class Refusal extends Error {
+  constructor(status, body) {
+    super(body.error);
+    Object.assign(this, {status, body});
+  }
+}
+
+export async function post(name, body, signal) {
+  let response;
+  try {
+    const headers = {Authorization: `Bearer ${token}`, "Content-Type": "application/json"};
+    response = await fetch(`/api/${name}`, {method: "POST", headers, body: JSON.stringify(body), signal});
+  } catch (error) {
+    throw signal?.aborted ? error : new Refusal(0, {error: "The dashboard's process does not answer."});
+  }
+  if (response.ok) return response;
+  const fallback = {error: `The dashboard answered ${response.status} ${response.statusText}.`};
+  throw new Refusal(response.status, await response.json().catch(() => fallback));
+}
+
+// Return the answer. Unless the call is `quiet`, it is the user's action, whose command is shown.
+export async function call(name, body = {}, {quiet = false, signal} = {}) {
+  const answer = await (await post(name, body, signal)).json();
+  if (answer.command && !quiet) showCommand(answer.command);
+  return answer;
+}
+
+export function showCommand(command) {
+  app.command = command;
+  draw();
+}
+
+export function notify(text, kind = "ok") {
+  const notice = (app.notice = {text, kind});
+  draw();
+  if (kind !== "ok") return;
+  setTimeout(() => {
+    if (app.notice === notice) app.notice = null;
+    draw();
+  }, 4000);
+}
+
+// Runs one task at a time: a new one aborts the one before, so late answers never win.
+export class Latest {
+  error = null;
+  busy = false;
+  #controller;
+
+  async run(task) {
+    this.abort();
+    const {signal} = (this.#controller = new AbortController());
+    this.busy = true;
+    draw();
+    let error = null;
+    try {
+      await task(signal);
+    } catch (thrown) {
+      if (!(thrown instanceof Refusal) && !signal.aborted) reportError(thrown);
+      error = thrown;
+    }
+    if (signal.aborted) return;
+    Object.assign(this, {error, busy: false});
+    draw();
+  }
+
+  abort() {
+    this.#controller?.abort();
+    this.busy = false;
+  }
+}

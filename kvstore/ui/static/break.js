@@ -1,0 +1,117 @@
+// The page that injects faults into a local cluster, and shows what they do to writes.
+
+import {app, call, Latest, notify} from "./api.js";
+import {draw, h} from "./dom.js";
+import {picture, roleOf, toneOf} from "./picture.js";
+import {clock, name, number, visible} from "./text.js";
+import {alert, button, tile} from "./widgets.js";
+
+export const title = "Break it";
+export const pollMs = 350;
+const WINDOW_S = 60;
+const BAR_S = 0.25;
+const DONE = {kill: "killed", pause: "paused", partition: "cut off"};
+const loading = new Latest();
+let state = null;
+let acting = false;
+
+const load = () => loading.run(async (signal) => (state = await call("faults", {}, {signal})));
+export const enter = load;
+export const leave = () => loading.abort();
+export const tick = () => loading.busy || load();
+
+async function act(kind, body) {
+  if (acting) return;
+  acting = true;
+  draw();
+  try {
+    await call(kind, body);
+  } catch (error) {
+    notify(error.message, "bad");
+  }
+  acting = false;
+  load();
+}
+
+function faultsByMember() {
+  const stopped = app.cluster.members.filter((member) => !state.running.includes(member.name));
+  const injected = state.faults.filter((fault) => fault.name in DONE).flatMap((fault) => fault.targets.map((target) => [target, fault.name]));
+  return new Map([...injected, ...stopped.map((member) => [member.name, "kill"])]);
+}
+
+function memberView(member, fault) {
+  const role = roleOf(member, app.cluster);
+  const offer = (label, kind, disabled) => button(label, () => act("fault", {name: kind, member: member.name}),
+    {class: "danger", disabled, "aria-disabled": acting && "true", "aria-label": `${label} ${member.name}`});
+  return h("li.row.spread", {key: member.name},
+    h("span.row", h("b", name(member.name)), h("span.badge", {class: fault ? "fault" : toneOf(role)}, DONE[fault] ?? role)),
+    h("span.row",
+      offer("Kill", "kill", fault === "kill"),
+      offer("Pause", "pause", fault === "kill" || fault === "pause"),
+      offer("Partition", "partition", Boolean(fault) || !state.links || app.cluster.members.length < 2)));
+}
+
+function chart(probe) {
+  const span = Math.min(Math.max(probe.age_s, 15), WINDOW_S);
+  const x = (age) => `${100 * (1 - age / span)}%`;
+  const runs = []; // [oldest, newest] of writes that followed each other closely
+  for (const age of probe.ages_s) {
+    if (runs.length && runs.at(-1)[1] - age < BAR_S / 2) runs.at(-1)[1] = age;
+    else runs.push([age, age]);
+  }
+  const bar = ([from, to]) => h("rect.writes", {x: x(from), width: `${(100 * (from - to + 0.05)) / span}%`, y: 22, height: 34});
+  const mark = (entry) => h("g.mark", {class: entry.kind}, h("title", entry.text),
+    h("line", {x1: x(entry.age_s), x2: x(entry.age_s), y1: 8, y2: 56}), h("circle", {cx: x(entry.age_s), cy: 8, r: 5}));
+  return h("div",
+    h("svg.chart", {role: "img", "aria-label": "Acknowledged writes over time"},
+      h("rect.gap", {x: 0, y: 22, width: "100%", height: 34}), h("g", runs.map(bar)),
+      state.timeline.filter((entry) => entry.age_s < span).map(mark)),
+    h("div.row.spread.dim", h("span", `${number(span)} s ago`), h("span", "green: writes are acknowledged"), h("span", "now")));
+}
+
+function probeView() {
+  const {probe} = state;
+  const running = Boolean(probe?.running);
+  const gap = state.timeline.findLast((entry) => entry.kind === "fault" && entry.gap_s !== undefined)?.gap_s;
+  const stalled = running && probe.gap_s > 0.5;
+  return h("section.card.stack", {"aria-label": "Probe"},
+    h("div.row.spread",
+      h("p.dim", "The probe writes a key every 50 ms under ", name(state.prefix), " and reads them all back. Switching it off deletes them."),
+      button(running ? "Stop the probe" : "Start the probe", () => act("probe", {on: !running}), {class: !running && "solid"})),
+    probe && h("div.tiles",
+      tile("Acknowledged", number(probe.acknowledged)),
+      tile("Lost", h("span.coloured", {class: probe.lost ? "bad" : "ok"}, number(probe.lost)), h("span.dim", `of ${number(probe.checked)} read back`)),
+      stalled ? tile("No write for", h("span.coloured.warn", `${probe.gap_s.toFixed(1)} s`), h("span.dim", probe.error.replace("etcdserver: ", "").slice(0, 60)))
+        : tile("Write gap", gap === undefined ? "–" : `${gap.toFixed(2)} s`, h("span.dim", "after the last fault"))),
+    running && chart(probe),
+    probe?.left_keys && !running && h("p.note.warn", "The cluster did not answer, so the keys under ", name(probe.prefix), " are still there."));
+}
+
+function timelineView() {
+  const tones = {fault: "fault", election: "lead", heal: "ok"};
+  const row = (entry) => h("li",
+    h("time", clock(new Date(1000 * entry.at))), h("span.badge", {class: tones[entry.kind]}, entry.kind), h("span", visible(entry.text)),
+    entry.gap_s !== undefined && h("span.count", `longest write gap ${entry.gap_s.toFixed(2)} s`));
+  return state.timeline.length > 0 && h("section.card", {"aria-label": "Timeline"}, h("ol.events", state.timeline.map(row).reverse()));
+}
+
+export function view() {
+  if (!state || !app.cluster) return alert(loading.error) ?? h("p.dim", "Asking the cluster…");
+  const faults = faultsByMember();
+  const others = state.faults.filter((fault) => !(fault.name in DONE)).map((fault) => fault.text);
+  const broken = faults.size > 0 || others.length > 0;
+  return [
+    h("h1.unseen", title),
+    alert(loading.error),
+    h("div.overview",
+      h("div.card.centred", picture(app.cluster, faults)),
+      h("section.card.stack", {"aria-label": "Faults", "aria-busy": String(acting)},
+        h("ul.stack", app.cluster.members.map((member) => memberView(member, faults.get(member.name)))),
+        others.length > 0 && h("p.dim", "Also active: ", visible(others.join("; "))),
+        !state.links && h("p.dim", "Partitions need proxies: start the cluster with ", h("code", "kvstore local --faults"), "."),
+        h("div.row.end", acting && h("span.dim", "Working…"),
+          button("Heal everything", () => act("fault", {name: "heal"}), {class: broken && "solid", "aria-disabled": acting && "true"})))),
+    probeView(),
+    timelineView(),
+  ];
+}

@@ -1,0 +1,122 @@
+// Drafts of values. A draft is saved only over the revision that the user has seen, and it survives
+// a conflict, an error and a look at other keys.
+
+import {call, notify} from "./api.js";
+import {draw, h} from "./dom.js";
+import {changed} from "./place.js";
+import {fromHex, isBinary, isJson, number, toHex} from "./text.js";
+import {alert, button, choice, compare, dialog, diffView, field} from "./widgets.js";
+
+const drafts = new Map();
+
+addEventListener("beforeunload", (event) => {
+  if ([...drafts.values()].some((draft) => draft.touched)) event.preventDefault();
+});
+
+// A text area turns every line end into \n. That can be undone only if all were \r\n.
+const endsWithCrlf = (value) => value.includes("\r\n") && !/\r(?!\n)|(?<!\r)\n/.test(value);
+const fitsText = (value) => !isBinary(value) && (!value.includes("\r") || endsWithCrlf(value));
+
+function content(value, format) {
+  if (format === "Hex" || !fitsText(value)) return {format: "Hex", text: toHex(value)};
+  return {format: "Text", text: value.replaceAll("\r\n", "\n"), crlf: endsWithCrlf(value)};
+}
+
+function valueOf({format, text, crlf}) {
+  return format === "Hex" ? fromHex(text) : crlf ? text.replaceAll("\n", "\r\n") : text;
+}
+
+export function begin(entry, format) {
+  drafts.set(entry.key, {...content(entry.value, format), base: entry.value, expected: entry.mod_revision, wasJson: isJson(entry.value)});
+  draw();
+}
+
+function switchFormat(draft, format) {
+  try {
+    const next = content(valueOf(draft), format);
+    Object.assign(draft, next, {error: next.format !== format && "These bytes can be edited only as hex."});
+  } catch (error) {
+    draft.error = error;
+  }
+  draw();
+}
+
+// Show the user another writer's version (null: deleted), if the draft is not based on it.
+export async function noticeChange(key, entry) {
+  const draft = drafts.get(key);
+  const revision = entry?.mod_revision ?? 0;
+  if (!draft || draft.saving || revision === (draft.conflict?.revision ?? draft.expected)) return;
+  // The offer to replace a version appears together with its difference, and never changes unseen.
+  const diff = await compare(draft.base, entry?.value ?? null).catch(() => null);
+  if (diff) draft.conflict = {revision, diff};
+  draw();
+}
+
+async function save(key, draft, expected) {
+  if (draft.saving) return;
+  Object.assign(draft, {saving: true, error: null});
+  try {
+    const {revision} = await call("put", {key, value: valueOf(draft), expected});
+    drafts.delete(key);
+    notify(`Saved at revision ${number(revision)}.`);
+    changed();
+  } catch (error) {
+    Object.assign(draft, {saving: false, error});
+    if (error.status === 409) await noticeChange(key, error.body.entry);
+  }
+  draw();
+}
+
+function input(draft, submit, focus) {
+  const oninput = (event) => {
+    Object.assign(draft, {text: event.target.value, touched: true});
+    draw();
+  };
+  const onkeydown = (event) => event.key === "Enter" && (event.ctrlKey || event.metaKey) && submit(event);
+  return [
+    h("div.row", choice("Format", ["Text", "Hex"], draft.format, (format) => switchFormat(draft, format)),
+      draft.wasJson && draft.format === "Text" && !isJson(draft.text) && h("span.badge.warn", "no longer valid JSON")),
+    h("textarea", {value: draft.text, oninput, onkeydown, rows: 9, spellcheck: "false", "aria-label": "New value", created: (element) => focus && element.focus()}),
+    alert(draft.error),
+  ];
+}
+
+export function view(key) {
+  const draft = drafts.get(key);
+  if (!draft) return null;
+  const {conflict} = draft;
+  const submit = () => save(key, draft, draft.expected);
+  const cancel = () => {
+    drafts.delete(key);
+    draw();
+  };
+  return h("div.stack", {key: "editor"},
+    input(draft, submit, true),
+    h("div.row",
+      button("Save", submit, {class: "solid"}),
+      button("Cancel", cancel)),
+    conflict && h("div.note.warn.stack", {role: "alert"},
+      h("p", conflict.revision ? `Someone else changed this key at revision ${number(conflict.revision)}, while you were editing:` : "Someone else deleted this key while you were editing."),
+      conflict.revision > 0 && diffView(conflict.diff),
+      button(conflict.revision ? `Replace revision ${number(conflict.revision)} with my draft` : "Create it again with my draft",
+        () => save(key, draft, conflict.revision), {key: conflict.revision, class: "danger"})));
+}
+
+export function askForNewKey(prefix) {
+  const draft = {key: prefix, format: "Text", text: ""};
+  dialog({
+    title: "New key",
+    body: () => [
+      field("Key", draft.key, (key) => (draft.key = key), {autofocus: true}),
+      input(draft, (event) => event.target.form.requestSubmit(), false),
+    ],
+    action: "Create",
+    confirm: async () => {
+      await call("put", {key: draft.key, value: valueOf(draft), expected: 0}).catch((error) => {
+        throw error.status === 409 ? new Error("This key exists already, so nothing was written.") : error;
+      });
+      notify("Created.");
+      changed(draft.key);
+    },
+  });
+}

@@ -1,0 +1,104 @@
+// One key: its value in three formats, and what can be done with it.
+
+import {app, call, Latest, notify} from "./api.js";
+import {draw, h} from "./dom.js";
+import * as editor from "./editor.js";
+import {changed, go, place, read} from "./place.js";
+import {address} from "./route.js";
+import {bestFormat, formatted, isJson, name, number, size, visible} from "./text.js";
+import * as versions from "./versions.js";
+import {alert, button, choice, dialog} from "./widgets.js";
+
+const SHOWN = 20000; // characters of a value, until the user asks for all
+const loading = new Latest();
+let shown = null; // {key, entry, current_revision, view}
+let display = null; // {format, all, nodes}: formatting a large value is too slow for every draw
+let seen = "";
+
+const moment = () => `${app.cluster?.revision} ${app.cluster?.quorum}`;
+
+export function load({quiet = false, replay = false} = {}) {
+  const {key, rev} = place;
+  if (shown?.key !== key) shown = display = loading.error = null;
+  if (!key) return loading.abort();
+  seen = moment();
+  loading.run(async (signal) => {
+    const before = shown;
+    const answer = await read("key", {key, revision: rev}, {quiet, signal}).catch((error) => {
+      if (error.body?.view) shown = null; // the old value is not the one at this revision
+      throw error;
+    });
+    shown = {key, ...answer};
+    if (!before || before.entry?.mod_revision !== shown.entry?.mod_revision) format(display?.format);
+    if (!before || replay || before.current_revision !== shown.current_revision || before.view.oldest !== shown.view.oldest) {
+      versions.load(key, replay);
+    }
+    if (!rev) editor.noticeChange(key, shown.entry);
+  });
+}
+
+export function tick() {
+  if (place.key && !loading.busy && (seen !== moment() || loading.error)) load({quiet: true});
+}
+
+function format(wanted, all = false) {
+  if (!shown.entry) return (display = null);
+  const {value} = shown.entry;
+  const json = isJson(value);
+  const chosen = !wanted || (wanted === "JSON" && !json) ? bestFormat(value) : wanted;
+  const limit = all ? Infinity : SHOWN;
+  const text = formatted(chosen === "Hex" ? value.slice(0, limit) : value, chosen);
+  display = {format: chosen, json, cut: text.length > limit, nodes: visible(text.slice(0, limit), {block: true})};
+  draw();
+}
+
+function askToDelete({key, mod_revision: expected}) {
+  dialog({
+    title: "Delete 1 key?",
+    body: () => h("p", name(key), " will be deleted. You can restore it until its history is compacted."),
+    action: "Delete 1 key",
+    danger: true,
+    confirm: async () => {
+      await call("delete", {key, expected});
+      notify("Deleted 1 key.");
+      changed();
+    },
+  });
+}
+
+function facts(entry) {
+  return h("p.facts",
+    h("span", `version ${number(entry.version)}`), h("span", `changed at ${number(entry.mod_revision)}`),
+    h("span", `created at ${number(entry.create_revision)}`), h("span", size(entry.size)),
+    entry.lease && h("span", "lease ", h("a", {href: address("leases", {id: entry.lease})}, entry.lease)));
+}
+
+function valueView(entry) {
+  const old = entry.mod_revision !== shown.current_revision;
+  const actions = old ? button("Restore this version", () => versions.askToRestore(entry.key, shown.view.revision))
+    : [button("Edit", () => editor.begin(entry, display.format)), button("Delete", () => askToDelete(entry), {class: "danger"})];
+  return h("div.stack",
+    h("div.row.spread",
+      choice("Format", ["Text", "JSON", "Hex"], display.format, format, display.json ? [] : ["JSON"]),
+      app.session.write && h("div.row", actions)),
+    h("pre.value", {tabindex: 0, "aria-label": "Value", class: display.format.toLowerCase()}, entry.value ? display.nodes : h("i.dim", "empty")),
+    display.cut && button("Show all", () => format(display.format, true), {class: "small"}));
+}
+
+export function view() {
+  if (!place.key) return h("section.card.entry.centred", h("p.dim", "Choose a key to see its value and history."));
+  const {entry, view: at} = shown ?? {};
+  const missing = place.rev ? `This key did not exist at revision ${number(at?.revision)}.` : "This key does not exist now.";
+  const created = (element) => innerWidth < 800 && element.scrollIntoView({block: "nearest"});
+  return h("section.card.entry", {key: place.key, "aria-label": "Key"},
+    h("div.row.spread", {created},
+      h("h2", name(place.key, 4000)),
+      h("div.row",
+        at?.stale && h("span.badge.warn", "may be stale"),
+        place.rev > 0 && h("span.badge.lead", `at revision ${number(place.rev)}`),
+        button("×", () => go({key: ""}), {class: "round", "aria-label": "Close the key"}))),
+    alert(loading.error),
+    entry && facts(entry),
+    shown && (editor.view(place.key) ?? (entry ? valueView(entry) : h("p.note", missing))),
+    shown && versions.view());
+}

@@ -1,0 +1,42 @@
+// The members on a circle, with the links between them.
+
+import {h} from "./dom.js";
+
+export function roleOf(member, cluster) {
+  if (!member.serves) return member.answers ? "not serving" : "no answer";
+  return member.id && member.id === cluster.leader ? "leader" : member.learner ? "learner" : "follower";
+}
+
+export const toneOf = (role) => ({leader: "lead", "not serving": "warn", "no answer": "bad"})[role] ?? "ok";
+
+// `faults` names injected faults by member. A partition is drawn before the members notice it.
+export function picture(cluster, faults = new Map()) {
+  const {members} = cluster;
+  const count = members.length;
+  const radius = count > 7 ? 29 : count > 4 ? 36 : 44;
+  const places = new Map(members.map((member, i) => {
+    const angle = 2 * Math.PI * (i / count) - (count === 2 ? Math.PI / 2 : 0);
+    const distance = count === 1 ? 0 : 150 - radius;
+    return [member.id || member.name, {member, x: distance * Math.sin(angle) * 1.15, y: -distance * Math.cos(angle)}];
+  }));
+  const heights = [...places.values()].map(({y}) => y);
+  const [top, bottom] = [Math.min(...heights) - radius - 6, Math.max(...heights) + radius + 6];
+  const link = ({ends, up}) => {
+    const [a, b] = ends.map((end) => places.get(end));
+    if (!a || !b) return null;
+    const cut = up === false || [a, b].some(({member}) => faults.get(member.name) === "partition");
+    const state = cut ? "down" : up && a.member.answers && b.member.answers ? "up" : "unknown";
+    return h("line.link", {class: state, x1: a.x, y1: a.y, x2: b.x, y2: b.y},
+      h("title", `${a.member.name} – ${b.member.name}: ${state}`));
+  };
+  const node = ({member, x, y}) => {
+    const role = roleOf(member, cluster);
+    const room = Math.floor(radius / 4.2);
+    const label = member.name.length > room ? `…${member.name.slice(1 - room)}` : member.name;
+    return h("g.member", {class: toneOf(role), transform: `translate(${x} ${y})`},
+      h("title", `${member.name}: ${role}`), h("circle", {r: radius}),
+      h("text", {y: -1}, label), h("text.role", {y: 14}, role));
+  };
+  return h("svg.picture", {viewBox: `-180 ${top} 360 ${bottom - top}`, role: "img", "aria-label": `Members and links. ${cluster.summary}`},
+    h("g", cluster.links.map(link)), [...places.values()].map(node));
+}

@@ -1,0 +1,209 @@
+// The tree of keys, the results of a search, and the deleted keys.
+
+import {app, call, Latest, notify} from "./api.js";
+import {draw, h} from "./dom.js";
+import {changed, go, place, read} from "./place.js";
+import {counted, name, number} from "./text.js";
+import {alert, button, command, dialog} from "./widgets.js";
+
+const ROWS = 100;
+const REST = 20; // after a refresh, wait this many times as long as it took
+const opened = new Set();
+const closed = new Set();
+let lists = new Map(); // by folder: {rows, cursor, left}
+let shown = {revision: 0, quorum: true, refreshAt: 0};
+let deleted = null;
+let focused = null;
+const loading = new Latest();
+const replay = new Latest();
+
+// Read the next rows of a folder or search into `list`, and show them as they come.
+async function fill(prefix, list, wanted, options) {
+  const search = prefix === place.prefix && place.search;
+  let revision = list.revision ?? place.rev;
+  do {
+    const body = {prefix, text: place.search, cursor: list.cursor ?? "", revision};
+    const answer = await read(search ? "search" : "children", body, options);
+    ({revision} = answer.view);
+    Object.assign(list, {rows: [...list.rows, ...answer.rows], cursor: answer.cursor, left: answer.left, revision});
+    options = {...options, quiet: true};
+    draw();
+  } while (list.cursor && list.rows.length < wanted);
+}
+
+async function fillTree(into, prefix, options) {
+  const wanted = Math.max(lists.get(prefix)?.rows.length ?? 0, ROWS);
+  const list = {rows: []};
+  into.set(prefix, list);
+  await fill(prefix, list, wanted, options);
+  for (const row of list.rows.filter((each) => each.count)) {
+    if (list.rows.length === 1 && !closed.has(row.key)) opened.add(row.key);
+    if (opened.has(row.key)) await fillTree(into, row.key, {...options, quiet: true});
+  }
+}
+
+// With `keep`, the old rows stay until the new ones are complete.
+export function load({quiet = false, keep = false} = {}) {
+  loading.run(async (signal) => {
+    const began = performance.now();
+    const fresh = new Map();
+    shown = {revision: app.cluster?.revision, quorum: app.cluster?.quorum, refreshAt: Infinity};
+    if (!keep) lists = fresh;
+    try {
+      await fillTree(fresh, place.prefix, {quiet, signal});
+      lists = fresh;
+    } finally {
+      if (!signal.aborted) shown.refreshAt = performance.now() + Math.min(REST * (performance.now() - began), 30000);
+    }
+  });
+  if (deleted && !keep) findDeleted(true);
+}
+
+export function tick() {
+  const {revision, quorum} = app.cluster;
+  if (place.view && quorum) place.view.newest = Math.max(place.view.newest, revision);
+  const outdated = !place.rev && !place.search && revision !== shown.revision;
+  const due = !loading.busy && (quorum !== shown.quorum || performance.now() > shown.refreshAt);
+  if (due && (outdated || quorum !== shown.quorum || loading.error)) load({quiet: true, keep: true});
+}
+
+export function leave() {
+  loading.abort();
+  replay.abort();
+  deleted = null;
+}
+
+export function reveal(key) {
+  for (const {index} of key.matchAll(/\//g)) opened.add(key.slice(0, index + 1));
+}
+
+export const focus = () => document.querySelector("[role=treeitem]")?.focus();
+
+function toggle(folder) {
+  if (opened.delete(folder)) {
+    closed.add(folder);
+    return draw();
+  }
+  opened.add(folder);
+  if (loading.busy) load({quiet: true, keep: true}); // the work that this replaces must not be lost
+  else loading.run((signal) => fillTree(lists, folder, {signal}));
+}
+
+function more(prefix) {
+  const list = lists.get(prefix);
+  loading.run((signal) => fill(prefix, list, list.rows.length + ROWS, {quiet: true, signal}));
+}
+
+async function askToDelete(prefix) {
+  try {
+    const {count, revision, command: same} = await call("count", {prefix}, {quiet: true});
+    dialog({
+      title: `Delete ${counted(count, "key")}?`,
+      body: () => [h("p", "All keys that start with ", name(prefix), " will be deleted. Their history stays until it is compacted."), command(same)],
+      action: `Delete ${counted(count, "key")}`,
+      danger: true,
+      confirm: async () => {
+        const answer = await call("delete-prefix", {prefix, counted_at: revision}).catch((error) => {
+          if (error.status === 409) error.message += " Cancel, and count again.";
+          throw error;
+        });
+        notify(`Deleted ${counted(answer.deleted, "key")}.`);
+        changed();
+      },
+    });
+  } catch (error) {
+    notify(error.message, "bad");
+  }
+}
+
+function itemsOf(prefix, level) {
+  const list = lists.get(prefix);
+  const start = place.search ? 0 : prefix.length;
+  const items = (list?.rows ?? []).flatMap((row) => {
+    const id = `${row.count ? "folder" : "key"} ${row.key}`;
+    const item = {...row, id, level, label: row.key.slice(start), open: Boolean(row.count) && opened.has(row.key)};
+    return item.open ? [item, ...itemsOf(row.key, level + 1)] : [item];
+  });
+  return list?.cursor ? [...items, {id: `more ${prefix}`, level, more: prefix}] : items;
+}
+
+function activate(item) {
+  if (item.more !== undefined) more(item.more);
+  else if (item.count) toggle(item.key);
+  else go({key: item.key});
+}
+
+function onKey(event, item, items) {
+  const index = items.indexOf(item);
+  const parent = items.findLastIndex((each, i) => i < index && each.level < item.level);
+  const moves = {ArrowDown: index + 1, ArrowUp: index - 1, Home: 0, End: items.length - 1, ArrowLeft: parent, ArrowRight: index + item.open};
+  const toggles = item.count && event.key === (item.open ? "ArrowLeft" : "ArrowRight");
+  if (event.target !== event.currentTarget) return;
+  if (toggles || event.key === "Enter" || event.key === " ") activate(item);
+  else if (event.key === "Delete" && item.count && writable()) askToDelete(item.key);
+  else if (event.key in moves) event.currentTarget.parentNode.children[moves[event.key]]?.focus();
+  else return;
+  event.preventDefault();
+}
+
+const writable = () => app.session.write && !place.rev;
+
+function itemView(item, items, tabStop) {
+  const remove = (event) => {
+    event.stopPropagation();
+    askToDelete(item.key);
+  };
+  const label = item.label ? name(item.label) : h("i.dim", "(the prefix itself)");
+  return h("li", {
+    key: item.id,
+    role: "treeitem",
+    tabindex: item.id === tabStop ? 0 : -1,
+    "aria-level": item.level,
+    "aria-expanded": item.count ? String(item.open) : undefined,
+    "aria-selected": String(item.id === `key ${place.key}`),
+    created: (element) => element.style.setProperty("--level", Math.min(item.level, 12)),
+    onclick: () => activate(item),
+    onkeydown: (event) => onKey(event, item, items),
+    onfocus: () => ((focused = item.id), draw()),
+  },
+  item.more !== undefined ? h("span.more", loading.busy ? "Loading…" : "Show more") : label,
+  item.leased && h("span.badge", "lease"),
+  item.count && writable() && button("Delete", remove, {class: "danger small", tabindex: item.id === tabStop ? 0 : -1, "aria-label": "Delete this folder"}),
+  item.count && h("span.count", number(item.count)));
+}
+
+function findDeleted(quiet) {
+  deleted ??= {rows: [], complete: true};
+  replay.run(async (signal) => {
+    deleted = await read("deleted", {prefix: place.prefix, text: place.search, revision: place.rev}, {quiet, signal});
+  });
+}
+
+function deletedView() {
+  const row = ({key, revision}) => h("li",
+    button(name(key), () => go({key, deleted: "yes"}), {class: "plain"}), h("span.count", `at ${number(revision)}`));
+  const status = replay.busy ? "Replaying the history…" : !deleted?.complete ? "These are the latest; search to find others."
+    : !deleted.rows.length && !replay.error && "There are none since the last compaction.";
+  return h("section.deleted", {"aria-label": "Deleted keys"},
+    button(deleted ? "Refresh deleted keys" : "Show deleted keys", () => findDeleted(false), {class: "small"}),
+    deleted && [alert(replay.error), h("ul", deleted.rows.map(row)), status && h("p.dim", status)]);
+}
+
+function status(items) {
+  const root = lists.get(place.prefix);
+  if (loading.error) return null;
+  if (place.search && loading.busy) return root?.left ? `Searching; ${counted(root.left, "key")} to go…` : "Searching…";
+  if (items.length) return null;
+  if (!root?.revision) return "Loading…";
+  return place.search ? "No key contains that." : place.prefix || place.rev ? "There are no keys here." : "There are no keys yet.";
+}
+
+export function view() {
+  const items = itemsOf(place.prefix, 1);
+  const tabStop = items.some((item) => item.id === focused) ? focused : items[0]?.id;
+  return h("section.card.tree", {"aria-label": "Tree"},
+    alert(loading.error),
+    h("ul", {role: "tree", "aria-label": "Keys"}, items.map((item) => itemView(item, items, tabStop))),
+    status(items) && h("p.dim", status(items)),
+    deletedView());
+}

@@ -1,0 +1,96 @@
+// The history of a key: its versions and deletions, what each changed, and restoring one.
+
+import {app, call, Latest, notify} from "./api.js";
+import {draw, h} from "./dom.js";
+import {changed, place, read} from "./place.js";
+import {name, number, visible} from "./text.js";
+import {alert, button, compare, dialog, diffView} from "./widgets.js";
+
+const loading = new Latest();
+const comparing = new Latest();
+let past = {key: null, rows: []};
+let chosen = null; // {revision, diff}
+
+export function load(key, replay) {
+  if (past.key !== key) [past, chosen] = [{key, rows: []}, null];
+  // A key that changes all the time must not pull the rows away from someone who is reading them.
+  else if (chosen || past.rows.length > 20) return void (past.outdated = true);
+  fetchRows(0, replay, true);
+}
+
+function fetchRows(cursor, replay, quiet) {
+  const {key} = past;
+  loading.run(async (signal) => {
+    const answer = await read("versions", {key, cursor, replay}, {quiet, signal});
+    past = {key, ...answer, rows: [...(cursor ? past.rows : []), ...answer.rows], outdated: cursor > 0 && past.outdated};
+  });
+}
+
+async function valueAt(key, revision, options) {
+  return (await call("key", {key, revision}, options)).entry?.value ?? null;
+}
+
+function choose(row) {
+  comparing.abort();
+  const mine = (chosen = chosen?.revision === row.revision ? null : {revision: row.revision});
+  if (!mine) return past.outdated ? fetchRows(0, false, true) : draw();
+  comparing.run(async (signal) => {
+    const now = await valueAt(past.key, row.read_at, {signal});
+    mine.first = row.revision <= past.view.oldest && row.version !== 1;
+    const old = row.revision > past.view.oldest ? await valueAt(past.key, row.revision - 1, {quiet: true, signal}) : null;
+    mine.diff = await compare(old, now, signal);
+  });
+}
+
+export async function askToRestore(key, revision) {
+  try {
+    const [{entry}, now] = await Promise.all([revision, 0].map((at) => call("key", {key, revision: at}, {quiet: true})));
+    const diff = await compare(now.entry?.value ?? null, entry.value);
+    const lease = entry.lease && !now.entry ? " It will have no lease." : "";
+    dialog({
+      title: `Restore version ${number(entry.version)}?`,
+      body: () => [h("p", name(key), ` gets its value of revision ${number(entry.mod_revision)} again.${lease}`), diffView(diff)],
+      action: "Restore",
+      confirm: async () => {
+        const answer = await call("put", {key, value: entry.value, expected: now.current_revision});
+        notify(`Restored at revision ${number(answer.revision)}.`);
+        chosen = null;
+        past.rows = [];
+        changed();
+      },
+    });
+  } catch (error) {
+    notify(error.message, "bad");
+  }
+}
+
+function rowView(row, index) {
+  const open = chosen?.revision === row.revision;
+  const restorable = app.session.write && row.version > 0 && (index > 0 || past.outdated);
+  return h("li", {key: row.revision, class: !row.version && "gone"},
+    h("div.row",
+      button([
+        h("b", row.version ? `v${row.version}` : "deleted"),
+        h("span.dim", `at ${number(row.revision)}`),
+        h("span.preview", visible(row.preview ?? "")),
+      ], () => choose(row), {class: "plain version", "aria-expanded": String(open)}),
+      restorable && button("Restore", () => askToRestore(past.key, row.read_at), {class: "small", "aria-label": `Restore revision ${row.revision}`})),
+    open && [alert(comparing.error), chosen.first && h("p.dim", "The version before this one was compacted."), chosen.diff && diffView(chosen.diff)]);
+}
+
+function end() {
+  if (!past.view) return !loading.error && h("p.dim", "Loading…");
+  if (past.cursor) {
+    const label = past.needs_replay ? "Look for deleted versions" : "Show older versions";
+    return button(loading.busy ? "Loading…" : label, () => fetchRows(past.cursor, past.needs_replay, false), {class: "small"});
+  }
+  const {oldest} = past.view;
+  return h("p.dim", oldest > 1 ? `History before revision ${number(oldest)} was compacted.` : "That is all: nothing is compacted.");
+}
+
+export function view() {
+  if (past.key !== place.key) return null;
+  return h("section.history", {"aria-label": "History"},
+    h("div.row.spread", h("h3", "History"), past.outdated && button("Show newer versions", () => fetchRows(0, false, false), {class: "small"})),
+    h("ol", past.rows.map(rowView)), alert(loading.error), end());
+}

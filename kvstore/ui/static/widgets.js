@@ -1,0 +1,109 @@
+// Parts that several pages use.
+
+import {app, call, notify} from "./api.js";
+import {draw, h} from "./dom.js";
+import {address} from "./route.js";
+import {bestFormat, formatted, name, number, visible} from "./text.js";
+
+const COMMAND_SHOWN = 2000;
+const LINE_SHOWN = 2000;
+
+export const button = (label, onclick, props = {}) => h("button", {type: "button", onclick, ...props}, label);
+export const alert = (error) => error && h("p.note.bad", {role: "alert"}, visible(error.message ?? error));
+export const keyLink = (key, parameters = {}) => h("a", {href: address("keys", {key, ...parameters})}, name(key));
+
+export function field(label, value, set, props = {}) {
+  const oninput = (event) => set(event.target.value);
+  const plain = {spellcheck: "false", autocomplete: "off", autocapitalize: "off"};
+  return h("label.field", h("span", label), h("input", {value, oninput, ...plain, ...props}));
+}
+
+export function choice(label, options, chosen, choose, disabled = []) {
+  const each = (option) => button(option, () => choose(option), {
+    "aria-pressed": String(option === chosen),
+    disabled: disabled.includes(option),
+  });
+  return h("div.choice", {role: "group", "aria-label": label}, options.map(each));
+}
+
+export function debounced(action, ms = 200) {
+  let timer;
+  return () => {
+    clearTimeout(timer);
+    timer = setTimeout(action, ms);
+  };
+}
+
+export function tile(label, value, ...more) {
+  return h("div.card.tile", {role: "group", "aria-label": label}, h("span.label", label), h("b", value), more);
+}
+
+// A command for a shell. It is copied together with the line that selects the cluster.
+export function command(text) {
+  const exports = text.startsWith("kvstore fault") ? "" : app.session.exports;
+  const copy = () => navigator.clipboard.writeText([exports, text].filter(Boolean).join("\n")).then(
+    () => notify("Copied."),
+    () => notify("The browser refused to copy. Select the command instead.", "bad"),
+  );
+  const shown = text.length > COMMAND_SHOWN ? `${text.slice(0, COMMAND_SHOWN)}… (Copy takes all of it)` : text;
+  return h("div.command",
+    h("pre", {tabindex: 0}, exports && h("span.exports", {title: exports}, exports), h("code", shown)),
+    button("Copy", copy, {"aria-label": "Copy the command"}));
+}
+
+// Compare two values (null: the key is missing) in the format that suits both.
+export async function compare(old, now, signal) {
+  const formats = [old, now].filter((value) => value !== null).map(bestFormat);
+  const format = ["Hex", "Text", "JSON"].find((each) => formats.includes(each));
+  let texts = [old, now].map((value) => formatted(value ?? "", format));
+  if (texts[0] === texts[1]) texts = [old ?? "", now ?? ""]; // they may differ in spacing
+  const diff = await call("diff", {old: texts[0], new: texts[1]}, {signal});
+  const absent = old === null ? "-" : now === null ? "+" : "";
+  return {...diff, lines: diff.lines.filter(([sign]) => sign !== absent)};
+}
+
+export function diffView({lines, complete}) {
+  const kinds = {"+": "ins", "-": "del", " ": "span", "@": "i"};
+  const row = ([sign, line]) => h(kinds[sign], sign === "@" ? "" : `${sign} `,
+    visible(line.slice(0, LINE_SHOWN), {block: true}), line.length > LINE_SHOWN && `… ${number(line.length)} characters`);
+  return h("pre.diff", {tabindex: 0, "aria-label": "Difference"},
+    lines.length ? lines.map(row) : complete && h("i", "The value is the same."),
+    !complete && h("i", "The rest is too long to compare."));
+}
+
+let open = null;
+
+// Show a dialog. `body` returns its content. If `confirm` throws, the dialog stays and says why.
+export function dialog({title, body, action, confirm, danger = false}) {
+  open = {title, body, action, confirm, danger, error: null, busy: false, key: Symbol()};
+  draw();
+}
+
+export function dialogView() {
+  const shown = open;
+  if (!shown) return null;
+  const close = (event) => event.target.closest("dialog").close();
+  const onsubmit = async (event) => {
+    event.preventDefault();
+    if (shown.busy) return;
+    shown.busy = true;
+    try {
+      await shown.confirm();
+      close(event);
+    } catch (error) {
+      shown.error = error;
+    }
+    shown.busy = false;
+    draw();
+  };
+  const onclose = () => {
+    if (open === shown) open = null;
+    draw();
+  };
+  return h("dialog", {key: shown.key, created: (element) => element.showModal(), onclose, "aria-labelledby": "question"},
+    h("form", {onsubmit},
+      h("h2", {id: "question"}, shown.title), h("div.stack", shown.body()), alert(shown.error),
+      h("div.row.end",
+        button(shown.action ? "Cancel" : "Close", close, {autofocus: shown.danger}),
+        shown.action && h("button", {type: "submit", class: shown.danger ? "danger solid" : "solid"}, shown.action))));
+}

@@ -1,0 +1,132 @@
+"""The dashboard's client: reads at one revision, which go on without a quorum."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+from kvstore.client import AsyncClient, Compacted, Unavailable
+from kvstore.client.history import PROGRESS_S
+from kvstore.client.policy import LOCAL_READ
+from kvstore.client.settings import Settings
+from kvstore.client.values import with_range
+from kvstore.client.watch import IDLE_S, Watch, checked, orders_progress
+from kvstore.pb import kv_pb2, rpc_pb2
+from kvstore.ui.arguments import Json, Refused
+
+MEMORY_OPTIONS: Final = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 1 << 20))
+"""A fixed window. Otherwise gRPC buffers the events that the dashboard cannot keep up with."""
+
+
+class FragmentWatch(Watch):
+    """Never holds all events of a large revision at once."""
+
+    waits_for_all_fragments = False
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """The store at one revision."""
+
+    client: AsyncClient
+    revision: int
+    newest: int
+    oldest: int
+    """The revision of the last compaction, or 1."""
+    stale: bool
+    """No quorum has confirmed `newest`."""
+
+    async def get(self, key: bytes, **fields: Any) -> rpc_pb2.RangeResponse:
+        fields.setdefault("revision", self.revision)
+        return await self.client.get(key, serializable=self.stale, **fields)
+
+    def json(self) -> Json:
+        return {name: getattr(self, name) for name in ("revision", "newest", "oldest", "stale")}
+
+
+class Store(AsyncClient):
+    """A client with what the pages need beyond the public methods."""
+
+    def __init__(self, settings: Settings, has_quorum: Callable[[], bool]) -> None:
+        super().__init__(
+            settings.endpoints,
+            tls=settings.tls,
+            user=settings.user,
+            password=settings.password,
+            timeout_s=settings.timeout_s,
+            dial_timeout_s=settings.dial_timeout_s,
+            options=MEMORY_OPTIONS,
+        )
+        self.has_quorum = has_quorum
+        self._oldest = 1
+
+    async def view(self, key: bytes, revision: int = 0) -> View:
+        """Return the store at a revision (0: now). The user must be allowed to read `key`."""
+        read, stale = partial(self.get, key or b"\0", count_only=True), not self.has_quorum()
+        try:
+            newest = (await read(serializable=stale)).header.revision
+        except Unavailable:
+            if stale:
+                raise
+            newest, stale = (await read(serializable=True)).header.revision, True
+        oldest = await self._find_oldest(key or b"\0", newest, stale)
+        view = View(self, revision or newest, newest, oldest, stale)
+        if view.revision < oldest:
+            text = f"Revision {revision:,} was compacted. The oldest one is {oldest:,}."
+            raise Refused(410, text, view=view.json())
+        if view.revision > newest:
+            text = f"There is no revision {revision:,} yet. The newest one is {newest:,}."
+            raise Refused(400, text, view=view.json())
+        return view
+
+    async def _find_oldest(self, key: bytes, newest: int, stale: bool) -> int:
+        """Bisect with reads: only a watch names the boundary, and it would replay the history."""
+
+        async def readable(revision: int) -> bool:
+            try:
+                await self.get(key, revision=revision, count_only=True, serializable=stale)
+            except Compacted:
+                return False
+            return True
+
+        low, high = min(self._oldest, newest), newest
+        if await readable(low):
+            if low == 1 or not await readable(low - 1):
+                return low
+            low, high = 1, low - 1  # the cluster was restored
+        while low < high:
+            middle = (low + high) // 2
+            low, high = (low, middle) if await readable(middle) else (middle + 1, high)
+        self._oldest = low
+        return low
+
+    def fragments(self, idle_s: float = IDLE_S, **fields: Any) -> Watch:
+        """Return a watch that is not open yet."""
+        return FragmentWatch(self._connection, idle_s, fragment=True, **fields)
+
+    async def deletions(
+        self, key: bytes, after: int, until: int, *, prefix: bool
+    ) -> AsyncGenerator[list[kv_pb2.KeyValue], None]:
+        """Yield the deletions of a key or prefix between two revisions, oldest first."""
+        if after >= until:
+            return
+        connection = self._connection
+        if await connection.fail_over(partial(orders_progress, connection), LOCAL_READ):
+            fields = with_range(key, prefix, {"filters": ["NOPUT"]})
+        else:  # only an event shows that such a server has reached `until`
+            fields = with_range(b"", True, {})
+        watch = self.fragments(PROGRESS_S, start_revision=after + 1, **fields)
+        try:
+            checked(await watch.open())
+            while watch.revision < until:
+                deleted = [event.kv for event in checked(await watch.read()).events if event.type]
+                yield [
+                    kv
+                    for kv in deleted
+                    if kv.mod_revision <= until
+                    and (kv.key.startswith(key) if prefix else kv.key == key)
+                ]
+        finally:
+            watch.close()
