@@ -3,8 +3,9 @@
 Raft's messages and ticks are never queued: the loop handles them in every iteration. All other work
 asks `has_time`. In the first half of the budget it runs at once, so a member that is not busy
 queues nothing. After that it is submitted as a *job*, a function that does one short step and
-returns whether there are more. Jobs get the second half. It is divided among the classes of work
-that wait, and the jobs of one class take turns.
+returns whether there are more. Jobs get as much time as the iteration has taken before them, up to
+the second half. So a backlog alone makes no iteration long, and a request that needs several does
+not wait long. The classes of work that wait share that time, and the jobs of one class take turns.
 
 Nothing interrupts a step, and every class that waits gets at least one. So an iteration can exceed
 the budget by one step of each class; a step should take a millisecond or two.
@@ -24,6 +25,9 @@ from kvstore.histogram import Histogram
 
 BUDGET_S: Final = 0.008
 """Time for all work that can wait, in one iteration. It must stay far below a heartbeat."""
+
+MIN_JOBS_S: Final = 0.001
+"""Time for jobs in an iteration that had little else to do."""
 
 TURN_S: Final = 0.0005
 """Time after which a job makes way for the next one of its class."""
@@ -114,10 +118,12 @@ class Scheduler:
     def _run(self) -> None:
         waiting = [weight * any(jobs) for weight, jobs in zip(WEIGHTS, self._queues, strict=True)]
         total = sum(waiting)
+        taken_s = self._clock() - self._deadline + BUDGET_S / 2
+        jobs_s = min(max(taken_s, MIN_JOBS_S), BUDGET_S / 2)
         try:
             for weight, counted, (new, served) in zip(WEIGHTS, waiting, self._queues, strict=True):
                 if new or served:  # perhaps only since an earlier class has run
-                    self._serve(new, served, BUDGET_S / 2 * weight / (total - counted + weight))
+                    self._serve(new, served, jobs_s * weight / (total - counted + weight))
         finally:
             self._due = any(map(any, self._queues))
             if self._due:

@@ -21,6 +21,7 @@ import shutil
 import struct
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from multiprocessing.synchronize import Event
 from pathlib import Path
 
 from kvstore.pb.rpc_pb2 import RangeRequest
@@ -153,7 +154,9 @@ async def _read_all(reader: asyncio.StreamReader) -> None:
             pass
 
 
-def run_flood(endpoint: str, name: str) -> None:
+def run_flood(endpoint: str, name: str, started: Event | None = None) -> None:
+    if started is not None:
+        started.set()
     asyncio.run(flood(endpoint, name))
 
 
@@ -163,11 +166,12 @@ def flooded(endpoint: str, name: str) -> Iterator[None]:
     if name == ALONE:
         yield
         return
-    process = multiprocessing.get_context("spawn").Process(
-        target=run_flood, args=(endpoint, name), daemon=True
-    )
+    context = multiprocessing.get_context("spawn")
+    started = context.Event()
+    process = context.Process(target=run_flood, args=(endpoint, name, started), daemon=True)
     process.start()
     try:
+        assert started.wait(60), "the flood did not start"
         yield
     finally:
         process.kill()

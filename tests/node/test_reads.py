@@ -7,6 +7,7 @@ from kvstore.node.member import Limits
 from kvstore.node.reads import STEP_READS, ReadQueue
 from kvstore.node.request import Kind
 from kvstore.pb.rpc_pb2 import PutRequest
+from kvstore.scheduling.scheduler import BUDGET_S, Work
 from kvstore.storage.backend.memory import MemoryBackend
 from tests.node.single import Single
 
@@ -39,6 +40,28 @@ def test_a_member_without_time_serves_one_step_of_reads_in_each_iteration() -> N
         seen.append(len(answers))
     assert seen == [steps * STEP_READS for steps in range(4)]
     assert answers == [None] * 3 * STEP_READS
+
+
+def test_a_flood_of_reads_builds_no_queue_that_other_clients_would_wait_behind() -> None:
+    """Even if answering a read costs more than accepting it."""
+    spent, counts = [0.0], {"accepted": 0, "answered": 0}
+    single = Single(MemoryBackend(), Limits(), processor_time=lambda: spent[0])
+
+    def answer(error: Status | None) -> None:
+        spent[0] += 4e-6
+        counts["answered"] += 1
+
+    def accept() -> bool:
+        spent[0] += 3e-6
+        counts["accepted"] += 1
+        single.member.read_index(answer)
+        return True
+
+    single.member.scheduler.submit(Work.REQUESTS, accept)
+    while counts["accepted"] < 100_000:
+        spent[0] += BUDGET_S / 2  # the input of many connections leaves no time
+        single._due.pop(0)()
+    assert counts["accepted"] - counts["answered"] < 5000
 
 
 def test_slow_entries_are_applied_in_several_turns_and_a_read_waits_for_all() -> None:

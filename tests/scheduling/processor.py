@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvstore.scheduling.scheduler import Scheduler
+from kvstore.scheduling.scheduler import BUDGET_S, Scheduler
 
 
 class Processor:
@@ -13,8 +13,9 @@ class Processor:
         self.due = []
         self.scheduler = Scheduler(lambda: self.now, self.due.append)
 
-    def iterate(self):
-        """Run one iteration and return how long it took."""
+    def iterate(self, input_s=BUDGET_S / 2):
+        """Run one iteration, whose input takes some time. Return how long its jobs took."""
+        self.now += input_s
         began = self.now
         (jobs,) = self.due
         self.due.clear()

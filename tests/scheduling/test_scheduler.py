@@ -10,7 +10,15 @@ import pytest
 
 from kvstore.config.config import Config
 from kvstore.scheduling.event_loop import EventLoop
-from kvstore.scheduling.scheduler import BUDGET_S, TURN_S, WEIGHTS, Scheduler, Wakeup, Work
+from kvstore.scheduling.scheduler import (
+    BUDGET_S,
+    MIN_JOBS_S,
+    TURN_S,
+    WEIGHTS,
+    Scheduler,
+    Wakeup,
+    Work,
+)
 from tests.scheduling.processor import Processor
 
 STEP_S = 0.00001
@@ -55,6 +63,15 @@ def test_a_class_that_waits_alone_gets_all_of_it(work):
     processor = Processor()
     processor.scheduler.submit(work, endless(processor, Counter(), work))
     assert processor.iterate() == pytest.approx(BUDGET_S / 2, abs=2 * STEP_S)
+
+
+@pytest.mark.parametrize(
+    ("input_s", "jobs_s"), [(0, MIN_JOBS_S), (BUDGET_S / 4, BUDGET_S / 4), (1.0, BUDGET_S / 2)]
+)
+def test_jobs_get_as_much_time_as_the_input_took(input_s, jobs_s):
+    processor = Processor()
+    processor.scheduler.submit(Work.REQUESTS, endless(processor, Counter(), "flood"))
+    assert processor.iterate(input_s) == pytest.approx(jobs_s, abs=2 * STEP_S)
 
 
 def test_a_step_that_overruns_takes_nothing_from_other_classes():
