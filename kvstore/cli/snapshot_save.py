@@ -18,12 +18,13 @@ from kvstore.cli.connection import connect, explain_silence
 from kvstore.client import never_sent
 from kvstore.snapshot.errors import SnapshotError
 from kvstore.snapshot.file import DIGEST_BYTES, SECTOR_BYTES, has_digest
+from kvstore.snapshot.progress import Progress, unreported
 from kvstore.storage.backend.pages import is_lmdb
 from kvstore.storage.durable import replace_durably
 from kvstore.system.files import sync_file
 
 
-def save(options: argparse.Namespace) -> str:
+def save(options: argparse.Namespace, progress: Progress = unreported) -> str:
     """Save a snapshot of one member; return its storage version, empty before etcd 3.6.
 
     Args:
@@ -40,7 +41,7 @@ def save(options: argparse.Namespace) -> str:
     part = Path(name)
     try:
         with open(descriptor, "w+b") as file:
-            version = _fetch(options, file)
+            version = _fetch(options, file, progress)
             sync_file(file.fileno())
         replace_durably(str(part), filename)
     finally:
@@ -59,10 +60,11 @@ def _check_replaceable(target: Path) -> None:
             raise SnapshotError(f"{target} is a member's database: choose another file name")
 
 
-def _fetch(options: argparse.Namespace, file: BinaryIO) -> str:
+def _fetch(options: argparse.Namespace, file: BinaryIO, progress: Progress) -> str:
     endpoint = options.endpoints
     digest, last, size, version = hashlib.sha256(), b"", 0, ""
     with connect(options) as client:
+        progress("Waiting for the snapshot", 0, 0)
         try:
             for response in client.snapshot():
                 # The digest is the last 32 bytes of all, and does not cover itself.
@@ -71,6 +73,7 @@ def _fetch(options: argparse.Namespace, file: BinaryIO) -> str:
                 last = last[-DIGEST_BYTES:]
                 file.write(response.blob)
                 size += len(response.blob)
+                progress("Saving", size, size + response.remaining_bytes)
                 version = version or response.version
         except grpc.RpcError as error:
             if never_sent(error):

@@ -18,6 +18,7 @@ from kvstore.bbolt.layout import MAGIC, PAGE
 from kvstore.bbolt.reader import Database
 from kvstore.snapshot.errors import SnapshotError
 from kvstore.snapshot.own_database import exported
+from kvstore.snapshot.progress import Progress, unreported
 from kvstore.storage.backend.pages import is_lmdb
 
 DIGEST_BYTES: Final = hashlib.sha256().digest_size
@@ -39,19 +40,25 @@ def is_etcd_database(path: str | os.PathLike[str]) -> bool:
         return False
 
 
-def sha256_of(file: BinaryIO, size: int) -> bytes:
+def sha256_of(file: BinaryIO, size: int, progress: Progress = unreported) -> bytes:
     """Return the SHA-256 of the first `size` bytes of a file."""
     digest, left = hashlib.sha256(), size
     file.seek(0)
     while left and (piece := file.read(min(left, _READ_BYTES))):
         digest.update(piece)
         left -= len(piece)
+        progress("Checking", size - left, size)
     return digest.digest()
 
 
 @contextmanager
 def open_snapshot(
-    path: str, *, digest_needed: bool = False, check_digest: bool = True, scratch: str | None = None
+    path: str,
+    *,
+    digest_needed: bool = False,
+    check_digest: bool = True,
+    scratch: str | None = None,
+    progress: Progress = unreported,
 ) -> Iterator[Database]:
     """Open a snapshot file for reading.
 
@@ -70,7 +77,7 @@ def open_snapshot(
             raise SnapshotError(f"{path}: the file is empty")
         if has_digest(size) and check_digest:
             expected = _digest_in(file, size)
-            found = sha256_of(file, size - DIGEST_BYTES)
+            found = sha256_of(file, size - DIGEST_BYTES, progress)
             if found != expected:
                 raise SnapshotError(
                     f"{path}: expected sha256 {expected.hex()}, got {found.hex()}: the file is"
@@ -79,7 +86,7 @@ def open_snapshot(
         elif digest_needed:
             raise SnapshotError(f"{path}: snapshot missing hash but --skip-hash-check=false")
         ours = is_lmdb(os.pread(file.fileno(), SECTOR_BYTES, 0))
-        source = held.enter_context(exported(path, scratch)) if ours else file
+        source = held.enter_context(exported(path, scratch, progress)) if ours else file
         with mmap.mmap(source.fileno(), 0, access=mmap.ACCESS_READ) as data:
             try:
                 database = Database(data)

@@ -11,19 +11,41 @@ from typing import BinaryIO
 from kvstore.formats import DATABASE
 from kvstore.snapshot.errors import SnapshotError
 from kvstore.snapshot.export import export
+from kvstore.snapshot.progress import Progress, unreported
 from kvstore.storage.backend.contract import META, load_format
 from kvstore.storage.backend.pages import check_pages
 from kvstore.storage.backend.readonly import LmdbFile
 from kvstore.storage.errors import StorageError
 
 
+class _Reporting:
+    """A file that reports how much has been written to it."""
+
+    def __init__(self, file: BinaryIO, progress: Progress) -> None:
+        self._file = file
+        self._progress = progress
+        self._written = 0
+
+    def seek(self, offset: int) -> int:
+        return self._file.seek(offset)
+
+    def write(self, data: bytes) -> int:
+        self._written += len(data)
+        self._progress("Converting", self._written, 0)
+        return self._file.write(data)
+
+    def flush(self) -> None:
+        self._file.flush()
+
+
 @contextmanager
-def exported(path: str, scratch: str | None) -> Iterator[BinaryIO]:
+def exported(path: str, scratch: str | None, progress: Progress = unreported) -> Iterator[BinaryIO]:
     """Yield the database in etcd's format, as an unnamed file in the directory `scratch`.
 
     Raises SnapshotError, OSError.
     """
     _refuse_in_use(path)
+    progress("Converting", 0, 0)
     with tempfile.TemporaryFile(dir=scratch) as file:
         try:
             check_pages(path)
@@ -34,7 +56,7 @@ def exported(path: str, scratch: str | None) -> Iterator[BinaryIO]:
                     raise SnapshotError(f"{path} {DATABASE.problem(version)}")
                 for _ in tables.scan(META, b"", None):  # only a scan notices a lost write
                     pass
-                export(tables, file)
+                export(tables, _Reporting(file, progress))
         except StorageError as error:
             raise SnapshotError(f"{path}: {error}") from error
         file.flush()

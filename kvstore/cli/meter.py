@@ -1,0 +1,83 @@
+"""A progress line for terminals, which is redrawn in place and erased at the end.
+
+It uses only carriage returns and spaces, so it works on any terminal.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Final, TextIO
+
+from kvstore.snapshot.progress import Progress, unreported
+
+REDRAW_S: Final = 0.1
+"""Least time between two lines of the same step."""
+_BAR_COLUMNS: Final = 20
+_DEFAULT_COLUMNS: Final = 80
+_UNITS: Final = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
+
+
+@contextmanager
+def progress_on(stream: TextIO | None) -> Iterator[Progress]:
+    """Yield a function that shows progress on `stream` if that is a terminal, and else nothing."""
+    if stream is None or not stream.isatty():
+        yield unreported
+        return
+    meter = _Meter(stream.fileno())
+    try:
+        yield meter.report
+    finally:
+        meter.erase()
+
+
+class _Meter:
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self._step = ""
+        self._started = self._drawn = 0.0
+        self._columns_used = 0
+
+    def report(self, step: str, done: int, total: int) -> None:
+        now = time.monotonic()
+        if step != self._step:
+            self._step, self._started = step, now
+        elif now - self._drawn < REDRAW_S and done != total:
+            return
+        self._drawn = now
+        self._draw(describe(step, done, total, now - self._started))
+
+    def erase(self) -> None:
+        if self._columns_used:
+            self._draw("", end="\r")
+
+    def _draw(self, line: str, end: str = "") -> None:
+        with suppress(OSError):  # a closed terminal must not end a backup
+            # A line that wraps cannot be overwritten.
+            room = (os.get_terminal_size(self._descriptor).columns or _DEFAULT_COLUMNS) - 1
+            # Counted before it is written, because Ctrl-C can come in between.
+            self._columns_used = max(self._columns_used, len(line))
+            os.write(self._descriptor, f"\r{line.ljust(self._columns_used)[:room]}{end}".encode())
+
+
+def describe(step: str, done: int, total: int, elapsed_s: float) -> str:
+    """Return the line for a step that has handled `done` bytes of `total` (0: unknown)."""
+    if not total:
+        return f"{step} {human_bytes(done)}" if done else step
+    bar = ("#" * (_BAR_COLUMNS * done // total)).ljust(_BAR_COLUMNS, "-")
+    line = f"{step} {100 * done // total:3}% [{bar}] {human_bytes(done)} of {human_bytes(total)}"
+    if elapsed_s >= 1 and 0 < done < total:
+        line += f", {math.ceil(elapsed_s * (total - done) / done)} s left"
+    return line
+
+
+def human_bytes(size: int) -> str:
+    """Return a size as etcd's tools print it: units of 1000, one decimal below 10."""
+    if size < 10:
+        return f"{size} B"
+    unit = int(math.log10(size)) // 3
+    value = math.floor(size / 1000**unit * 10 + 0.5) / 10
+    return f"{value:.1f} {_UNITS[unit]}" if value < 10 else f"{value:.0f} {_UNITS[unit]}"

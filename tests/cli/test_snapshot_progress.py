@@ -1,0 +1,148 @@
+"""``kvstore snapshot save`` and ``restore`` show progress to people, and nothing new to scripts."""
+
+from __future__ import annotations
+
+import os
+import pty
+import re
+import signal
+import socket
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kvstore.cli import meter
+from kvstore.testing.cluster import Cluster
+from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment, on_terminal
+
+PATIENT = ("--dial-timeout=60s", "--command-timeout=60s")
+CTRL_C = 130
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(1, tmp_path_factory.mktemp("progress"), links=False) as started:
+        started.start()
+        client = started.client()
+        for number in range(30):
+            client.put(f"key{number}", bytes(100_000))
+        yield started
+
+
+@pytest.fixture
+def backup(cluster: Cluster, tmp_path: Path) -> Path:
+    path = tmp_path / "backup.db"
+    said = piped("snapshot", "save", str(path), f"--endpoints={cluster.endpoints[0]}", *PATIENT)
+    assert said == f"Snapshot saved at {path}\nServer version 3.6.0\n"
+    return path
+
+
+def piped(*words: str) -> str:
+    done = subprocess.run(
+        [*KVSTORE, *words], capture_output=True, text=True, timeout=HANGS_S, env=clean_environment()
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout
+
+
+def screen(output: str) -> str:
+    """Return what is left to see after each carriage return has been obeyed."""
+    rows = []
+    for written in output.split("\r\n"):
+        row = ""
+        for part in written.split("\r"):
+            row = part + row[len(part) :]
+        rows.append(row.rstrip())
+    return "\n".join(rows)
+
+
+def assert_rises_to_the_end(step: str, output: str) -> None:
+    percents = [int(percent) for percent in re.findall(rf"\r{step} +(\d+)%", output)]
+    assert percents == sorted(percents)
+    assert percents[0] < percents[-1] == 100
+
+
+@pytest.mark.long
+def test_saving_shows_progress_and_erases_it(cluster: Cluster, tmp_path: Path) -> None:
+    path = tmp_path / "backup.db"
+    flags = (f"--endpoints={cluster.endpoints[0]}", *PATIENT)
+    code, shown, out = on_terminal("stderr", *flags, "snapshot", "save", str(path))
+    assert (code, out) == (0, f"Snapshot saved at {path}\nServer version 3.6.0\n")
+    assert_rises_to_the_end("Saving", shown)
+    assert f"of {meter.human_bytes(path.stat().st_size)}" in shown
+    assert screen(shown) == ""
+
+
+@pytest.mark.long
+def test_restoring_shows_each_step_only_on_a_terminal(backup: Path, tmp_path: Path) -> None:
+    def words(name: str) -> tuple[str, ...]:
+        return "snapshot", "restore", str(backup), f"--data-dir={tmp_path / name}"
+
+    def result(name: str) -> str:
+        return f"Restored {backup} to {tmp_path / name} as member default, revision 31"
+
+    code, shown, out = on_terminal("stderr", *words("a"))
+    assert (code, out, screen(shown)) == (0, f"{result('a')}\n", "")
+    assert_rises_to_the_end("Checking", shown)
+    assert_rises_to_the_end("Loading", shown)
+    assert piped(*words("b")) == f"{result('b')}\n"
+    assert on_terminal("stdout", *words("c")) == (0, f"{result('c')}\r\n", "")
+
+    database = str(tmp_path / "a/member/snap/db")
+    own = ("snapshot", "restore", database, "--skip-hash-check", f"--data-dir={tmp_path / 'd'}")
+    code, shown, _ = on_terminal("stderr", *own, columns=25)
+    assert code == 0
+    assert "\rConverting" in shown
+    assert max(map(len, shown.split("\r"))) == 24
+
+
+@pytest.mark.long
+def test_an_error_replaces_the_progress(backup: Path, tmp_path: Path) -> None:
+    backup.write_bytes(backup.read_bytes()[:-32] + bytes(32))
+    words = ("snapshot", "restore", str(backup), f"--data-dir={tmp_path / 'new'}")
+    code, shown, _ = on_terminal("stderr", *words)
+    assert (code, shown.startswith("\rChecking")) == (1, True)
+    assert re.fullmatch(r"Error: [^\n]* the file is damaged\n", screen(shown))
+
+
+@pytest.mark.long
+def test_ctrl_c_leaves_a_clean_line_and_no_file(tmp_path: Path) -> None:
+    def interrupt(process: subprocess.Popen[bytes], shown: bytes) -> None:
+        if shown.endswith(b"Waiting for the snapshot"):
+            process.send_signal(signal.SIGINT)
+
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        flags = (f"--endpoints=127.0.0.1:{silent.getsockname()[1]}", *PATIENT)
+        words = ("snapshot", "save", str(tmp_path / "backup.db"), *flags)
+        code, shown, out = on_terminal("stderr", *words, on_output=interrupt)
+    assert (code, screen(shown), out, list(tmp_path.iterdir())) == (CTRL_C, "", "", [])
+
+
+def test_redrawing_is_limited_and_outlives_the_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(meter, "REDRAW_S", HANGS_S)
+    reader, device = pty.openpty()
+    with open(device, "w") as terminal, meter.progress_on(terminal) as progress:
+        for done in range(101):
+            progress("Saving", done, 100)
+        shown = b""
+        while b"100%" not in shown:
+            shown += os.read(reader, 4096)
+        os.close(reader)
+        progress("Loading", 0, 100)
+    assert re.findall(rb"\d+%", shown) == [b"0%", b"100%"]
+
+
+@pytest.mark.parametrize(
+    ("done", "total", "line"),
+    [
+        (0, 0, "Saving"),
+        (1500, 0, "Saving 1.5 kB"),
+        (0, 4000, "Saving   0% [--------------------] 0 B of 4.0 kB"),
+        (1000, 4000, "Saving  25% [#####---------------] 1.0 kB of 4.0 kB, 6 s left"),
+        (4000, 4000, "Saving 100% [####################] 4.0 kB of 4.0 kB"),
+    ],
+)
+def test_the_line_says_what_is_known(done: int, total: int, line: str) -> None:
+    assert meter.describe("Saving", done, total, elapsed_s=2) == line
