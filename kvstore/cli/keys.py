@@ -11,7 +11,7 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import grpc
@@ -19,6 +19,7 @@ from google.protobuf.message import Message
 
 from kvstore.cli.connection import add_flags, connect, explain_silence
 from kvstore.cli.key_output import as_json, as_text
+from kvstore.cli.parser import Parser
 from kvstore.client import Client, InvalidSetting, OutcomeUnknown, never_sent, prefix_end
 
 EXIT_ERROR: Final = 1
@@ -46,12 +47,23 @@ def main(words: Sequence[str], environment: Mapping[str, str] = os.environ) -> i
     end = words.index("--") if "--" in words else len(words)
     options = _parser(words[0], environment).parse_intermixed_args(words[1:end])
     options.words += words[end + 1 :]
+    return run_connected(_print_responses, options)
+
+
+def _print_responses(client: Client, options: argparse.Namespace) -> None:
+    for response in options.run(client, options):
+        json = options.write_out == "json"
+        sys.stdout.buffer.write(as_json(response) if json else as_text(response, options))
+        sys.stdout.buffer.flush()
+
+
+def run_connected(
+    command: Callable[[Client, argparse.Namespace], None], options: argparse.Namespace
+) -> int:
+    """Run `command` with a client; report its errors as etcdctl does, and return the exit code."""
     try:
         with connect(options) as client:
-            for response in options.run(client, options):
-                json = options.write_out == "json"
-                sys.stdout.buffer.write(as_json(response) if json else as_text(response, options))
-                sys.stdout.buffer.flush()
+            command(client, options)
     except BadArguments as error:
         return _fail(str(error), EXIT_BAD_ARGUMENTS)
     except WatchCanceled as error:
@@ -160,7 +172,7 @@ def _range(options: argparse.Namespace) -> dict[str, Any]:
 
 def _parser(command: str, environment: Mapping[str, str]) -> argparse.ArgumentParser:
     run, arguments, description = COMMANDS[command]
-    parser = argparse.ArgumentParser(
+    parser = Parser(
         prog=f"kvstore {command}",
         usage=f"kvstore {command} [options] {arguments}",
         description=description,

@@ -50,6 +50,7 @@ def use_the_store(user: Environment) -> None:
         user.run(f"kvstore snapshot save {local} backup.db")
         assert "hit 1 member" in user.run("kvstore fault restart leader --data-dir=local")
         assert user.run(f"kvstore del {local} greeting") == "1\n"
+        assert "deleted\n- hello" in user.run(f"kvstore history {local} greeting")
 
     assert json.loads(user.run("kvstore snapshot status -w json backup.db"))["revision"] == 2
     member = {

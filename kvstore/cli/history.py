@@ -1,0 +1,107 @@
+"""``kvstore history KEY``: the changes of a key, newest first, back to the last compaction."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from bisect import bisect_left
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from kvstore.cli.connection import add_flags
+from kvstore.cli.history_output import Change, History, as_json, text_lines
+from kvstore.cli.keys import run_connected
+from kvstore.cli.parser import Parser
+from kvstore.client import Client, Compacted
+
+REPLAY_S: Final = 30.0
+"""Time allowed to replay the history, unless ``--command-timeout`` is longer."""
+
+
+def main(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) -> int:
+    """Run ``kvstore history`` with ``arguments``; return the exit code, which is as for ``get``."""
+    options = _parser(environment).parse_args(arguments)
+    plain = environment.get("NO_COLOR") or environment.get("TERM") == "dumb"
+    options.colour = sys.stdout.isatty() and not plain
+    return run_connected(_print_history, options)
+
+
+def _print_history(client: Client, options: argparse.Namespace) -> None:
+    history = read(client, os.fsencode(options.key_name), max(REPLAY_S, options.command_timeout))
+    if options.write_out == "json":
+        lines = iter([as_json(history, options.limit)])
+    else:
+        lines = text_lines(history, options.limit, colour=options.colour)
+    for line in lines:
+        # On a terminal with another encoding, bytes of UTF-8 can be control characters.
+        sys.stdout.buffer.write(f"{line}\n".encode(sys.stdout.encoding, "backslashreplace"))
+    sys.stdout.buffer.flush()
+
+
+def read(client: Client, key: bytes, timeout_s: float = REPLAY_S) -> History:
+    """Return all that the cluster still knows about a key."""
+    while True:
+        oldest = _oldest_revision(client, key)
+        events = client.history(key, timeout_s=timeout_s)
+        try:
+            at_oldest = client.entry(key, revision=oldest)
+        except Compacted:
+            continue  # compacted again meanwhile: the events may not reach back to `oldest`
+        changes: list[Change] = []
+        version = at_oldest.version - 1 if at_oldest else 0
+        for event in events:
+            version = 0 if event.deleted else version + 1
+            previous = changes[-1].value if changes else None
+            changes.append(Change(event.revision, version, event.value, previous))
+        return History(key, changes[::-1], compact_revision=oldest if oldest > 1 else 0)
+
+
+def _oldest_revision(client: Client, key: bytes) -> int:
+    """Return the oldest revision that can be read, by bisection.
+
+    A watch would name it, but never answers if there has been no compaction.
+    """
+    if _is_readable(client, key, 1):
+        return 1
+    newest = client.get(key, count_only=True).header.revision
+    return bisect_left(range(newest), True, lo=2, key=partial(_is_readable, client, key))
+
+
+def _is_readable(client: Client, key: bytes, revision: int) -> bool:
+    try:
+        client.get(key, revision=revision, count_only=True)
+    except Compacted:
+        return False
+    return True
+
+
+def _parser(environment: Mapping[str, str]) -> Parser:
+    parser = Parser(
+        prog="kvstore history",
+        usage="%(prog)s [options] KEY",
+        description="Show how a key has changed, newest first, back to the last compaction.",
+        epilog="JSON on one line is compared field by field. Control characters and bytes that are"
+        r" not UTF-8 appear as \xNN. kvstore get KEY --rev N prints a value whole and unchanged.",
+        allow_abbrev=False,
+    )
+    parser.add_argument("key_name", metavar="KEY", help="it may have been deleted")
+    parser.add_argument(
+        "-n", "--limit", type=_count, default=0, metavar="N", help="only the newest N changes"
+    )
+    add_flags(parser, environment)
+    parser.add_argument(
+        "-w",
+        "--write-out",
+        choices=("simple", "json"),
+        default=environment.get("ETCDCTL_WRITE_OUT", "simple"),
+        help="json has whole values in base64, and no diffs",
+    )
+    return parser
+
+
+def _count(text: str) -> int:
+    if not (text.isascii() and text.isdigit()):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number of changes (0 means all)")
+    return int(text)

@@ -1,0 +1,124 @@
+"""What ``kvstore history`` prints: diffs for people, or JSON for programs."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from kvstore.cli.json_diff import json_diff
+from kvstore.cli.line_diff import Line, line_diff, lines_of, shortened
+from kvstore.cli.printable import as_text, printable
+
+_HEADING: Final = "1"
+_STYLES: Final = {"-": "31", "+": "32", " ": "", "note": "2"}
+"""Parameters of ANSI's "select graphic rendition", by a line's mark."""
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """A put or a deletion."""
+
+    revision: int
+    version: int
+    """1 for a creation, 0 for a deletion."""
+    value: bytes | None
+    """None for a deletion."""
+    previous: bytes | None
+    """None if the key did not exist, or if its earlier value is compacted."""
+
+
+@dataclass(frozen=True, slots=True)
+class History:
+    """The changes of a key, newest first."""
+
+    key: bytes
+    changes: Sequence[Change]
+    compact_revision: int
+    """The oldest revision that can be read; 0 if none is lost."""
+
+
+def as_json(history: History, limit: int) -> str:
+    """Return the newest `limit` changes (0: all), with key and values in base64 as in etcdctl."""
+    changes = [
+        {"revision": change.revision, "type": "DELETE"}
+        if change.value is None
+        else {
+            "revision": change.revision,
+            "type": "PUT",
+            "version": change.version,
+            "value": base64.b64encode(change.value).decode(),
+        }
+        for change in history.changes[: limit or None]
+    ]
+    record = {
+        "key": base64.b64encode(history.key).decode(),
+        "compact_revision": history.compact_revision,
+        "more": len(changes) < len(history.changes),
+        "changes": changes,
+    }
+    return json.dumps(record, separators=(",", ":"))
+
+
+def text_lines(history: History, limit: int, *, colour: bool) -> Iterator[str]:
+    """Yield the newest `limit` changes (0: all) as diffs, then what is missing and why."""
+
+    def styled(text: str, style: str) -> str:
+        return f"\x1b[{style}m{text}\x1b[0m" if colour and style else text
+
+    shown = history.changes[: limit or None]
+    for number, change in enumerate(shown):
+        if number:
+            yield ""
+        yield styled(f"revision {change.revision}: {_what_happened(change)}", _HEADING)
+        for mark, text in _diff(change):
+            line = f"  ({text})" if mark == "note" else f"{mark} {printable(text)}"
+            yield styled(line, _STYLES[mark])
+    gaps = list(_gaps(history, len(history.changes) - len(shown)))
+    if shown and gaps:
+        yield ""
+    yield from gaps
+
+
+def _what_happened(change: Change) -> str:
+    if change.version <= 1:
+        return "created" if change.version else "deleted"
+    known = change.previous is not None
+    return f"{'changed' if known else 'oldest value left'} (version {change.version})"
+
+
+def _diff(change: Change) -> Iterator[Line]:
+    old, new = as_text(change.previous or b""), as_text(change.value or b"")
+    if change.value == change.previous:
+        yield Line("note", "same value")
+        return
+    if change.previous is None and change.version > 1:
+        yield from (Line(" ", shortened(line)) for line in lines_of(new))
+    elif "\n" in old.strip() + new.strip() or (fields := json_diff(old, new)) is None:
+        yield from line_diff(old, new)
+    elif fields:
+        yield from fields
+    else:
+        yield Line("note", "same JSON, written differently")
+        yield from line_diff(old, new)
+    if change.value == b"":
+        yield Line("note", "empty value")
+
+
+def _gaps(history: History, over_limit: int) -> Iterator[str]:
+    boundary = history.compact_revision
+    if not history.changes:
+        since = f"has not existed since revision {boundary}" if boundary else "has never existed"
+        yield f'The key "{printable(as_text(history.key))}" {since}.'
+    if over_limit:
+        yield f"--limit hides {_counted(over_limit, 'older change')}."
+    if boundary:
+        lost = history.changes[-1].version - 1 if history.changes else 0
+        versions = f", including {_counted(lost, 'earlier version')} of this key" * (lost > 0)
+        yield f"History before revision {boundary} is compacted{versions}."
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count} {noun}{'s' * (count != 1)}"
