@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import sys
+
+from kvstore.cli.spelling import did_you_mean, meant
 
 _USAGE = """Usage:
 
@@ -58,8 +61,12 @@ def main() -> int:
         from jepsen.fuzz.cli import main as fuzz
 
         return fuzz(words[1:])
+    wants_help = words[:1] in (["help"], ["-h"], ["--help"])
+    if words and not wants_help:
+        close = did_you_mean(meant(words[0], re.findall(r"-m jepsen (\w+)", _USAGE)))
+        sys.stderr.write(f"jepsen: unknown command {words[0]!r}{close}\n")
     sys.stderr.write(_USAGE)
-    return 0 if words[:1] in (["help"], ["-h"], ["--help"]) else 2
+    return 0 if wants_help else 2
 
 
 if __name__ == "__main__":

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import platform
 import shlex
 import sys
@@ -20,6 +19,7 @@ from jepsen.options import output_file
 from jepsen.report import html
 from jepsen.verdict import Validity, worst
 from jepsen.workloads import WORKLOADS
+from kvstore.cli.parser import Parser
 from kvstore.version import own_version
 
 EXIT_CODES: Final = {Validity.VALID: 0, Validity.INVALID: 1, Validity.UNKNOWN: 3}
@@ -27,7 +27,7 @@ EXIT_CODES: Final = {Validity.VALID: 0, Validity.INVALID: 1, Validity.UNKNOWN: 3
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command. Returns 0 for valid, 1 for invalid, 3 for unknown, 2 without a history."""
-    parser = argparse.ArgumentParser(
+    parser = Parser(
         prog="python -m jepsen check",
         description="Check a recorded history again. Checks that need live members (recovery,"
         " hashes, logs) are not repeated. Exit code: 0 valid, 1 invalid, 3 unknown.",

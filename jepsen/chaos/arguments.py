@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from difflib import get_close_matches
 from pathlib import Path
 from typing import Final
 
@@ -14,6 +13,8 @@ from jepsen.chaos.faults.copies import PauseCopy
 from jepsen.chaos.server_command import TERMS
 from jepsen.options import above_zero, whole
 from jepsen.workloads import WORKLOADS
+from kvstore.cli.parser import Parser
+from kvstore.cli.spelling import did_you_mean, meant
 
 MAX_COPIES: Final = 32
 MAX_STEP: Final = 1_000_000
@@ -33,7 +34,7 @@ def parser() -> argparse.ArgumentParser:
     """Return the parser of the command line."""
     mix = {name: ALL_FAULTS[name] for name in PROGRAM_MIX}
     others = {name: kind for name, kind in ALL_FAULTS.items() if name not in mix}
-    made = argparse.ArgumentParser(
+    made = Parser(
         prog="kvstore chaos",
         usage="%(prog)s [options] [-- COMMAND [ARGUMENT ...]]",
         description="""\
@@ -201,7 +202,7 @@ def _names(known: Iterable[str]) -> Callable[[str], tuple[str, ...]]:
             raise argparse.ArgumentTypeError("names none")
         for name in chosen:
             if name not in known:
-                close = "".join(f"; did you mean {c}?" for c in get_close_matches(name, known, 1))
+                close = did_you_mean(meant(name, known))
                 raise argparse.ArgumentTypeError(
                     f"{name!r} is not one of {', '.join(known)}{close}"
                 )

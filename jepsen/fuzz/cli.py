@@ -22,6 +22,8 @@ from jepsen.commands import end
 from jepsen.fuzz.attempt import Target
 from jepsen.fuzz.table import HOMES, TARGETS
 from jepsen.options import output_directory, whole
+from kvstore.cli.parser import Parser
+from kvstore.cli.spelling import did_you_mean, meant
 
 FOUND: Final = Path("tests/fuzz/found")
 MOST_MEGABYTES: Final = 2048
@@ -53,7 +55,7 @@ class Result:
 
 def parser() -> argparse.ArgumentParser:
     """Return the parser of the command line."""
-    made = argparse.ArgumentParser(
+    made = Parser(
         prog="python -m jepsen fuzz",
         description="Look for inputs on which a decoder fails, takes too long or takes too much"
         " memory. Exit code: 0 if there is none, 1 if there is one.",
@@ -75,7 +77,8 @@ def main(arguments: Sequence[str]) -> int:
     options = parser().parse_args(arguments)
     for name in options.names:
         if name not in TARGETS:
-            sys.stderr.write(f"{name!r} is not one of {', '.join(TARGETS)}\n")
+            close = did_you_mean(meant(name, TARGETS))
+            sys.stderr.write(f"{name!r} is not one of {', '.join(TARGETS)}{close}\n")
             return 2
     if importlib.util.find_spec("atheris") is None:
         sys.stderr.write("fuzzing needs the extra kvstore[fuzz]; to add it: pip install atheris\n")

@@ -18,6 +18,8 @@ from jepsen import document
 from jepsen.hunts import absent, compactions, leases, permissions, reads, snapshots, watches
 from jepsen.hunts.base import Hunt, Outcome, Result, Server, hunt
 from jepsen.options import output_directory, output_file
+from kvstore.cli.parser import Parser
+from kvstore.cli.spelling import did_you_mean, meant
 
 _MODULES: Final = (watches, compactions, snapshots, leases, reads, permissions, absent)
 HUNTS: Final[dict[str, Hunt]] = {made.name: made for module in _MODULES for made in module.HUNTS}
@@ -26,7 +28,7 @@ RESULTS: Final = Path("jepsen/results/hunts.json")
 
 def parser() -> argparse.ArgumentParser:
     """Return the parser of the command line."""
-    made = argparse.ArgumentParser(
+    made = Parser(
         prog="python -m jepsen hunts",
         description="Look for etcd's known bugs in a server. Exit code: 0 if kvstore has none of"
         " them (with --binary: always), 1 if it has one, 3 if one was not tried.",
@@ -53,7 +55,8 @@ def main(arguments: Sequence[str]) -> int:
     names = tuple(filter(None, options.only.split(","))) or tuple(HUNTS)
     for name in names:
         if name not in HUNTS:
-            sys.stderr.write(f"--only: {name!r} is not one of {', '.join(HUNTS)}\n")
+            close = did_you_mean(meant(name, HUNTS))
+            sys.stderr.write(f"--only: {name!r} is not one of {', '.join(HUNTS)}{close}\n")
             return 2
     try:
         server = Server.of(options.binary) if options.binary else Server()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import signal
 import sys
 import tempfile
@@ -14,11 +13,12 @@ from jepsen.options import whole
 from jepsen.power import disk
 from jepsen.power.run import cut_again_and_again
 from jepsen.verdict import Validity
+from kvstore.cli.parser import Parser
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command. Returns 0 if nothing was lost, 1 if something was, 2 if not possible."""
-    parser = argparse.ArgumentParser(
+    parser = Parser(
         prog="python -m jepsen power",
         description="Cut the power of members again and again, each on its own disk, and look for"
         " lost acknowledged writes and members that do not start. Exit code: 0 nothing"

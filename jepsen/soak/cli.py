@@ -20,6 +20,7 @@ from jepsen.chaos.faults import FAULTS
 from jepsen.options import above_zero
 from jepsen.power import disk
 from jepsen.soak.turns import Done, Ended, Turn, carry_out, turns
+from kvstore.cli.parser import Parser
 
 CHAOS_S: Final = 90.0
 FAILURES: Final = (Ended.INVALID, Ended.BROKEN)
@@ -28,7 +29,7 @@ UNITS: Final = {"chaos": "runs", "sim": "seeds", "power": "cuts"}
 
 def parser() -> argparse.ArgumentParser:
     """Return the parser of the command line."""
-    made = argparse.ArgumentParser(
+    made = Parser(
         prog="python -m jepsen soak",
         description="Run chaos, simulation and power cuts in turn until time is up. Exit code:"
         " 0 nothing found, 1 a promise was broken (the command that repeats it is printed), 3 no"

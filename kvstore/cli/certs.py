@@ -25,6 +25,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NoReturn
 
+from kvstore.cli.parser import Parser
 from kvstore.client import Tls
 from kvstore.tls.certificates import (
     BOTH,
@@ -284,7 +285,7 @@ def table(rows: Sequence[Sequence[str]]) -> str:
 
 
 def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(
+    parser = Parser(
         prog="kvstore certs",
         description="Make the certificates of a cluster: an authority, and what it signs for the "
         "members and their clients. Files that exist are kept.",

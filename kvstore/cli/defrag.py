@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import os
 import sys
 from collections.abc import Sequence
@@ -10,6 +9,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 from kvstore.bootstrap.datadir import DataDirError, check_versions, lock
+from kvstore.cli.parser import Parser
 from kvstore.node.member import load_applied
 from kvstore.snapshot.file import is_etcd_database
 from kvstore.storage.backend.contract import load_format
@@ -21,7 +21,7 @@ from kvstore.storage.errors import StorageError
 
 def main(arguments: Sequence[str]) -> int:
     """Run ``kvstore defrag`` with ``arguments``; return the exit code."""
-    parser = argparse.ArgumentParser(
+    parser = Parser(
         prog="kvstore defrag",
         usage="%(prog)s --data-dir DIR    (for a running member, use etcdctl defrag)",
         description="Defragment the database of a stopped member.",

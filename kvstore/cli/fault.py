@@ -20,6 +20,7 @@ from kvstore.cli.fault_socket import (
     ask,
     connect,
 )
+from kvstore.cli.parser import Parser
 from kvstore.testing.faults.catalogue import CATALOGUE
 from kvstore.testing.security import ROOT
 
@@ -45,7 +46,7 @@ class NoCluster(FaultError):
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
+    parser = Parser(
         prog="kvstore fault",
         description="Inject a fault into the cluster of a running kvstore local.",
         epilog="Example: kvstore fault pause leader --for 10s. NAME --help shows its options.",

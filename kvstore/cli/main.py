@@ -9,8 +9,10 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Sequence
+from itertools import pairwise
 from typing import Final
 
+from kvstore.cli.spelling import did_you_mean, meant
 from kvstore.version import version_lines
 
 NOT_HERE: Final = {
@@ -26,8 +28,17 @@ ETCDCTL_COMMANDS: Final = frozenset(
 
 KEY_COMMANDS: Final = frozenset({"put", "get", "del", "watch"})
 
-CLIENT_COMMANDS: Final = KEY_COMMANDS | {"status", "ui"}
+CLIENT_COMMANDS: Final = KEY_COMMANDS | {"history", "snapshot", "status", "ui"}
 """Commands whose flags may come first: etcdctl's documentation writes ``--endpoints=... get``."""
+
+_COMMANDS: Final = CLIENT_COMMANDS.union(
+    ("certs", "chaos", "defrag", "fault", "help", "local", "server", "version")
+)
+
+_SYNONYMS: Final = {"delete": "del", "rm": "del", "set": "put", "ls": "get", "log": "history",
+                    "health": "status", "dashboard": "ui", "backup": "snapshot save",
+                    "restore": "snapshot restore"}  # fmt: skip
+"""What other programs call our commands. These are suggested, not accepted."""
 
 _USAGE = """Usage:
 
@@ -36,6 +47,7 @@ _USAGE = """Usage:
   kvstore fault NAME ...     inject a fault into that cluster, to test your own program
   kvstore put | get | del | watch ...
                              read and write keys; flags and output are etcdctl's
+  kvstore history KEY        show how a key has changed, with diffs
   kvstore status [options]   say whether the cluster is healthy, and what helps if not
   kvstore ui [options]       serve a dashboard for any etcd cluster
   kvstore certs [options]    make the certificates of a cluster, and show the flags that use them
@@ -58,14 +70,57 @@ def _is_server_flag(word: str) -> bool:
     return name in BY_NAME or name in REMOVED_BY_NAME
 
 
+def _operands(words: Sequence[str]) -> list[int]:
+    """Return the positions of the words that are neither flags nor values of connection flags."""
+    from kvstore.cli.connection import FLAGS
+
+    take_values = {f"--{name}" for name in FLAGS}
+    return [
+        at
+        for at, (before, word) in enumerate(pairwise(["", *words]))
+        if not word.startswith("-") and before not in take_values
+    ]
+
+
+def _command_first(words: list[str]) -> list[str]:
+    """Move flags that precede a command to the place where that command expects them."""
+    if not words or not words[0].startswith("-") or len(words) == 1:
+        return words
+    for at in _operands(words):
+        if words[at] in CLIENT_COMMANDS | ETCDCTL_COMMANDS:
+            end = at + (2 if words[at] == "snapshot" else 1)
+            return [*words[at:end], *words[:at], *words[end:]]
+    return words
+
+
+def _command_meant(word: str) -> str:
+    similar = meant(word, [*sorted(_COMMANDS), *_SYNONYMS, *sorted(ETCDCTL_COMMANDS)])
+    return f"etcdctl {similar}" if similar in ETCDCTL_COMMANDS else _SYNONYMS.get(similar, similar)
+
+
+def _unknown_command(words: Sequence[str]) -> str:
+    """Return the error for words that name no command, with a suggestion if there is one."""
+    if not words or not words[0]:
+        return "no command given"
+    if not words[0].startswith("-"):
+        return f'unknown command "{words[0]}"{did_you_mean(_command_meant(words[0]))}'
+    from kvstore.cli.flag_table import BY_NAME
+
+    if flag := meant(words[0].partition("=")[0], [*BY_NAME, "help", "version"]):
+        return f'unknown command "{words[0]}"{did_you_mean(f"--{flag}")}'
+    for word in (words[at] for at in _operands(words)):
+        if word not in _COMMANDS and (similar := _command_meant(word)):
+            return f'unknown command "{word}"{did_you_mean(similar)}'
+    return f'expected a command before "{words[0]}"'
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command; return its exit code."""
     words = list(sys.argv[1:] if arguments is None else arguments)
     as_etcd = arguments is None and os.path.basename(sys.argv[0]) == "etcd"
     if as_etcd or (words and _is_server_flag(words[0])):
         words.insert(0, "server")  # launchers made for etcd take a program and no subcommand
-    if words and words[0].startswith("--") and (named := CLIENT_COMMANDS.intersection(words)):
-        words.insert(0, words.pop(min(map(words.index, named))))
+    words = _command_first(words)
     command, rest = (words[0], words[1:]) if words else ("", [])
     if command == "server":
         from kvstore.cli import server
@@ -95,6 +150,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from kvstore.cli import keys
 
         return keys.main(words)
+    if command == "history":
+        from kvstore.cli import history
+
+        return history.main(rest)
     if command == "status":
         from kvstore.cli import status
 
@@ -119,6 +178,5 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if command in ETCDCTL_COMMANDS:
         sys.stderr.write(f"kvstore: use etcdctl for {command}; all its commands work here\n")
         return EXIT_USAGE
-    problem = f'unknown command "{command}"' if command else "no command given"
-    sys.stderr.write(f"kvstore: {problem}\n{_USAGE}")
+    sys.stderr.write(f"kvstore: {_unknown_command(words)}\n{_USAGE}")
     return EXIT_USAGE

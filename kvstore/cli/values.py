@@ -6,9 +6,8 @@ share the same rules.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from difflib import get_close_matches
 from typing import Final
 
 from kvstore.cli.feature_gates import normal_form, parse_gates
@@ -106,8 +105,3 @@ def parse_value(flag: Flag, text: str) -> Value:
 def default_value(flag: Flag) -> Value:
     """Return the value that ``flag`` has if it is not set."""
     return parse_value(flag, flag.default)
-
-
-def nearest(name: str, known: Iterable[str], cutoff: float = 0.8) -> str:
-    """Return the known name most like ``name``; empty if none reaches the similarity ``cutoff``."""
-    return next(iter(get_close_matches(name, list(known), 1, cutoff)), "")
