@@ -68,7 +68,7 @@ class Terminal:
 
     def python(self, example: str) -> None:
         """Run an example, with pytest if it is a test."""
-        (self.directory / "example.py").write_text(self._on_free_ports(example))
+        (self.directory / "example.py").write_text(self.on_free_ports(example))
         runner = ("-m", "pytest", "--basetemp=tmp") if "def test_" in example else ()
         output = self._run(sys.executable, *runner, "example.py")
         for expected in PRINTS.findall(example):
@@ -80,7 +80,7 @@ class Terminal:
         log = self.directory / "output"
         with log.open("w") as output:
             process = subprocess.Popen(
-                ["bash", "-c", f"exec {self._on_free_ports(command)}"],
+                ["bash", "-c", f"exec {self.on_free_ports(command)}"],
                 cwd=self.directory,
                 env=self._environment,
                 stdout=output,
@@ -100,7 +100,7 @@ class Terminal:
 
     def _run(self, *command: str) -> str:
         done = subprocess.run(
-            [self._on_free_ports(word) for word in command],
+            [self.on_free_ports(word) for word in command],
             cwd=self.directory,
             env=self._environment,
             capture_output=True,
@@ -111,7 +111,8 @@ class Terminal:
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
-    def _on_free_ports(self, text: str) -> str:
+    def on_free_ports(self, text: str) -> str:
+        """Return `text` with the ports that this terminal uses."""
         return re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda port: str(self._ports[int(port[0])]), text)
 
 

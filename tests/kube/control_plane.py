@@ -66,14 +66,14 @@ class Program:
     def __init__(self, name: str, command: Sequence[str], log_path: Path) -> None:
         self.name = name
         self.log_path = log_path
-        self._command = tuple(command)
+        self.command = tuple(command)
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
         """Start it and return at once."""
         with self.log_path.open("ab") as log:
             self._process = subprocess.Popen(
-                self._command, stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT
+                self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT
             )
 
     def check_running(self) -> None:
