@@ -12,7 +12,11 @@ from functools import partial
 from jepsen.mutants.stage import PATIENCE_S, Fate, Missed, Stage, commits_own, raft
 from jepsen.sim.loop import Violation
 from jepsen.sim.node import REQUEST_TIMEOUT_S, Node
-from kvstore.errors import RAFT_PROPOSAL_DROPPED, Status
+from kvstore.config.features import LEASE_CHECKPOINT
+from kvstore.errors import CONTEXT_DEADLINE_EXCEEDED, RAFT_PROPOSAL_DROPPED, Status
+from kvstore.membership import changes
+from kvstore.membership.cluster import MemberInfo
+from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
 from raft import Message, MessageKind, Role
@@ -455,4 +459,182 @@ def read_behind_a_late_answer(stage: Stage) -> None:
     for message in confirming:
         stage.deliver(message)
     stage.run(0.1, 0.3)
+    stage.reached()
+
+
+def forgotten_candidacy(stage: Stage) -> None:
+    """Crash a candidate before its vote for itself and its last entries are durable. It then
+    campaigns in the same term again, with a shorter log."""
+    old, a, b = stage.roles()
+    candidate, voter = sorted((a, b), key=lambda node: raft(node).randomized_timeout)
+    term = raft(old).term
+    stage.rule = lambda m: Fate.LOST if m.entries and m.to == voter.id else Fate.PASSES
+    candidate.disk.stuck_until = stage.loop.now + 3.0
+    for _ in range(2):  # the first write may survive the crash
+        stage.put(old)
+        stage.run(0.02, 0.05)
+    stage.isolate(old)
+    stage.until(lambda: raft(candidate).term > term)
+    if raft(candidate).vote != candidate.id:
+        raise Missed
+    stage.run(0.02, 0.05)
+    stage.crash(candidate)
+    candidate.disk.stuck_until = 0.0
+    stage.rule = lambda m: Fate.PASSES
+    stage.start(candidate)
+    stage.until(lambda: candidate.published)
+    stage.reached()
+
+
+def _outvote(stage: Stage, old: Node, a: Node, b: Node) -> tuple[Node, Node]:
+    """Leave a leader with a long end of its log that nobody else has, and let the others commit a
+    shorter one. Return its successor and the third member."""
+    for _ in range(3):
+        _, term = _left_alone(stage, old)
+    successor, other = stage.leader(a, b, term)
+    stage.until(lambda: commits_own(successor))
+    stage.until(lambda: raft(other).commit_index == raft(successor).commit_index)
+    if raft(other).last_index >= raft(old).last_index:
+        raise Missed
+    return successor, other
+
+
+def longer_log(stage: Stage) -> None:
+    """Let a deposed leader campaign with the longest log, which lacks a committed entry."""
+    old, a, b = stage.roles()
+    successor, other = _outvote(stage, old, a, b)
+    stage.isolate(successor)
+    stage.connect(old, other)
+    stage.leader(old, other, raft(successor).term)
+    stage.reached()
+
+
+def stale_end(stage: Stage) -> None:
+    """Bring a deposed leader back two leaders later. The first append that it gets follows on an
+    index at which it has an entry of its own."""
+    old, a, b = stage.roles()
+    successor, other = _outvote(stage, old, a, b)
+    old.pause(PATIENCE_S)
+    successor.member.transfer_leadership(other.id)
+    stage.until(lambda: commits_own(other), 1.0)
+    stage.network.heal()
+    old.resume()
+    stage.until(lambda: raft(old).commit_index >= raft(other).term_start)
+    stage.reached()
+
+
+def read_at_a_deposed_leader(stage: Stage) -> None:
+    """Ask a leader for a read after its successor has written. It hears of the successor while it
+    waits for the confirmation."""
+    old, a, b = stage.roles()
+    stage.isolate(old)
+    old.pause(PATIENCE_S)
+    successor, _ = stage.leader(a, b, raft(old).term)
+    stage.acknowledged(stage.put(successor))
+    old.resume()
+    stage.read(old)
+    stage.run(0.001, 0.01)
+    if not old.member.is_leader:
+        raise Missed
+    stage.network.heal()
+    stage.until(lambda: not old.member.is_leader)
+    stage.run(0.1, 0.3)
+    stage.reached()
+
+
+def put_that_never_leaves(stage: Stage) -> None:
+    """Let a put time out on a follower that hears its leader but cannot reach it. Then mend the
+    link: the put must never show."""
+    leader, asked, _ = stage.roles()
+    stage.acknowledged(stage.put(asked))
+    stage.network.cut(asked.id, leader.id)
+    answers = stage.put(asked)
+    stage.until(lambda: bool(answers))
+    if answers != [CONTEXT_DEADLINE_EXCEEDED]:
+        raise Missed
+    stage.connect(asked, leader)
+    stage.run(0.5, 1.0)
+    stage.reached()
+
+
+def _without_checkpoints(stage: Stage) -> None:
+    """Restart the members that checkpoint leases, with that feature off. The renewal of a
+    checkpointed lease waits for the log, and so for every expiry in it."""
+    for node in stage.nodes:
+        gates = node.config.feature_gates
+        if LEASE_CHECKPOINT in gates:
+            stage.crash(node)
+            node.config = replace(node.config, feature_gates=gates - {LEASE_CHECKPOINT})
+            stage.start(node)
+    stage.until(lambda: all(node.published for node in stage.nodes))
+
+
+def renewal_behind_an_expiry(stage: Stage) -> None:
+    """Renew a lease whose expiry is in the leader's log, but is not committed yet."""
+    _without_checkpoints(stage)
+    leader, _, _ = stage.roles()
+    lease, began = _grant(stage, leader)
+    keeper, expired = leader.lease_keeper, leader.lease_keeper.expired
+    answers: list[list[int] | Status] = []
+    stage.until(lambda: stage.loop.now > began + 1.8)
+    stage.rule = lambda m: Fate.LOST if m.kind is MessageKind.APPEND else Fate.PASSES
+    stage.until(lambda: keeper.expired > expired, 1.0)
+    asked = stage.loop.now
+    keeper.renew([lease], answers.append)
+    stage.until(lambda: bool(answers))
+    if not isinstance(answers[0], list):
+        raise Missed
+    if answers[0][0] > 0:
+        stage.checks.lease_ends[lease] = asked + answers[0][0]
+    stage.rule = lambda m: Fate.PASSES
+    stage.until(lambda: not leader.lessor.exists(lease))
+    stage.reached()
+
+
+def _add(stage: Stage, asked: Node, *, learner: bool) -> tuple[int, list[Result]]:
+    """Propose a new member. Return its id, and the list that receives the result."""
+    member_id = stage.random.getrandbits(63) + 1
+    info = MemberInfo(member_id, "", (f"http://{member_id:x}",), (), learner)
+    return member_id, stage.change(asked, Kind.MEMBER_ADD, changes.encode_add(info, 1))
+
+
+def inherited_change(stage: Stage) -> None:
+    """Ask a new leader to add a voter while its predecessor's addition is in its log, uncommitted.
+    Two members are a quorum before both changes, and after neither. The new ones never start."""
+    old, a, b = stage.roles()
+    for member_id in sorted(stage.checks.cluster.members.keys() - {old.id, a.id, b.id}):
+        stage.acknowledged(stage.change(old, Kind.MEMBER_REMOVE, changes.encode_id(member_id)))
+    stage.until(lambda: not stage.checks.converged())
+    index, term = raft(old).last_index + 1, raft(old).term
+    stage.rule = lambda m: Fate.LOST if m.to == old.id else Fate.PASSES
+    _add(stage, old, learner=False)
+    stage.until(lambda: a.disk.holds(index, term) and b.disk.holds(index, term), 0.5)
+    stage.isolate(old)
+    stage.rule = lambda m: Fate.LOST if m.kind is MessageKind.APPEND else Fate.PASSES
+    successor, _ = stage.leader(a, b, term)
+    _, answers = _add(stage, successor, learner=False)
+    stage.run(0.02, 0.05)
+    stage.rule = lambda m: Fate.PASSES
+    stage.run(0.3, 0.5)
+    stage.network.heal()
+    stage.acknowledged(answers)
+    stage.reached()
+
+
+def voter_with_a_learner(stage: Stage) -> None:
+    """Cut one voter off together with a learner, and let it campaign while the others write."""
+    leader, _, _ = stage.roles()
+    if len(stage.nodes) == 3:
+        member_id, answers = _add(stage, leader, learner=True)
+        stage.acknowledged(answers)
+        stage.join(member_id)
+        stage.until(lambda: stage.nodes[-1].published)
+    *voters, learner = stage.nodes
+    voter = stage.random.choice([node for node in voters if node is not leader])
+    term = raft(voter).term
+    stage.isolate(voter)
+    stage.isolate(learner)
+    stage.connect(voter, learner)
+    stage.acknowledged(stage.put(leader))
+    stage.until(lambda: raft(voter).term > term + 1)
     stage.reached()

@@ -21,15 +21,6 @@ STORM = Sim(
     transactors=0,
     watchers=0,
 )
-LONELY = Sim(
-    faults=("isolate_leader", "unseat"),
-    every_s=1.0,
-    clients=8,
-    pre_vote=False,
-    transactors=0,
-    watchers=0,
-)
-"""Leaders are cut off long enough to build up a long log that nobody else has."""
 CRASHES = replace(STORM, crash_at_votes=True)
 """One election after another."""
 
@@ -48,7 +39,8 @@ def votes_for_a_shorter_log(patch: Patches) -> None:
     patch.set(Log, "is_up_to_date", lambda self, index, term: True)
 
 
-@mutant("logs are compared by term before length", "Raft 5.4.1", "leader completeness", hunt=LONELY)
+@mutant("logs are compared by term before length", "Raft 5.4.1", "leader completeness",
+        hunt=aimed("longer_log"))  # fmt: skip
 def compares_logs_by_length(patch: Patches) -> None:
     patch.set(Log, "is_up_to_date", lambda self, index, term: index >= self.last_index)
 
@@ -90,9 +82,8 @@ def vote_answered_before_it_is_durable(patch: Patches) -> None:
         del r.messages_after[after:]
 
 
-@mutant(
-    "a candidate's own vote counts when it is durable", "Raft figure 2", *TWO_LEADERS, hunt=CRASHES
-)
+@mutant("a candidate's own vote counts when it is durable", "Raft figure 2", *TWO_LEADERS,
+        hunt=aimed("forgotten_candidacy"))  # fmt: skip
 def own_vote_counted_before_it_is_durable(patch: Patches) -> None:
     @patch.around(election, "_start_election")
     def start(original: Any, r: Raft, context: int) -> None:
@@ -122,7 +113,7 @@ def refusals_count_as_votes(patch: Patches) -> None:
 
 @mutant(
     "a learner has no vote", "CLU-13, Raft thesis 4.2.1", *TWO_LEADERS, "leader completeness",
-    hunt=Sim(changes=True, faults=STORM.faults, clients=2, pre_vote=False),
+    hunt=aimed("voter_with_a_learner"),
 )  # fmt: skip
 def learners_elect(patch: Patches) -> None:
     def result(self: Tracker, votes: Any) -> VoteResult:

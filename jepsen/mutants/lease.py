@@ -22,7 +22,6 @@ from raft import ProposalDropped
 EARLY = ("a lease lasts its time",)
 STATES = ("equal index, equal state", "equal revision, equal events", "dense revisions")
 KEYS = ("keys go with their lease", "no key of an unknown lease", *STATES)
-BUSY = Sim(faults=("slow_disk", "isolate_leader", "pause", "transfer"), clients=8, transactors=0)
 HANDED_OVER = Sim(
     faults=("transfer", "pause", "hold", "one_way"),
     every_s=1.5,
@@ -34,7 +33,8 @@ HANDED_OVER = Sim(
 BROKEN = ("a member fails",)
 
 
-@mutant("an expired lease is never revived", "LSE-11, scenario 5", *EARLY, hunt=BUSY)
+@mutant("an expired lease is never revived", "LSE-11, scenario 5", *EARLY,
+        hunt=aimed("renewal_behind_an_expiry"))  # fmt: skip
 def expired_lease_revived(patch: Patches) -> None:
     def renew(self: Lessor, lease_id: int, now: float, waited_s: float) -> int:
         lease = self._leases.get(lease_id)

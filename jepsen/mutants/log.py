@@ -18,14 +18,6 @@ RIVALS = Sim(
     pre_vote=False,
 )
 """Leaders are cut off with entries of their own."""
-LONELY = Sim(
-    faults=("isolate_leader", "slow_disk"),
-    every_s=1.0,
-    clients=8,
-    pre_vote=False,
-    transactors=0,
-    watchers=0,
-)
 NOT_DURABLE = "durable on a quorum"
 LOGS_DIFFER = ("log matching", "state machine safety", "leader completeness")
 
@@ -79,7 +71,7 @@ def leader_commits_alone(patch: Patches) -> None:
     "Raft 5.3 (min(commit, last new))",
     *LOGS_DIFFER,
     NOT_DURABLE,
-    hunt=LONELY,
+    hunt=aimed("stale_end"),
 )
 def follower_commits_beyond_match(patch: Patches) -> None:
     @patch.around_item(dispatch._TERMED, MessageKind.APPEND)

@@ -81,7 +81,8 @@ def dropped_proposals_stay_queued(patch: Patches) -> None:
         self._queued = queued
 
 
-@mutant("a request that timed out in the queue is not proposed", "GEN-11", *LIES)
+@mutant("a request that timed out in the queue is not proposed", "GEN-11", *LIES,
+        hunt=aimed("put_that_never_leaves"))  # fmt: skip
 def expired_proposals_stay_queued(patch: Patches) -> None:
     @patch.around(Proposals, "expire")
     def expire(original: Any, self: Proposals, now: float, *, has_leader: bool) -> None:

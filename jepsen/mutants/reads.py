@@ -97,7 +97,8 @@ def reads_before_their_index_is_applied(patch: Patches) -> None:
         original(self, context, applied, applied)
 
 
-@mutant("a deposed leader serves no reads", "RFT-04", *STALE)
+@mutant("a deposed leader serves no reads", "RFT-04", *STALE,
+        hunt=aimed("read_at_a_deposed_leader"))  # fmt: skip
 def leader_change_serves_waiting_reads(patch: Patches) -> None:
     def changed(self: ReadQueue) -> None:
         lost, self._round = self._round, []

@@ -17,7 +17,7 @@ from jepsen.sim.network import HELD_GAP_S
 from jepsen.sim.node import Node
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Simulation
-from kvstore.errors import RAFT_PROPOSAL_DROPPED, EtcdError, Status
+from kvstore.errors import CONTEXT_DEADLINE_EXCEEDED, RAFT_PROPOSAL_DROPPED, EtcdError, Status
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
@@ -167,6 +167,10 @@ class Stage:
         if not node.up and not node.gone:
             node.start()
 
+    def join(self, member_id: int) -> None:
+        """Start a member that has been added."""
+        self.simulation._join(f"{member_id:x}", member_id).start()
+
     def deliver(self, message: Message) -> None:
         """Deliver a kept message. It was in flight before any cut."""
         receiver = self.network.endpoints[message.to]
@@ -190,6 +194,12 @@ class Stage:
             answers.append(error.status)
         return answers
 
+    def change(self, node: Node, kind: Kind, body: bytes) -> list[Result]:
+        """Propose a change of the members. The returned list receives the result."""
+        answers: list[Result] = []
+        node.member.propose_change(kind, body, answers.append)
+        return answers
+
     def put(self, node: Node, key: bytes = b"key", lease: int = 0) -> list[Result]:
         """Put a new value. The checks learn of its acknowledgement."""
         self._values += 1
@@ -201,7 +211,7 @@ class Stage:
                 revision = rpc_pb2.PutResponse.FromString(result).header.revision
                 self.checks.told(revision, floor, wrote=True)
                 self.checks.wrote(revision, key, value)
-            elif result == RAFT_PROPOSAL_DROPPED:
+            elif result in (RAFT_PROPOSAL_DROPPED, CONTEXT_DEADLINE_EXCEEDED):
                 self.checks.refuse(key, value, result.message)
             answers.append(result)
 
