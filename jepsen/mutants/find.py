@@ -51,6 +51,7 @@ INVARIANTS: Final[tuple[tuple[str, str], ...]] = (
     ("calm", r"without a fault|after all faults|has stopped as the leader"),
     ("a planned stop", r"has stopped (at|with) "),
     ("rules of HTTP/2", r"broke a rule of HTTP/2|ended a connection|reset <"),
+    ("frames arrive whole", r"cannot read a member's frame"),
     ("bounded buffers", r"wait on a connection"),
     ("a leader that lives stays", r"the living leader"),
     ("an iteration keeps its budget", r"exceeds its budget"),

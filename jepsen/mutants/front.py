@@ -49,7 +49,7 @@ def pieces_of_requests_are_dropped(patch: Patches) -> None:
 
 
 @mutant("what a stopping member has taken is not called refused", "RFC 9113, 6.8",
-        "a refused write never shows", "a value is written once", hunt=BY_HTTP2)  # fmt: skip
+        "a refused write never shows", "a value is written once", hunt=RESTARTS)  # fmt: skip
 def last_request_disowned(patch: Patches) -> None:
     @patch.around(Connection, "drain")
     def drain(original: Any, self: Connection) -> None:

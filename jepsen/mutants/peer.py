@@ -107,7 +107,8 @@ def removed_members_are_refused_without_a_reason(patch: Patches) -> None:
         return (Verdict.REFUSED if status is Verdict.REMOVED else status), problem
 
 
-@mutant("a frame may come in pieces", "RFT-08", *STANDSTILL, "a member fails")
+@mutant("a frame may come in pieces", "RFT-08", "frames arrive whole",
+        hunt=Sim(around=Surroundings(streams=True)))  # fmt: skip
 def pieces_of_frames_are_dropped(patch: Patches) -> None:
     @patch.around(FrameReader, "feed")
     def feed(original: Any, self: FrameReader, data: bytes) -> Any:
@@ -117,7 +118,7 @@ def pieces_of_frames_are_dropped(patch: Patches) -> None:
 
 
 @mutant("a snapshot says who votes", "CLU-09", "member list", "a member fails",
-        "liveness", hunt=Sim(changes=True, around=Surroundings(streams=True)))  # fmt: skip
+        *STANDSTILL, hunt=Sim(changes=True, around=Surroundings(streams=True)))  # fmt: skip
 def snapshots_call_learners_voters(patch: Patches) -> None:
     @patch.around(codec, "encode_snapshot_meta")
     def encode(original: Any, meta: SnapshotMeta) -> bytes:
