@@ -44,7 +44,7 @@ def compaction_drops_a_live_value(patch: Patches) -> None:
 
 
 @mutant("a compaction at r keeps a deletion at r", "CMP-05, scenario 16", *WATCHED, *ANSWERS,
-        "a member fails", hunt=Sim(chaos_s=30.0))  # fmt: skip
+        "what a compaction leaves", "a member fails", hunt=Sim(chaos_s=30.0))  # fmt: skip
 def compaction_drops_a_deletion_at_its_revision(patch: Patches) -> None:
     @patch.around(KeyRecord, "droppable")
     def droppable(original: Any, self: KeyRecord, revision: int) -> int:

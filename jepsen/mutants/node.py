@@ -99,7 +99,7 @@ def members_share_a_life(patch: Patches) -> None:
         return found and min(self._windows.items())
 
 
-@mutant("each start of a member is a life of its own", "GEN-02", "liveness", *ANSWERS)
+@mutant("each start of a member is a life of its own", "GEN-02", "liveness", "calm", *ANSWERS)
 def a_restart_goes_on_with_the_last_life(patch: Patches) -> None:
     @patch.around(Proposals, "__init__")
     def init(original: Any, self: Proposals, member_id: int, mark: int, *rest: Any) -> None:
