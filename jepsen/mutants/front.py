@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any, Final
 
 from jepsen.mutants.registry import Patches, Sim, mutant
@@ -12,6 +13,8 @@ from kvstore.http2.connection import Connection
 from kvstore.http2.sending import Sender, Stream
 
 BY_HTTP2: Final = Sim(around=Surroundings(http2=True, value_bytes=2000, burst=10))
+RESTARTS: Final = replace(BY_HTTP2, faults=("restart", "slow_disk"), clients=8, watchers=0)
+"""Members stop while writes wait for a disk."""
 RULES: Final = "rules of HTTP/2"
 STANDSTILL: Final = ("liveness", "calm")
 

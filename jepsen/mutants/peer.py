@@ -165,7 +165,8 @@ def leader_stops_without_a_word(patch: Patches) -> None:
         return
 
 
-@mutant("a member answers everything before it stops", "RFT-07", "a planned stop")
+@mutant("a member answers everything before it stops", "RFT-07", "a planned stop",
+        hunt=Sim(faults=("restart", "partition"), watchers=0))  # fmt: skip
 def requests_left_open_at_a_stop(patch: Patches) -> None:
     @patch.around(Member, "stop")
     def stop(original: Any, self: Member) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any, Final
 
 from jepsen.mutants.registry import Patches, Sim, mutant
@@ -19,6 +20,10 @@ LAGGING: Final = Sim(
     faults=("partition", "pause", "one_way"),
 )
 """Members that do not know yet what has changed."""
+UNDISTURBED: Final = replace(
+    WITH_USERS, members=1, clients=8, transactors=0, faults=("defragment",), chaos_s=60.0
+)
+"""Many requests succeed, so leases get keys and outlive changes of permissions."""
 ANSWERS: Final = "answers agree with the history"
 WRITES: Final = "a refused write never shows"
 
@@ -68,7 +73,7 @@ def previous_value_needs_no_permission(patch: Patches) -> None:
         return grants.write.covers(request.key)
 
 
-@mutant("a lease with keys of others is theirs, too", "AUT-26", WRITES, hunt=WITH_USERS)
+@mutant("a lease with keys of others is theirs, too", "AUT-26", WRITES, hunt=UNDISTURBED)
 def leases_need_no_permission(patch: Patches) -> None:
     patch.set(checks, "may_attach", lambda grants, lease_id, leases: True)
 
