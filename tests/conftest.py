@@ -11,7 +11,7 @@ import pytest
 from hypothesis import settings
 
 TESTS = Path(__file__).parent
-LONG_FOLDERS = ("clients", "jepsen", "kube")
+LONG_FOLDERS = ("clients", "jepsen", "kube", "ui")
 """All that is in them is marked as long."""
 settings.register_profile("kvstore", deadline=None)  # no test depends on how busy a machine is
 settings.load_profile("kvstore")

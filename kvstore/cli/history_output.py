@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.cli.json_diff import json_diff
-from kvstore.cli.line_diff import Line, line_diff, lines_of, shortened
 from kvstore.cli.printable import as_text, printable
+from kvstore.line_diff import Line, line_diff, lines_of, shortened
 
 _HEADING: Final = "1"
 _STYLES: Final = {"-": "31", "+": "32", " ": "", "note": "2"}

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Literal
 
-from kvstore.cli.line_diff import Line, changed_blocks, replaced_line, shortened
+from kvstore.line_diff import Line, changed_blocks, replaced_line, shortened
 
 
 @dataclass(frozen=True, slots=True)

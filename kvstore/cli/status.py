@@ -14,10 +14,11 @@ from typing import Final
 from kvstore.cli.certs import table
 from kvstore.cli.connection import add_flags, settings_of
 from kvstore.cli.parser import Parser
+from kvstore.cli.printable import printable
 from kvstore.client import InvalidSetting
 from kvstore.client.settings import Settings
 from kvstore.monitor.cluster import FRESH_S, ClusterMonitor
-from kvstore.monitor.commands import exports, printable
+from kvstore.monitor.commands import exports
 from kvstore.monitor.state import ClusterState, MemberState
 
 EXIT_ATTENTION: Final = 1

@@ -14,18 +14,14 @@ from kvstore.client.settings import Settings
 _ESCAPES = {"\n": r"\n", "\t": r"\t", "\r": r"\r"}
 
 
-def printable(text: str) -> str:
-    """Return text with escapes for the characters that a terminal would obey or hide."""
-    return "".join(c if c.isprintable() else _escape(c) for c in text)
-
-
 def _escape(character: str) -> str:
     data = character.encode("utf-8", "surrogateescape")
     return _ESCAPES.get(character) or "".join(f"\\x{byte:02x}" for byte in data)
 
 
 def _literal(text: str, quote: str) -> str:
-    return quote + printable(text.replace("\\", "\\\\").replace(quote, "\\" + quote)) + quote
+    text = text.replace("\\", "\\\\").replace(quote, "\\" + quote)
+    return quote + "".join(c if c.isprintable() else _escape(c) for c in text) + quote
 
 
 def shell_word(text: str) -> str:
@@ -54,14 +50,15 @@ def exports(settings: Settings, endpoints: str) -> str:
 
 def etcdctl(verb: str, key: str, *flags: str) -> str:
     """Return ``get``, ``del`` or ``watch`` of a key."""
-    if "\0" not in key:
-        separator = ["--"] if key.startswith("-") else []
-        if verb != "watch" or not separator:  # there, "--" introduces a program to run
-            return " ".join(["etcdctl", verb, *flags, *separator, shell_word(key)])
-    if verb == "watch":
-        line = " ".join([verb, *flags, go_string(key)])
-        return f"{{ printf '%s\\n' {shlex.quote(line)}; cat; }} | etcdctl watch -i"
-    return _txn("", " ".join([verb, *flags, "--", go_string(key)]))
+    words, like_a_flag = [verb, *flags], key.startswith("-")
+    if "\0" in key and verb == "watch":
+        line = shlex.quote(" ".join([*words, go_string(key)]))
+        return f"{{ printf '%s\\n' {line}; cat; }} | etcdctl watch -i"
+    if "\0" in key:
+        return _txn("", " ".join([*words, "--", go_string(key)]))
+    if like_a_flag and verb == "watch":  # there, "--" introduces a program to run
+        return " ".join([f"ETCDCTL_WATCH_KEY={shell_word(key)}", "etcdctl", *words])
+    return " ".join(["etcdctl", *words, *["--"] * like_a_flag, shell_word(key)])
 
 
 def grep(command: str, wanted: str) -> str:

@@ -27,6 +27,9 @@ from kvstore.pb import rpc_pb2
 
 HEALTH_KEY: Final = b"health"
 """The key that ``etcdctl endpoint health`` reads."""
+SCRAPE_S: Final = 3.0
+"""A scrape keeps a member busy for milliseconds, so a healthy one gets few."""
+_TIMED_OUT: Final = "timed out"
 _ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
 _FSYNC: Final = "etcd_disk_wal_fsync_duration_seconds"
 
@@ -59,7 +62,11 @@ class MemberMonitor:
         )
         self._scraper = Scraper(endpoint, settings.tls, timeout_s)
         self._task: asyncio.Task[None] | None = None
-        self._scraped = (Metrics(), monotonic())
+        self._logs_in = bool(settings.user)
+        self._metrics = Metrics()
+        self._scraped_at = self._scrape_at = 0.0
+        self._own_reads = self._term = 0
+        self._rates: tuple[float | None, float | None] = (None, None)
         self.state: MemberState | None = None
         self.members: list[rpc_pb2.Member] = []
 
@@ -77,14 +84,22 @@ class MemberMonitor:
 
     async def _ask(self) -> None:
         state = MemberState(endpoint=self.url)
-        _, status, members, metrics = await asyncio.gather(
+        _, status, members = await asyncio.gather(
             self._read(state),
             self._call("Maintenance/Status", rpc_pb2.StatusRequest()),
             self._call("Cluster/MemberList", rpc_pb2.MemberListRequest()),
-            self._scraper.scrape(),
         )
-        _take_metrics(state, metrics)
-        self._take_rates(state, metrics)
+        if state.serves and status and (not status.leader or status.raftTerm < state.term):
+            # The read has waited for an election.
+            status = await self._call("Maintenance/Status", rpc_pb2.StatusRequest())
+        self._own_reads += 1
+        if state.error == _TIMED_OUT and status is None and not self._logs_in:
+            self._metrics = Metrics()  # a scrape would only time out as well
+        elif not state.serves or state.term != self._term or monotonic() >= self._scrape_at:
+            self._term = state.term
+            await self._scrape()
+        _take_metrics(state, self._metrics)
+        state.reads_per_s, state.fsync_ms = self._rates if state.answers else (None, None)
         if members is not None:
             self.members = list(members.members)
             _take_header(state, members.header)
@@ -118,27 +133,30 @@ class MemberMonitor:
         state.read_ms = 1000 * (monotonic() - began)
         return None
 
-    def _take_rates(self, state: MemberState, metrics: Metrics) -> None:
-        (before, then), now = self._scraped, monotonic()
-        self._scraped = (metrics, now)
+    async def _scrape(self) -> None:
+        before, self._metrics = self._metrics, await self._scraper.scrape()
+        metrics, now = self._metrics, monotonic()
 
         def growth(name: str) -> float | None:
             old, new = before.value(name), metrics.value(name)
             return None if old is None or new is None or new < old else new - old
 
+        reads_per_s = fsync_ms = None
         if (ranges := growth("etcd_mvcc_range_total")) is not None:
-            state.reads_per_s = max(ranges - 1, 0) / (now - then)  # one was our own
+            reads_per_s = max(ranges - self._own_reads, 0) / (now - self._scraped_at)
         seconds, count = growth(f"{_FSYNC}_sum"), growth(f"{_FSYNC}_count")
         if not count:  # an idle member: the mean since its start
             seconds, count = metrics.value(f"{_FSYNC}_sum"), metrics.value(f"{_FSYNC}_count")
         if count and seconds is not None:
-            state.fsync_ms = 1000 * seconds / count
+            fsync_ms = 1000 * seconds / count
+        self._rates, self._scraped_at, self._own_reads = (reads_per_s, fsync_ms), now, 0
+        self._scrape_at = now if reads_per_s is None else now + SCRAPE_S  # a rate needs two
 
 
 def _reason(error: ClientError) -> str:
     if not isinstance(error, Unreachable):
         timed_out = "deadline" in error.details().lower()
-        return "timed out" if timed_out else error.details().removeprefix("etcdserver: ")
+        return _TIMED_OUT if timed_out else error.details().removeprefix("etcdserver: ")
     if "refused" in error.details():
         return "connection refused"
     return error.details().partition("last error: ")[2] or error.details()

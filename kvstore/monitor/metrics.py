@@ -55,6 +55,7 @@ class Scraper:
         self._context = _context(tls or Tls()) if secure else True
         self._session = aiohttp.ClientSession(
             connector=connector,
+            skip_auto_headers=["Accept-Encoding"],
             timeout=aiohttp.ClientTimeout(total=timeout_s),
         )
 

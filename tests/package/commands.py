@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import urllib.request
 from collections.abc import Iterator
 
 from kvstore.testing.processes import free_ports
@@ -47,6 +48,11 @@ def use_the_store(user: Environment) -> None:
         assert json.loads(user.run(f"kvstore get {local} -w json greeting"))["count"] == 1
         with user.running(f"kvstore watch {local} --rev=1 greeting", "hello") as events:
             assert events.split() == ["PUT", "greeting", "hello"]
+        assert user.run(f"kvstore status {local}").startswith("1 of 1 member serves")
+        with user.running(f"kvstore ui {local}", "Ctrl-C") as greeting:
+            address = re.findall(r"http://\S+", greeting)[0]
+            with urllib.request.urlopen(address, timeout=60) as page:
+                assert b"/static/main.js" in page.read()
         user.run(f"kvstore snapshot save {local} backup.db")
         assert "hit 1 member" in user.run("kvstore fault restart leader --data-dir=local")
         assert user.run(f"kvstore del {local} greeting") == "1\n"

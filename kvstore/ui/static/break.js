@@ -9,7 +9,7 @@ import {alert, button, tile} from "./widgets.js";
 export const title = "Break it";
 export const pollMs = 350;
 const WINDOW_S = 60;
-const BAR_S = 0.25;
+const GAP_S = 0.15; // shorter gaps are not drawn
 const DONE = {kill: "killed", pause: "paused", partition: "cut off"};
 const loading = new Latest();
 let state = null;
@@ -56,7 +56,7 @@ function chart(probe) {
   const x = (age) => `${100 * (1 - age / span)}%`;
   const runs = []; // [oldest, newest] of writes that followed each other closely
   for (const age of probe.ages_s) {
-    if (runs.length && runs.at(-1)[1] - age < BAR_S / 2) runs.at(-1)[1] = age;
+    if (runs.length && runs.at(-1)[1] - age < GAP_S) runs.at(-1)[1] = age;
     else runs.push([age, age]);
   }
   const bar = ([from, to]) => h("rect.writes", {x: x(from), width: `${(100 * (from - to + 0.05)) / span}%`, y: 22, height: 34});
@@ -64,9 +64,9 @@ function chart(probe) {
     h("line", {x1: x(entry.age_s), x2: x(entry.age_s), y1: 8, y2: 56}), h("circle", {cx: x(entry.age_s), cy: 8, r: 5}));
   return h("div",
     h("svg.chart", {role: "img", "aria-label": "Acknowledged writes over time"},
-      h("rect.gap", {x: 0, y: 22, width: "100%", height: 34}), h("g", runs.map(bar)),
+      h("rect.gap", {x: x(Math.min(probe.age_s, span)), y: 22, width: `${Math.min((100 * probe.age_s) / span, 100)}%`, height: 34}), h("g", runs.map(bar)),
       state.timeline.filter((entry) => entry.age_s < span).map(mark)),
-    h("div.row.spread.dim", h("span", `${number(span)} s ago`), h("span", "green: writes are acknowledged"), h("span", "now")));
+    h("div.row.spread.dim", h("span", `${number(span)} s ago`), h("span", "green: writes succeed"), h("span", "now")));
 }
 
 function probeView() {

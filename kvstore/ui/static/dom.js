@@ -19,7 +19,8 @@ function update(element, {props, children}) {
   for (const name of Object.keys({...old, ...props})) {
     const value = props[name];
     if (name === "key" || name === "created" || LIVE.has(name)) continue;
-    if (name.startsWith("on")) element[name] = value;
+    // A handler that returned false would cancel the event, such as typing a letter.
+    if (name.startsWith("on")) element[name] = value && ((event) => void value(event));
     else if (value === old[name]) continue;
     else if (value === undefined || value === false) element.removeAttribute(name);
     else element.setAttribute(name, value === true ? "" : value);

@@ -38,7 +38,7 @@ export function tick() {
 }
 
 onChange(() => {
-  tree.load({quiet: true, keep: true});
+  tree.load({quiet: true, keep: true, written: true});
   entry.load({quiet: true});
 });
 

@@ -51,7 +51,7 @@ function countdown(lease) {
 
 function lockView(lock) {
   const entry = ({lease, value}, index) => h("li",
-    h("span.badge", {class: index ? "" : "lead"}, index ? `waits, ${index}.` : "holds"),
+    h("span.badge", {class: index ? "" : "lead"}, index ? "waits" : "holds"),
     h("a.name", {href: address("leases", {id: lease})}, lease),
     h("span.preview", visible(value)),
     countdown(page.leases.find(({id}) => id === lease)));

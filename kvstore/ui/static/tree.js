@@ -43,7 +43,7 @@ async function fillTree(into, prefix, options) {
 }
 
 // With `keep`, the old rows stay until the new ones are complete.
-export function load({quiet = false, keep = false} = {}) {
+export function load({quiet = false, keep = false, written = false} = {}) {
   loading.run(async (signal) => {
     const began = performance.now();
     const fresh = new Map();
@@ -56,7 +56,7 @@ export function load({quiet = false, keep = false} = {}) {
       if (!signal.aborted) shown.refreshAt = performance.now() + Math.min(REST * (performance.now() - began), 30000);
     }
   });
-  if (deleted && !keep) findDeleted(true);
+  if (deleted && (written || !keep)) findDeleted(true);
 }
 
 export function tick() {

@@ -3,10 +3,9 @@
 import {app, call, notify} from "./api.js";
 import {draw, h} from "./dom.js";
 import {address} from "./route.js";
-import {bestFormat, formatted, name, number, visible} from "./text.js";
+import {bestFormat, formatted, name, visible} from "./text.js";
 
 const COMMAND_SHOWN = 2000;
-const LINE_SHOWN = 2000;
 
 export const button = (label, onclick, props = {}) => h("button", {type: "button", onclick, ...props}, label);
 export const alert = (error) => error && h("p.note.bad", {role: "alert"}, visible(error.message ?? error));
@@ -40,7 +39,8 @@ export function tile(label, value, ...more) {
 
 // A command for a shell. It is copied together with the line that selects the cluster.
 export function command(text) {
-  const exports = text.startsWith("kvstore fault") ? "" : app.session.exports;
+  const ownEndpoint = text.startsWith("ETCDCTL_ENDPOINTS=") && app.session.exports.split("ETCDCTL_").length === 2;
+  const exports = ownEndpoint || text.startsWith("kvstore fault") ? "" : app.session.exports;
   const copy = () => navigator.clipboard.writeText([exports, text].filter(Boolean).join("\n")).then(
     () => notify("Copied."),
     () => notify("The browser refused to copy. Select the command instead.", "bad"),
@@ -57,18 +57,15 @@ export async function compare(old, now, signal) {
   const format = ["Hex", "Text", "JSON"].find((each) => formats.includes(each));
   let texts = [old, now].map((value) => formatted(value ?? "", format));
   if (texts[0] === texts[1]) texts = [old ?? "", now ?? ""]; // they may differ in spacing
-  const diff = await call("diff", {old: texts[0], new: texts[1]}, {signal});
-  const absent = old === null ? "-" : now === null ? "+" : "";
-  return {...diff, lines: diff.lines.filter(([sign]) => sign !== absent)};
+  return call("diff", {old: texts[0], new: texts[1]}, {signal});
 }
 
 export function diffView({lines, complete}) {
-  const kinds = {"+": "ins", "-": "del", " ": "span", "@": "i"};
-  const row = ([sign, line]) => h(kinds[sign], sign === "@" ? "" : `${sign} `,
-    visible(line.slice(0, LINE_SHOWN), {block: true}), line.length > LINE_SHOWN && `… ${number(line.length)} characters`);
+  const tags = {"+": "ins", "-": "del", " ": "span", note: "i"};
+  const row = ([mark, line]) => h(tags[mark], mark === "note" ? "" : `${mark} `, visible(line));
+  const changed = lines.some(([mark]) => "+-".includes(mark));
   return h("pre.diff", {tabindex: 0, "aria-label": "Difference"},
-    lines.length ? lines.map(row) : complete && h("i", "The value is the same."),
-    !complete && h("i", "The rest is too long to compare."));
+    changed ? lines.map(row) : h("i", "No line differs."), !complete && h("i", "The rest is too long to show."));
 }
 
 let open = null;

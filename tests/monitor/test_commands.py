@@ -1,0 +1,83 @@
+"""The commands that are shown do in bash, with the real etcdctl, exactly what they claim."""
+
+import os
+import signal
+import subprocess
+
+import pytest
+
+from kvstore.client import Tls
+from kvstore.client.settings import Settings
+from kvstore.client.values import decode
+from kvstore.monitor import commands
+from kvstore.testing.processes import wait_until
+from tests.monitor.shell import HOSTILE, WAIT_S, environment, paste
+
+pytestmark = [pytest.mark.long, pytest.mark.etcd(links=False)]
+
+
+def exports(cluster):
+    return commands.exports(Settings(""), cluster.endpoints[0])
+
+
+@pytest.mark.parametrize("data", HOSTILE)
+def test_any_bytes_are_written_read_and_deleted(shared_etcd, tmp_path, data):
+    client, text = shared_etcd.client(timeout_s=WAIT_S), decode(data, "")
+
+    def run(command):
+        assert command.replace("\n", "").isprintable()
+        return paste(f"{exports(shared_etcd)}\n{command}", tmp_path)
+
+    client.put("bystander", "1")
+    assert b"SUCCESS" in run(commands.guarded_put(text, text, 0, keep_lease=False))
+    assert client.value(data) == data
+    assert data + b"\n" + data in run(commands.etcdctl("get", text))
+    assert b"FAILURE" in run(commands.guarded_put(text, "late", 0, keep_lease=False))
+    assert b"FAILURE" in run(commands.guarded_delete(text, 1))
+
+    lease = client.lease(600)
+    revision = client.put(data, "old", lease=lease).header.revision
+    run(commands.guarded_put(text, "", revision, keep_lease=True))
+    entry = client.entry(data)
+    assert (entry.value, entry.lease) == (b"", lease.id)
+    run(commands.guarded_delete(text, entry.mod_revision))
+    assert client.value(data) is None
+
+    client.put(data + b"/child", "x")
+    listing = commands.etcdctl("get", text, "--prefix", "--keys-only")
+    assert b"/child" in run(commands.grep(listing, "/CHILD"))
+    run(commands.etcdctl("del", text, "--prefix"))
+    assert [entry.key for entry in client.scan("")] == ["bystander"]
+
+
+@pytest.mark.parametrize("data", HOSTILE)
+def test_any_key_is_watched(shared_etcd, tmp_path, data):
+    revision = shared_etcd.client(timeout_s=WAIT_S).put(data, "seen").header.revision
+    command = commands.etcdctl("watch", decode(data, ""), f"--rev={revision}")
+    output = tmp_path / "output"
+    with (
+        output.open("wb") as file,
+        subprocess.Popen(
+            ["bash", "-c", f"{exports(shared_etcd)}\n{command}"],
+            env=environment(),
+            cwd=tmp_path,
+            stdin=subprocess.PIPE,
+            stdout=file,
+            stderr=file,
+            process_group=0,
+        ) as shell,
+    ):
+        try:
+            wait_until(lambda: output.read_bytes().endswith(b"\n"), WAIT_S, "any output")
+            assert output.read_bytes().startswith(b"PUT")
+            wait_until(lambda: data + b"\nseen" in output.read_bytes(), WAIT_S, "the event")
+        finally:
+            os.killpg(shell.pid, signal.SIGKILL)
+
+
+def test_the_exports_name_the_user_and_files_but_never_the_password(tmp_path):
+    settings = Settings("", Tls("/my certs/ca.crt"), "o'neil", "secret")
+    line = commands.exports(settings, "https://a:1")
+    assert "secret" not in line
+    shown = paste(f"{line}\nprintenv ETCDCTL_USER ETCDCTL_CACERT ETCDCTL_ENDPOINTS", tmp_path)
+    assert shown == b"o'neil\n/my certs/ca.crt\nhttps://a:1\n"

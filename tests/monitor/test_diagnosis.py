@@ -1,0 +1,60 @@
+"""What a state is called, on both sides of each threshold."""
+
+import pytest
+
+from kvstore.cli.status import in_words
+from kvstore.client.settings import Settings
+from kvstore.monitor.diagnosis import MAX_LAG, problems_of, summary_of
+from kvstore.monitor.metrics import Metrics
+from kvstore.monitor.state import ClusterState, Link, MemberState
+
+
+def cluster(links=(), **last):
+    well = {"answers": True, "serves": True, "lag": 0, "db_bytes": 1, "quota_bytes": 100}
+    members = [
+        MemberState(**{"id": id_, "name": id_, "endpoint": f"http://{id_}:1", **well, **changes})
+        for id_, changes in (("a", {}), ("b", {}), ("c", last))
+    ]
+    return ClusterState(members, list(links), quorum=True, leader="a", revision=7)
+
+
+@pytest.mark.parametrize(
+    ("changes", "kinds"),
+    [
+        ({}, []),
+        ({"lag": MAX_LAG}, []),
+        ({"lag": MAX_LAG + 1}, ["lag"]),
+        ({"db_bytes": 79}, []),
+        ({"db_bytes": 80}, ["quota"]),
+        ({"db_bytes": 120, "alarms": [("NOSPACE", "c")]}, ["nospace"]),
+        ({"alarms": [("CORRUPT", "c")]}, ["corrupt"]),
+        ({"serves": False, "alarms": [("NOSPACE", "c")]}, ["not-serving"]),
+        ({"serves": False, "answers": False}, ["down"]),
+        ({"serves": False, "answers": False, "endpoint": ""}, ["unstarted"]),
+        ({"links": [Link(("a", "b"), None)]}, []),
+        ({"links": [Link(("a", "b"), False)]}, ["link"]),
+        ({"links": [Link(("a", "c"), False)], "serves": False, "answers": False}, ["down"]),
+    ],
+)
+def test_each_problem_is_reported_once_with_a_command(changes, kinds):
+    problems = problems_of(cluster(**changes))
+    assert [problem.kind for problem in problems] == kinds
+    assert all("etcdctl " in problem.command for problem in problems)
+
+
+def test_names_from_the_cluster_reach_the_terminal_as_text():
+    state = cluster(name="c\x1b[2J\n", endpoint="http://c;rm\x1b", serves=False, answers=False)
+    state.summary, state.problems = summary_of(state), problems_of(state)
+    words = in_words(state, Settings(""), "a:1")
+    assert words.replace("\n", "").isprintable()
+    assert r"ETCDCTL_ENDPOINTS=$'http://c;rm\x1b' etcdctl" in words
+
+
+def test_metrics_are_read_as_go_prints_them():
+    metrics = Metrics(
+        "etcd_server_quota_backend_bytes 2.147483648e+09\netcd_server_is_leader NaN\n"
+        'etcd_network_active_peers{Local="a",Remote="b"} 1\n<html>\n'
+    )
+    assert metrics.value("etcd_server_quota_backend_bytes") == 2**31
+    assert metrics.value("etcd_server_is_leader") is None
+    assert metrics.series("etcd_network_active_peers") == [({"Local": "a", "Remote": "b"}, 1)]
