@@ -156,6 +156,15 @@ def test_the_commands_for_a_local_cluster_work(terminal: Terminal) -> None:
 
 
 @pytest.mark.long
+def test_the_commands_for_the_dashboard_work(terminal: Terminal) -> None:
+    ui, status = blocks("docs/dashboard.md", "sh")
+    with terminal.running("make cluster", ready="Dashboard: http"):
+        terminal.shell(status)
+        with terminal.running(ui, ready="It can change keys"):
+            pass
+
+
+@pytest.mark.long
 def test_the_python_examples_work(terminal: Terminal) -> None:
     with terminal.running("make cluster", ready="Ctrl-C stops"):
         for example in blocks("docs/python.md", "python"):
