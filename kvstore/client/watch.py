@@ -11,7 +11,7 @@ import re
 from collections import deque
 from functools import partial
 from time import monotonic
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 import grpc
 
@@ -60,9 +60,6 @@ async def orders_progress(
 class Watch:
     """The responses of one watcher. One task reads them; any may close it."""
 
-    waits_for_all_fragments: ClassVar[bool] = True
-    """Without this, memory is bounded, but a move to another member may repeat fragments."""
-
     def __init__(self, connection: Connection, idle_s: float = IDLE_S, **fields: Any) -> None:
         self._connection, self._idle_s = connection, idle_s
         self._create = rpc_pb2.WatchCreateRequest(**fields)
@@ -86,9 +83,7 @@ class Watch:
 
     async def read(self) -> rpc_pb2.WatchResponse:
         """Return the next response, however long the cluster is away. Raises ClientError."""
-        while not self._fragments or (
-            self._fragments[-1].fragment and self.waits_for_all_fragments
-        ):
+        while not self._fragments or self._fragments[-1].fragment:
             self._require_open()
             if self._stream is not None:
                 await self._receive(self._stream)

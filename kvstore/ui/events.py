@@ -46,7 +46,7 @@ class Batch:
 async def live(store: Store, arguments: Arguments) -> AsyncGenerator[Json, None]:
     """Yield the changes under a prefix from now on. Empty messages show a closed page."""
     prefix, batch = arguments.data("prefix"), Batch()
-    watch = store.fragments(progress_notify=True, **with_range(prefix, True, {}))
+    watch = store.new_watch(progress_notify=True, **with_range(prefix, True, {}))
     checked(await watch.open())
     reading = asyncio.create_task(_read(watch, batch))
     try:

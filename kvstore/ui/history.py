@@ -60,9 +60,10 @@ async def versions(store: Store, arguments: Arguments) -> Json:
 
 async def _deletions_of(store: Store, key: bytes, after: int, until: int) -> deque[int]:
     found: deque[int] = deque(maxlen=VERSIONS)
-    async with _limit(), contextlib.aclosing(store.deletions(key, after, until, prefix=False)) as s:
-        async for kvs in s:
-            found.extend(kv.mod_revision for kv in kvs)
+    replay = store.deletions(key, after, until, prefix=False)
+    async with _limit(), contextlib.aclosing(replay):
+        async for kv in replay:
+            found.append(kv.mod_revision)
     return found
 
 
@@ -74,12 +75,11 @@ async def deleted_keys(store: Store, arguments: Arguments) -> Json:
     complete = True
     replay = store.deletions(prefix, view.oldest, view.revision, prefix=True)
     async with _limit(), contextlib.aclosing(replay):
-        async for kvs in replay:
-            for kv in kvs:
-                if wanted in text(kv.key).casefold():
-                    found[kv.key] = kv.mod_revision
-                    found.move_to_end(kv.key)
-            while len(found) > DELETED_KEYS:
+        async for kv in replay:
+            if wanted in text(kv.key).casefold():
+                found[kv.key] = kv.mod_revision
+                found.move_to_end(kv.key)
+            if len(found) > DELETED_KEYS:
                 found.popitem(last=False)
                 complete = False
     gone = await _missing(view, list(reversed(found)))

@@ -20,12 +20,6 @@ MEMORY_OPTIONS: Final = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_byt
 """A fixed window. Otherwise gRPC buffers the events that the dashboard cannot keep up with."""
 
 
-class FragmentWatch(Watch):
-    """Never holds all events of a large revision at once."""
-
-    waits_for_all_fragments = False
-
-
 @dataclass(frozen=True, slots=True)
 class View:
     """The store at one revision."""
@@ -102,13 +96,16 @@ class Store(AsyncClient):
         self._oldest = low
         return low
 
-    def fragments(self, idle_s: float = IDLE_S, **fields: Any) -> Watch:
-        """Return a watch that is not open yet."""
-        return FragmentWatch(self._connection, idle_s, fragment=True, **fields)
+    def new_watch(self, idle_s: float = IDLE_S, **fields: Any) -> Watch:
+        """Return a watch that is not open yet. It gets all events of a revision at once.
+
+        Fragments would save memory, but etcd 3.5 takes a minute of CPU to cut 75,000 events.
+        """
+        return Watch(self._connection, idle_s, **fields)
 
     async def deletions(
         self, key: bytes, after: int, until: int, *, prefix: bool
-    ) -> AsyncGenerator[list[kv_pb2.KeyValue], None]:
+    ) -> AsyncGenerator[kv_pb2.KeyValue, None]:
         """Yield the deletions of a key or prefix between two revisions, oldest first."""
         if after >= until:
             return
@@ -117,16 +114,14 @@ class Store(AsyncClient):
             fields = with_range(key, prefix, {"filters": ["NOPUT"]})
         else:  # only an event shows that such a server has reached `until`
             fields = with_range(b"", True, {})
-        watch = self.fragments(PROGRESS_S, start_revision=after + 1, **fields)
+        watch = self.new_watch(PROGRESS_S, start_revision=after + 1, **fields)
         try:
             checked(await watch.open())
             while watch.revision < until:
-                deleted = [event.kv for event in checked(await watch.read()).events if event.type]
-                yield [
-                    kv
-                    for kv in deleted
-                    if kv.mod_revision <= until
-                    and (kv.key.startswith(key) if prefix else kv.key == key)
-                ]
+                for event in checked(await watch.read()).events:
+                    kv = event.kv
+                    wanted = kv.key.startswith(key) if prefix else kv.key == key
+                    if event.type and wanted and kv.mod_revision <= until:
+                        yield kv
         finally:
             watch.close()

@@ -43,20 +43,20 @@ def peak_mib(ui: Dashboard) -> float:
     return int(re.findall(r"VmHWM:\s+(\d+)", status)[0]) / 1024
 
 
-def measure(browser: Browser, cluster: Cluster, keys: int) -> list[str]:
+def measure(cluster: Cluster, keys: int) -> list[str]:
     for folder in range(FOLDERS):
         fill(cluster, b"folder%02d/" % folder, keys // FOLDERS)
     cluster.wait_equal_hashes()
     with (
         tempfile.TemporaryDirectory() as directory,
         dashboard_of(cluster, Path(directory)) as ui,
-        browser.new_context() as context,
+        chromium() as browser,
     ):
         cells = []
         for route in SCREENS:
             times = [first_screen_s(browser, ui, route) for _ in range(VISITS)]
             cells.append(f"{statistics.median(times):.2f} s ({max(times):.2f})")
-        page, began = context.new_page(), time.monotonic()
+        page, began = browser.new_page(), time.monotonic()
         page.set_default_timeout(PATIENCE_MS)
         page.goto(f"{ui.url}#/keys?search=missing")
         page.get_by_text("No key contains that.").wait_for()
@@ -77,12 +77,11 @@ def main() -> None:
     print(json.dumps(machine()))
     print("| Server | Keys | Cluster page | Keys page | Search | Memory | After the deletion |")
     print("|:--" + "|--:" * 6 + "|")
-    with chromium() as browser:
-        for name, program in programs(options.only).items():
-            for keys in options.keys:
-                with fresh_cluster(program) as cluster:
-                    cells = [name, f"{keys:,}", *measure(browser, cluster, keys)]
-                print(f"| {' | '.join(cells)} |", flush=True)
+    for name, program in programs(options.only).items():
+        for keys in options.keys:
+            with fresh_cluster(program) as cluster:
+                cells = [name, f"{keys:,}", *measure(cluster, keys)]
+            print(f"| {' | '.join(cells)} |", flush=True)
 
 
 if __name__ == "__main__":

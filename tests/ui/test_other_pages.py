@@ -34,8 +34,8 @@ def test_a_burst_is_counted_and_not_listed(ui, client, visit):
     page = visit(ui, "live")
     events = page.get_by_label("Events")
     expect(events).to_contain_text("Watching; 0 events")
-    for start in range(0, 5000, 100):  # long keys, so that the deletion comes in fragments
-        client.txn(then=[Put(f"{number:01000}", "") for number in range(start, start + 100)])
+    for start in range(0, 5000, 100):
+        client.txn(then=[Put(f"{number:05}", "") for number in range(start, start + 100)])
     client.delete("", prefix=True)
     expect(events).to_contain_text("Watching; 10,000 events")
     expect(events).to_contain_text(re.compile(r"more deletes, too fast to list"))
