@@ -11,8 +11,6 @@ from typing import Final
 # gRPC prints each refused handshake. What is wrong is in the error, too.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
-import grpc
-
 from kvstore.cli.go_syntax import ValueSyntaxError, parse_duration_ns
 from kvstore.client import Client, InvalidSetting, Tls
 from kvstore.client.settings import Settings
@@ -28,14 +26,6 @@ FLAGS: Final[Mapping[str, tuple[str, str]]] = {
     "command-timeout": ("5s", "time allowed for a request"),
 }
 """Flags of every command: name → default, help. ``--dial-timeout`` is also ETCDCTL_DIAL_TIMEOUT."""
-
-_HINTS: Final[Mapping[str, str]] = {
-    "CERTIFICATE_VERIFY_FAILED": ": --cacert must name the CA that has signed its certificate",
-    "WRONG_VERSION_NUMBER": ": it does not speak TLS, which https:// or --cacert asks for",
-    "Unwrap failed": ": it may ask for a client certificate (--cert, --key)",
-    "Socket closed": ": it may speak TLS only (--cacert)",
-}
-"""What a part of gRPC's error text says to those who know TLS."""
 
 
 def add_flags(parser: argparse.ArgumentParser, environment: Mapping[str, str]) -> None:
@@ -73,13 +63,6 @@ def connect(options: argparse.Namespace) -> Client:
         timeout_s=settings.timeout_s,
         dial_timeout_s=settings.dial_timeout_s,
     )
-
-
-def explain_silence(error: grpc.RpcError) -> str:
-    """Return why there was no connection."""
-    details = str(error.details()).removesuffix(": OK")
-    hint = next((hint for sign, hint in _HINTS.items() if sign in details), "")
-    return details.rpartition(": ")[2] + hint
 
 
 def _seconds(text: str) -> float:

@@ -12,6 +12,8 @@ from kvstore.cli.json_diff import json_diff
 from kvstore.cli.printable import as_text, printable
 from kvstore.line_diff import Line, line_diff, lines_of, shortened
 
+MAX_LINES: Final = 200
+"""Of one change."""
 _HEADING: Final = "1"
 _STYLES: Final = {"-": "31", "+": "32", " ": "", "note": "2"}
 """Parameters of ANSI's "select graphic rendition", by a line's mark."""
@@ -73,7 +75,10 @@ def text_lines(history: History, limit: int, *, colour: bool) -> Iterator[str]:
         if number:
             yield ""
         yield styled(f"revision {change.revision}: {_what_happened(change)}", _HEADING)
-        for mark, text in _diff(change):
+        lines = list(_diff(change))
+        if (cut := len(lines) - MAX_LINES) > 1:
+            lines[MAX_LINES:] = [Line("note", f"{cut} more lines; -w json has the whole values")]
+        for mark, text in lines:
             line = f"  ({text})" if mark == "note" else f"{mark} {printable(text)}"
             yield styled(line, _STYLES[mark])
     gaps = list(_gaps(history, len(history.changes) - len(shown)))

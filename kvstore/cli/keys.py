@@ -17,10 +17,11 @@ from typing import Any, Final
 import grpc
 from google.protobuf.message import Message
 
-from kvstore.cli.connection import add_flags, connect, explain_silence
+from kvstore.cli.connection import add_flags, connect
 from kvstore.cli.key_output import as_json, as_text
 from kvstore.cli.parser import Parser
 from kvstore.client import Client, InvalidSetting, OutcomeUnknown, never_sent, prefix_end
+from kvstore.monitor.silence import explain_silence
 
 EXIT_ERROR: Final = 1
 EXIT_INTERRUPTED: Final = 5

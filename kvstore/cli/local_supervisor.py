@@ -203,6 +203,8 @@ class Supervisor:
             return
         for member in self._members:
             _signal(member, signal.SIGCONT)
+        if self._dashboard:  # while it can still delete its probe's keys
+            self._dashboard.close()
         if cluster.faults:  # an alarm would outlive this run, and cuts would delay the stop
             healing = threading.Thread(target=self._faults.heal_at_exit, daemon=True)
             healing.start()

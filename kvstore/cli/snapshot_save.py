@@ -14,8 +14,9 @@ from typing import BinaryIO
 
 import grpc
 
-from kvstore.cli.connection import connect, explain_silence
+from kvstore.cli.connection import connect
 from kvstore.client import never_sent
+from kvstore.monitor.silence import explain_silence
 from kvstore.snapshot.errors import SnapshotError
 from kvstore.snapshot.file import DIGEST_BYTES, SECTOR_BYTES, has_digest
 from kvstore.snapshot.progress import Progress, unreported

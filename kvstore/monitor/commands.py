@@ -8,10 +8,16 @@ from __future__ import annotations
 
 import os
 import shlex
+from typing import Final
 
 from kvstore.client.settings import Settings
 
-_ESCAPES = {"\n": r"\n", "\t": r"\t", "\r": r"\r"}
+_ASK_PASSWORD: Final = (
+    ' ETCDCTL_PASSWORD; [ "$ETCDCTL_PASSWORD" ] ||'
+    " { printf 'Password: '; read -rs ETCDCTL_PASSWORD; echo; }"
+)
+"""etcdctl's own prompt would read the transaction from standard input."""
+_ESCAPES: Final = {"\n": r"\n", "\t": r"\t", "\r": r"\r"}
 
 
 def _escape(character: str) -> str:
@@ -35,7 +41,7 @@ def go_string(text: str) -> str:
 
 
 def exports(settings: Settings, endpoints: str) -> str:
-    """Return the line that points etcdctl at a cluster. It never contains the password.
+    """Return the line that points etcdctl at a cluster. It asks for the password once.
 
     Variables are used because etcdctl refuses a flag whose variable is also set.
     """
@@ -43,9 +49,8 @@ def exports(settings: Settings, endpoints: str) -> str:
     if tls := settings.tls:
         files = {"CACERT": tls.cacert, "CERT": tls.cert, "KEY": tls.key}
         variables |= {name: os.path.abspath(path) for name, path in files.items() if path}
-    return "export " + " ".join(
-        f"ETCDCTL_{name}={shell_word(value)}" for name, value in variables.items() if value
-    )
+    words = [f"ETCDCTL_{name}={shell_word(value)}" for name, value in variables.items() if value]
+    return f"export {' '.join(words)}{_ASK_PASSWORD if settings.user else ''}"
 
 
 def etcdctl(verb: str, key: str, *flags: str) -> str:

@@ -13,6 +13,9 @@ MAX_LAG: Final = 10_000
 FULL: Final = 0.8
 """Share of the quota at which the server starts to warn, too."""
 _STATUS: Final = "etcdctl endpoint status --cluster -w table"
+_REVISION: Final = """$(etcdctl get health -w fields | awk '/^"Revision"/ {print $3}')"""
+_FREE_SPACE: Final = f"etcdctl compaction --physical {_REVISION}; etcdctl defrag --cluster"
+"""Compacting twice at one revision is an error, which must not keep the rest from running."""
 
 
 def summary_of(state: ClusterState) -> str:
@@ -63,7 +66,7 @@ def _of_cluster(state: ClusterState) -> Iterator[Problem]:
         text = (
             "Nothing can be written, and reads may be stale. Service resumes when a majority of"
             f" the members is connected. If they are lost for good, {newest.name} has the newest"
-            " data: save it, then follow the runbook for a lost quorum."
+            " data: save it, then follow docs/lost-quorum.md."
         )
         yield Problem("quorum", text, _at(newest, "snapshot save backup.db"))
     if error := next((member.login_error for member in answering if member.login_error), ""):
@@ -85,19 +88,17 @@ def _alarms(state: ClusterState, kind: str) -> set[str]:
 
 
 def _of_space(state: ClusterState) -> Iterator[Problem]:
-    # Compacting twice at one revision is an error, which must not keep the rest from running.
-    free = f"etcdctl compaction --physical {state.revision}; etcdctl defrag --cluster"
     advice = "Delete keys that you do not need, then discard the history and defragment."
     if _alarms(state, "NOSPACE"):
         text = f"Alarm NOSPACE: a database has reached its quota, so puts are refused. {advice}"
-        yield Problem("nospace", text, f"{free} && etcdctl alarm disarm")
+        yield Problem("nospace", text, f"{_FREE_SPACE} && etcdctl alarm disarm")
         return
     shares = [
         (m.db_bytes / m.quota_bytes, m.name) for m in state.members if m.db_bytes and m.quota_bytes
     ]
     share, name = max(shares, default=(0.0, ""))
     if share >= FULL:
-        yield Problem("quota", f"{name} has used {share:.0%} of its quota. {advice}", free)
+        yield Problem("quota", f"{name} has used {share:.0%} of its quota. {advice}", _FREE_SPACE)
 
 
 def _of_member(member: MemberState, state: ClusterState) -> Iterator[Problem]:
@@ -110,7 +111,7 @@ def _of_member(member: MemberState, state: ClusterState) -> Iterator[Problem]:
         advice = (
             "Its peers are still connected to it, so it is frozen or cannot be reached from here."
             if seen
-            else "Start it, or check its address and the TLS flags."
+            else "Start it (in kvstore local: kvstore fault heal), or check how it is addressed."
         )
         text = f"{name} {_silence(member)}. {advice}"
         yield Problem("down", text, _at(member, "endpoint health"))

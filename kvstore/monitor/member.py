@@ -16,12 +16,12 @@ from kvstore.client import (
     AuthenticationFailed,
     ClientError,
     PermissionDenied,
-    Unreachable,
 )
 from kvstore.client.endpoints import Endpoint
 from kvstore.client.settings import Settings
 from kvstore.errors import NOT_SUPPORTED_FOR_LEARNER
 from kvstore.monitor.metrics import Metrics, Scraper
+from kvstore.monitor.silence import TIMED_OUT, reason_of
 from kvstore.monitor.state import MemberState
 from kvstore.pb import rpc_pb2
 
@@ -29,7 +29,6 @@ HEALTH_KEY: Final = b"health"
 """The key that ``etcdctl endpoint health`` reads."""
 SCRAPE_S: Final = 3.0
 """A scrape keeps a member busy for milliseconds, so a healthy one gets few."""
-_TIMED_OUT: Final = "timed out"
 _ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
 _FSYNC: Final = "etcd_disk_wal_fsync_duration_seconds"
 
@@ -93,7 +92,7 @@ class MemberMonitor:
             # The read has waited for an election.
             status = await self._call("Maintenance/Status", rpc_pb2.StatusRequest())
         self._own_reads += 1
-        if state.error == _TIMED_OUT and status is None and not self._logs_in:
+        if state.error == TIMED_OUT and status is None and not self._logs_in:
             self._metrics = Metrics()  # a scrape would only time out as well
         elif not state.serves or state.term != self._term or monotonic() >= self._scrape_at:
             self._term = state.term
@@ -127,7 +126,7 @@ class MemberMonitor:
         except ClientError as error:
             if error.details() == NOT_SUPPORTED_FOR_LEARNER.message and not serializable:
                 return await self._read(state, serializable=True)
-            state.error = _reason(error)
+            state.error = reason_of(error)
             return None
         state.answers = state.serves = True
         state.read_ms = 1000 * (monotonic() - began)
@@ -151,15 +150,6 @@ class MemberMonitor:
             fsync_ms = 1000 * seconds / count
         self._rates, self._scraped_at, self._own_reads = (reads_per_s, fsync_ms), now, 0
         self._scrape_at = now if reads_per_s is None else now + SCRAPE_S  # a rate needs two
-
-
-def _reason(error: ClientError) -> str:
-    if not isinstance(error, Unreachable):
-        timed_out = "deadline" in error.details().lower()
-        return _TIMED_OUT if timed_out else error.details().removeprefix("etcdserver: ")
-    if "refused" in error.details():
-        return "connection refused"
-    return error.details().partition("last error: ")[2] or error.details()
 
 
 def _take_header(state: MemberState, header: rpc_pb2.ResponseHeader) -> None:

@@ -6,7 +6,7 @@ import contextlib
 import json
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -18,6 +18,7 @@ from kvstore import client
 from kvstore.client.settings import Settings
 from kvstore.monitor.cluster import ClusterMonitor
 from kvstore.monitor.commands import exports
+from kvstore.monitor.silence import reason_of
 from kvstore.ui import edits, events, guard, history, keys
 from kvstore.ui.arguments import Arguments, Json, Refused
 from kvstore.ui.diff import diff
@@ -35,7 +36,7 @@ _TYPES: Final = {".js": "text/javascript", ".css": "text/css", ".svg": "image/sv
 _ERRORS: Final[tuple[tuple[type[client.ClientError], int, str], ...]] = (
     (client.OutcomeUnknown, 504, "The change may or may not have happened. Look before you retry"),
     (client.Unavailable, 503, "The cluster did not answer"),
-    (client.PermissionDenied, 403, "This user may not do that. Try a prefix that it can access"),
+    (client.PermissionDenied, 403, "This user may not do that; for keys, try a narrower prefix"),
     (client.AuthenticationFailed, 403, "The login failed. Start kvstore ui with a valid --user"),
     (client.Compacted, 410, "That part of the history has just been compacted"),
     (client.NoSpace, 507, "The store is full. The cluster page shows what helps"),
@@ -62,6 +63,8 @@ class Dashboard:
             "deleted": partial(history.deleted_keys, store),
             "diff": diff,
             "count": partial(edits.count, store),
+            "put-command": edits.put_command,
+            "delete-command": edits.delete_command,
             "leases": leases.page,
         }
         self._writes: dict[str, Call] = {
@@ -104,7 +107,10 @@ class Dashboard:
         }
 
     async def _cluster(self, _: Arguments) -> Json:
-        return asdict(await self._monitor.state())
+        state = await self._monitor.state()
+        if self._experiments:
+            state = replace(state, problems=list(map(self._experiments.advise, state.problems)))
+        return asdict(state)
 
     async def _page(self, request: web.Request) -> web.Response:
         admitted = guard.matches(request.query.get("token", ""), self._token)
@@ -151,8 +157,7 @@ async def _add_headers(_: web.Request, response: web.StreamResponse) -> None:
 
 def _refusal(error: client.ClientError) -> Refused:
     status, advice = next(row[1:] for row in _ERRORS if isinstance(error, row[0]))
-    cause = "no member can be reached" if isinstance(error, client.Unreachable) else error.details()
-    return Refused(status, f"{advice} ({cause}).")
+    return Refused(status, f"{advice} ({reason_of(error)}).")
 
 
 @web.middleware

@@ -14,15 +14,26 @@ async def put(store: Store, arguments: Arguments) -> Json:
     key, value = arguments.key(), arguments.data("value", required=True)
     expected = arguments.number("expected", required=True)
     revision = await _guarded(store, key, expected, Put(key, value, ignore_lease=bool(expected)))
-    command = commands.guarded_put(text(key), text(value), expected, keep_lease=bool(expected))
-    return {"revision": revision, "command": command}
+    return {"revision": revision} | await put_command(arguments)
+
+
+async def put_command(arguments: Arguments) -> Json:
+    """Return the command for `put`, and write nothing."""
+    key, value = text(arguments.key()), text(arguments.data("value"))
+    expected = arguments.number("expected")
+    return {"command": commands.guarded_put(key, value, expected, keep_lease=bool(expected))}
 
 
 async def delete(store: Store, arguments: Arguments) -> Json:
     """Delete a key that is still at `expected`."""
     key, expected = arguments.key(), arguments.number("expected", required=True)
     revision = await _guarded(store, key, expected, Delete(key))
-    return {"revision": revision, "command": commands.guarded_delete(text(key), expected)}
+    return {"revision": revision} | await delete_command(arguments)
+
+
+async def delete_command(arguments: Arguments) -> Json:
+    """Return the command for `delete`, and delete nothing."""
+    return {"command": commands.guarded_delete(text(arguments.key()), arguments.number("expected"))}
 
 
 async def _guarded(store: Store, key: bytes, expected: int, change: Put | Delete) -> int:

@@ -13,11 +13,13 @@ from typing import Final
 from kvstore.client.settings import Settings
 from kvstore.monitor.cluster import ClusterMonitor
 from kvstore.monitor.commands import etcdctl, shell_word
+from kvstore.monitor.state import Problem
 from kvstore.ui.arguments import Arguments, Json, Refused, text
 from kvstore.ui.probe import INTERVAL_S, PREFIX, Probe
 
 OFFERED: Final = ("kill", "pause", "partition", "heal")
 TIMELINE: Final = 50
+_HEALABLE: Final = ("quorum", "down", "not-serving", "link")
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +68,8 @@ class Experiments:
         targets = [] if name == "heal" else [text(arguments.key("member"))]
         await self.state(arguments)  # the leader before the fault
         self._measure(reset=True)
-        entry = self._record("heal" if name == "heal" else "fault", " ".join([name, *targets]))
+        kind, what = ("fault", f"{name} {targets[0]}") if targets else ("heal", "all faults")
+        entry = self._record(kind, what)
         self._measuring = entry
         try:
             output = await self._send(name, [targets] if name == "partition" else list(targets))
@@ -87,6 +90,14 @@ class Experiments:
             self._probe, self._measuring = Probe(self._settings), None
         put = f"etcdctl put {self._probe.prefix}$((n++)) probe"
         return {"command": f"n=0; while sleep {INTERVAL_S}; do {put}; done"}
+
+    def advise(self, problem: Problem) -> Problem:
+        """Return a problem with the command that helps in a local cluster."""
+        if problem.kind not in _HEALABLE:
+            return problem
+        what = problem.text.partition(". ")[0]
+        advice = f"{what}. Healing ends all faults and starts the members that have ended."
+        return Problem(problem.kind, advice, f"{self._faults.command} heal")
 
     async def close(self) -> None:
         if self._probe is not None:

@@ -15,6 +15,7 @@ from typing import Final
 
 from kvstore.client import AsyncClient, ClientError
 from kvstore.client.settings import Settings
+from kvstore.monitor.silence import reason_of
 from kvstore.ui.arguments import Json
 
 PREFIX: Final = "kvstore-probe/"
@@ -109,7 +110,7 @@ class Probe:
             try:
                 await self._client.put(self._key(self.acknowledged), "probe")
             except ClientError as error:
-                self.error = error.details()
+                self.error = reason_of(error)
             else:
                 now = monotonic()
                 self._longest_s = max(self._longest_s, now - self._last_at)

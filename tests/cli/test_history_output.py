@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.cli.history_output import Change, History, text_lines
+from kvstore.cli.history_output import MAX_LINES, Change, History, text_lines
 from kvstore.cli.printable import as_text, printable
-from kvstore.line_diff import MAX_COMPARED, MAX_LINE_CHARACTERS
+from kvstore.line_diff import MAX_COMPARED, MAX_LINE_CHARACTERS, line_diff
 
 PIECES = [b"\\", b"x", b"1b", b"\x1b", b"\n", b"\r", b"\xc2", b"\x9b", "\u202e".encode(), b" "]
 DOCUMENTS = st.recursive(
@@ -101,5 +101,11 @@ def test_json_that_is_nested_too_deeply_is_compared_as_text() -> None:
 
 def test_too_many_lines_to_match_count_as_replaced() -> None:
     middle = "\n".join(map(str, range(MAX_COMPARED // 2)))
-    lines = diff(f"same\na\n{middle}\nb", f"same\nc\n{middle}\nd")
-    assert (lines[0], len(lines)) == ("  same", 1 + MAX_COMPARED + 4)
+    lines = list(line_diff(f"same\na\n{middle}\nb", f"same\nc\n{middle}\nd"))
+    assert (lines[0], len(lines)) == ((" ", "same"), 1 + MAX_COMPARED + 4)
+
+
+def test_a_change_of_very_many_lines_is_cut_and_says_so() -> None:
+    lines = diff("old\n" * MAX_LINES, "new\n" * MAX_LINES)
+    assert len(lines) == MAX_LINES + 1
+    assert lines[-1] == f"  ({MAX_LINES} more lines; -w json has the whole values)"

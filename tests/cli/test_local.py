@@ -234,8 +234,28 @@ def test_the_lines_shown_work_when_pasted_and_no_log_stands_between_them(tmp_pat
         "Ctrl-C stops the cluster.",
         "Stopped; data and logs are in data. The same command starts the cluster again.",
     ]
-    assert len(lines) == 10
+    assert lines[-4].startswith("Dashboard: http://127.0.0.1:")
+    assert len(lines) == 11
     assert "\tinfo\t" in (tmp_path / "data" / "infra1.log").read_text()
+
+
+def test_the_dashboard_can_be_left_out(tmp_path: Path) -> None:
+    with local(tmp_path, "--size=1", "--ephemeral", "--no-ui") as cluster:
+        cluster.read_until("Ctrl-C stops")
+        cluster.process.send_signal(signal.SIGINT)
+        assert cluster.end() == 0
+    assert "Dashboard" not in cluster.printed
+
+
+def test_a_port_that_the_dashboard_cannot_have_is_named(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    base = free_base_port()
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        for port, why in ((taken.getsockname()[1], "Address already"), (base + 1, "a member")):
+            options = ["--size=1", "--ephemeral", f"--base-port={base}", f"--ui-port={port}"]
+            assert main(options) == 1
+            assert f"--ui-port {port}: {why}" in capsys.readouterr().err
 
 
 def test_a_page_in_a_browser_on_this_machine_cannot_use_the_cluster(tmp_path: Path) -> None:

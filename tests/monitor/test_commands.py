@@ -6,7 +6,6 @@ import subprocess
 
 import pytest
 
-from kvstore.client import Tls
 from kvstore.client.settings import Settings
 from kvstore.client.values import decode
 from kvstore.monitor import commands
@@ -75,9 +74,10 @@ def test_any_key_is_watched(shared_etcd, tmp_path, data):
             os.killpg(shell.pid, signal.SIGKILL)
 
 
-def test_the_exports_name_the_user_and_files_but_never_the_password(tmp_path):
-    settings = Settings("", Tls("/my certs/ca.crt"), "o'neil", "secret")
-    line = commands.exports(settings, "https://a:1")
-    assert "secret" not in line
-    shown = paste(f"{line}\nprintenv ETCDCTL_USER ETCDCTL_CACERT ETCDCTL_ENDPOINTS", tmp_path)
-    assert shown == b"o'neil\n/my certs/ca.crt\nhttps://a:1\n"
+@pytest.mark.etcd(users={"o'neil": "se cr\\et"}, tls=True, links=False)
+def test_the_shell_asks_once_for_the_password_and_a_transaction_gets_it(etcd, tmp_path):
+    line = commands.exports(Settings("", etcd.tls, "o'neil", "se cr\\et"), etcd.client_urls[0])
+    assert "se cr" not in line
+    puts = [f"{line}\n{commands.guarded_put(key, '1', 0, keep_lease=False)}\n" for key in "ab"]
+    output = paste(f"{{ {''.join(puts)} }} <<< 'se cr\\et'", tmp_path)
+    assert (output.count(b"Password:"), output.count(b"SUCCESS")) == (1, 2)

@@ -114,7 +114,7 @@ def test_tls_and_users_are_given_as_for_etcdctl(program, tmp_path):
         assert (
             "invalid user" in settled(url, ["login"], trust, "--user=app:no")["problems"][0]["text"]
         )
-        assert "CERTIFICATE" in settled(url, ["down"])["problems"][0]["text"]
+        assert "--cacert" in settled(url, ["down"])["problems"][0]["text"]
 
 
 @pytest.mark.parametrize(

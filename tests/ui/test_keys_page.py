@@ -132,6 +132,7 @@ def test_a_delete_shows_its_count_and_takes_no_more(ui, client, visit):
     client.put("a/late", "x")
     button(page, "Delete 3 keys").click()
     expect(page.get_by_role("dialog")).to_contain_text("nothing was deleted")
+    expect(page.get_by_role("dialog")).to_contain_text("Delete 4 keys?")
     button(page, "Cancel").click()
     item(page, "a/").press("Delete")
     button(page, "Delete 4 keys").click()
@@ -172,6 +173,37 @@ def test_the_slider_history_and_restore_reach_back_to_the_compaction(ui, client,
     button(page, "Restore").click()
     expect(history.locator("b").first).to_have_text("v6")
     assert client.value("rate") == '{"n":2}'
+
+
+def test_a_compaction_is_noticed_without_a_write(ui, client, visit):
+    revision = [client.put("key", value).header.revision for value in "abc"][-1]
+    page = visit(ui, "keys?key=key")
+    expect(page.get_by_label("History").locator("b")).to_have_text(["v3", "v2", "v1"])
+    client.compact(revision)
+    expect(page.get_by_label("History").locator("b")).to_have_text(["v3"])
+    expect(page.get_by_text(f"{revision:,}: compacted before this")).to_be_visible()
+
+
+def test_a_link_opens_its_folders_and_leaving_closes_a_dialog(ui, client, visit):
+    client.txn(then=[Put(name, "x") for name in ("top", "a/b/leaf", "a/other")])
+    page = visit(ui, "keys?key=top")
+    expect(item(page, "a/")).to_be_visible()
+    page.goto(f"{ui.url}#/keys?key=a/b/leaf")
+    expect(item(page, "leaf")).to_have_attribute("aria-selected", "true")
+    button(page.get_by_label("Key", exact=True), "Delete").click()
+    expect(page.get_by_role("dialog")).to_contain_text('del -- "a/b/leaf"')
+    page.go_back()
+    expect(page.locator("dialog")).to_have_count(0)
+
+
+def test_the_command_for_a_draft_saves_it(ui, client, visit, tmp_path):
+    client.put("key", "old")
+    page = visit(ui, "keys?key=key")
+    button(page, "Edit").click()
+    page.get_by_label("New value").fill("new")
+    expect(page.locator("footer code")).to_contain_text('"key" "new"')
+    paste(copied_command(page), tmp_path)
+    assert client.value("key") == "new"
 
 
 def test_a_deleted_key_is_found_and_restored(ui, client, visit):

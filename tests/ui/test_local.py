@@ -72,6 +72,7 @@ def test_the_only_member_is_killed_and_healed_and_links_to_the_dashboard(visit, 
         page.get_by_label("Kill infra1").click()
         expect(page.locator(".banner")).to_contain_text("No member answers.")
         expect(page.locator("footer code")).to_contain_text("kill infra1")
+        assert ui.call("cluster")["problems"][0]["command"].endswith(" heal")
         page.get_by_text("Heal everything").click()
         expect(page.locator("header .health")).to_contain_text("1 of 1 member serves")
         assert "one of" in ui.call("fault", 400, name="rollback", member="x")["error"]
@@ -84,6 +85,15 @@ def test_the_only_member_is_killed_and_healed_and_links_to_the_dashboard(visit, 
         page.evaluate("localStorage.clear()")
         page.goto(f"http://127.0.0.1:{ui.port}/")
         expect(page.get_by_role("heading", level=1)).to_contain_text("lacks the dashboard's token")
+
+
+def test_stopping_the_cluster_removes_the_probes_keys(tmp_path, base):
+    with local(tmp_path, base, "--size=1") as ui:
+        ui.call("probe", on=True)
+        wait_until(lambda: ui.call("faults")["probe"]["acknowledged"], WAIT_S, "a write")
+    with local(tmp_path, base, "--size=1") as ui:
+        answer = ui.call("children")
+        assert answer["view"]["newest"] > 2 and answer["rows"] == []
 
 
 def test_it_uses_the_certificates_and_ends_with_a_killed_parent(tmp_path, base):

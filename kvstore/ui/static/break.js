@@ -72,7 +72,9 @@ function chart(probe) {
 function probeView() {
   const {probe} = state;
   const running = Boolean(probe?.running);
-  const gap = state.timeline.findLast((entry) => entry.kind === "fault" && entry.gap_s !== undefined)?.gap_s;
+  const lastFault = state.timeline.findLastIndex((entry) => entry.kind === "fault");
+  const gaps = state.timeline.slice(Math.max(lastFault, 0)).flatMap((entry) => entry.gap_s ?? []);
+  const gap = gaps.length ? Math.max(...gaps) : undefined; // an outage may outlast the click on Heal
   const stalled = running && probe.gap_s > 0.5;
   return h("section.card.stack", {"aria-label": "Probe"},
     h("div.row.spread",
@@ -81,8 +83,8 @@ function probeView() {
     probe && h("div.tiles",
       tile("Acknowledged", number(probe.acknowledged)),
       tile("Lost", h("span.coloured", {class: probe.lost ? "bad" : "ok"}, number(probe.lost)), h("span.dim", `of ${number(probe.checked)} read back`)),
-      stalled ? tile("No write for", h("span.coloured.warn", `${probe.gap_s.toFixed(1)} s`), h("span.dim", probe.error.replace("etcdserver: ", "").slice(0, 60)))
-        : tile("Write gap", gap === undefined ? "–" : `${gap.toFixed(2)} s`, h("span.dim", "after the last fault"))),
+      stalled ? tile("No write for", h("span.coloured.warn", `${probe.gap_s.toFixed(1)} s`), h("span.dim", probe.error))
+        : tile("Write gap", gap === undefined ? "–" : `${gap.toFixed(2)} s`, h("span.dim", "longest since the last fault"))),
     running && chart(probe),
     probe?.left_keys && !running && h("p.note.warn", "The cluster did not answer, so the keys under ", name(probe.prefix), " are still there."));
 }
@@ -103,12 +105,12 @@ export function view() {
   return [
     h("h1.unseen", title),
     alert(loading.error),
-    h("div.overview",
+    h("div.overview.compact",
       h("div.card.centred", picture(app.cluster, faults)),
       h("section.card.stack", {"aria-label": "Faults", "aria-busy": String(acting)},
         h("ul.stack", app.cluster.members.map((member) => memberView(member, faults.get(member.name)))),
         others.length > 0 && h("p.dim", "Also active: ", visible(others.join("; "))),
-        !state.links && h("p.dim", "Partitions need proxies: start the cluster with ", h("code", "kvstore local --faults"), "."),
+        !state.links && h("p.dim", "Partitions need proxies: start the cluster with ", h("code", "kvstore local --faults"), " or ", h("code", "make cluster ARGS=--faults"), "."),
         h("div.row.end", acting && h("span.dim", "Working…"),
           button("Heal everything", () => act("fault", {name: "heal"}), {class: broken && "solid", "aria-disabled": acting && "true"})))),
     probeView(),

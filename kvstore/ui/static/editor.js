@@ -1,11 +1,11 @@
 // Drafts of values. A draft is saved only over the revision that the user has seen, and it survives
 // a conflict, an error and a look at other keys.
 
-import {call, notify} from "./api.js";
+import {call, notify, showCommand} from "./api.js";
 import {draw, h} from "./dom.js";
-import {changed} from "./place.js";
+import {changed, place} from "./place.js";
 import {fromHex, isBinary, isJson, number, toHex} from "./text.js";
-import {alert, button, choice, compare, dialog, diffView, field} from "./widgets.js";
+import {alert, button, choice, compare, debounced, dialog, diffView, field} from "./widgets.js";
 
 const drafts = new Map();
 
@@ -28,8 +28,20 @@ function valueOf({format, text, crlf}) {
 
 export function begin(entry, format) {
   drafts.set(entry.key, {...content(entry.value, format), base: entry.value, expected: entry.mod_revision, wasJson: isJson(entry.value)});
+  showSave(entry.key);
   draw();
 }
+
+// Show the command that would save a draft.
+const showSave = debounced(async (key) => {
+  const draft = drafts.get(key);
+  try {
+    const {command} = await call("put-command", {key, value: valueOf(draft), expected: draft.expected}, {quiet: true});
+    if (drafts.get(key) === draft && place.key === key) showCommand(command);
+  } catch {
+    // The draft is gone, or is not valid hex yet. Saving it will say so.
+  }
+});
 
 function switchFormat(draft, format) {
   try {
@@ -90,12 +102,12 @@ export function view(key) {
     drafts.delete(key);
     draw();
   };
-  return h("div.stack", {key: "editor"},
+  return h("div.stack", {key: "editor", oninput: () => showSave(key)},
     input(draft, submit, true),
     h("div.row",
       button("Save", submit, {class: "solid"}),
       button("Cancel", cancel)),
-    conflict && h("div.note.warn.stack", {role: "alert"},
+    conflict && h("div.note.warn.stack", {role: "alert", created: (element) => element.scrollIntoView({block: "nearest"})},
       h("p", conflict.revision ? `Someone else changed this key at revision ${number(conflict.revision)}, while you were editing:` : "Someone else deleted this key while you were editing."),
       conflict.revision > 0 && diffView(conflict.diff),
       button(conflict.revision ? `Replace revision ${number(conflict.revision)} with my draft` : "Create it again with my draft",

@@ -3,19 +3,17 @@
 import {app, call, Latest, notify} from "./api.js";
 import {draw, h} from "./dom.js";
 import * as editor from "./editor.js";
-import {changed, go, place, read} from "./place.js";
+import {changed, go, moment, place, read} from "./place.js";
 import {address} from "./route.js";
 import {bestFormat, formatted, isJson, name, number, size, visible} from "./text.js";
 import * as versions from "./versions.js";
-import {alert, button, choice, dialog} from "./widgets.js";
+import {alert, button, choice, command, dialog} from "./widgets.js";
 
 const SHOWN = 20000; // characters of a value, until the user asks for all
 const loading = new Latest();
 let shown = null; // {key, entry, current_revision, view}
 let display = null; // {format, all, nodes}: formatting a large value is too slow for every draw
 let seen = "";
-
-const moment = () => `${app.cluster?.revision} ${app.cluster?.quorum}`;
 
 export function load({quiet = false, replay = false} = {}) {
   const {key, rev} = place;
@@ -25,13 +23,14 @@ export function load({quiet = false, replay = false} = {}) {
   loading.run(async (signal) => {
     const before = shown;
     const answer = await read("key", {key, revision: rev}, {quiet, signal}).catch((error) => {
+      if (!quiet && !signal.aborted) app.command = "";
       if (error.body?.view) shown = null; // the old value is not the one at this revision
       throw error;
     });
     shown = {key, ...answer};
     if (!before || before.entry?.mod_revision !== shown.entry?.mod_revision) format(display?.format);
     if (!before || replay || before.current_revision !== shown.current_revision || before.view.oldest !== shown.view.oldest) {
-      versions.load(key, replay);
+      versions.load(key, {replay, fresh: !before || replay});
     }
     if (!rev) editor.noticeChange(key, shown.entry);
   });
@@ -52,10 +51,12 @@ function format(wanted, all = false) {
   draw();
 }
 
-function askToDelete({key, mod_revision: expected}) {
+async function askToDelete({key, mod_revision: expected}) {
+  const same = await call("delete-command", {key, expected}, {quiet: true}).catch((error) => notify(error.message, "bad"));
+  if (!same) return;
   dialog({
     title: "Delete 1 key?",
-    body: () => h("p", name(key), " will be deleted. You can restore it until its history is compacted."),
+    body: () => [h("p", name(key), " will be deleted. You can restore it until its history is compacted."), command(same.command)],
     action: "Delete 1 key",
     danger: true,
     confirm: async () => {

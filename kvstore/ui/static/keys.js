@@ -21,8 +21,10 @@ export function enter(parameters) {
   Object.assign(place, {key, prefix, search, rev});
   Object.assign(typed, {prefix, search, rev});
   const changed = (...names) => !entered || names.some((name) => before[name] !== place[name]);
-  if (changed("key")) tree.reveal(key);
-  if (changed("prefix", "search", "rev")) tree.load({quiet: Boolean(key) && changed("key", "rev")});
+  const unread = changed("key") && tree.reveal(key);
+  if (changed("prefix", "search", "rev")) {
+    tree.load({quiet: Boolean(key) && changed("key", "rev"), keep: !changed("prefix", "search"), withDeleted: true});
+  } else if (unread) tree.load({quiet: true, keep: true});
   if (changed("key", "rev")) entry.load({replay: parameters.deleted === "yes"});
   entered = true;
 }
@@ -38,7 +40,7 @@ export function tick() {
 }
 
 onChange(() => {
-  tree.load({quiet: true, keep: true, written: true});
+  tree.load({quiet: true, keep: true, withDeleted: true});
   entry.load({quiet: true});
 });
 

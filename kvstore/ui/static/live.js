@@ -91,7 +91,7 @@ export function view() {
     draw();
   };
   const listed = frozen?.rows ?? rows;
-  const state = !connected || watching.error ? "Looking for a member…" : frozen ? `Paused; ${counted(total - frozen.total, "new event")}` : `Watching; ${counted(total, "event")}`;
+  const state = watching.error ? "Not watching" : !connected ? "Looking for a member…" : frozen ? `Paused; ${counted(total - frozen.total, "new event")}` : `Watching; ${counted(total, "event")}`;
   return [
     h("h1.unseen", title),
     h("div.row.controls",

@@ -9,7 +9,7 @@ import * as leases from "./leases.js";
 import * as live from "./live.js";
 import {address, current} from "./route.js";
 import {visible} from "./text.js";
-import {button, command, dialog, dialogView} from "./widgets.js";
+import {button, closeDialog, command, dialog, dialogView} from "./widgets.js";
 
 const POLL_MS = 1000;
 // A page has title and view(), and may have enter(parameters), leave() and tick().
@@ -114,7 +114,10 @@ async function poll() {
   setTimeout(poll, pages[shown]?.pollMs ?? POLL_MS);
 }
 
-addEventListener("hashchange", () => app.session && navigate());
+addEventListener("hashchange", (event) => {
+  if (event.isTrusted) closeDialog(); // its question was about the place that the user has left
+  if (app.session) navigate();
+});
 addEventListener("keydown", onKey);
 mount(view);
 poll();

@@ -1,10 +1,16 @@
 // Where the user is on the keys page. Its parts share this, and hear of changes through it.
 
-import {call} from "./api.js";
+import {app, call} from "./api.js";
 import {address} from "./route.js";
 
 // `view` is the server's last word on the oldest and newest revision, and whether they are stale.
 export const place = {key: "", prefix: "", search: "", rev: 0, view: null};
+
+// Changes with everything that can change what the page shows. A compaction moves only the index.
+export function moment() {
+  const {revision, quorum, members = []} = app.cluster ?? {};
+  return `${revision} ${quorum} ${Math.max(0, ...members.map((member) => member.applied_index ?? 0))}`;
+}
 
 export function go(changes, {replace = false} = {}) {
   const {key, prefix, search, rev} = place;

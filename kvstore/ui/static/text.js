@@ -109,6 +109,8 @@ export function size(bytes) {
 }
 
 export function duration(seconds) {
-  const [unit, length] = [["d", 86400], ["h", 3600], ["min", 60]].find(([, s]) => seconds >= 2 * s) ?? ["s", 1];
-  return `${number(Math.floor(seconds / length))} ${unit}`;
+  if (seconds < 120) return `${seconds} s`;
+  if (seconds >= 2 * 86400) return counted(Math.round(seconds / 86400), "day");
+  const parts = [seconds / 3600, (seconds / 60) % 60, seconds % 60].map((part) => String(Math.floor(part)).padStart(2, "0"));
+  return parts.join(":").replace(/^0(0:0?)?/, "");
 }

@@ -2,7 +2,7 @@
 
 import {app, call, Latest, notify} from "./api.js";
 import {draw, h} from "./dom.js";
-import {changed, go, place, read} from "./place.js";
+import {changed, go, moment, place, read} from "./place.js";
 import {counted, name, number} from "./text.js";
 import {alert, button, command, dialog} from "./widgets.js";
 
@@ -10,15 +10,16 @@ const ROWS = 100;
 const REST = 20; // after a refresh, wait this many times as long as it took
 const opened = new Set();
 const closed = new Set();
-let lists = new Map(); // by folder: {rows, cursor, left}
-let shown = {revision: 0, quorum: true, refreshAt: 0};
+let lists = new Map(); // by folder: {rows, wanted, cursor, left, revision}
+let shown = {moment: "", quorum: true, refreshAt: 0};
 let deleted = null;
 let focused = null;
+let asked = null; // the folder that the user has just opened, whose command is shown
 const loading = new Latest();
 const replay = new Latest();
 
 // Read the next rows of a folder or search into `list`, and show them as they come.
-async function fill(prefix, list, wanted, options) {
+async function fill(prefix, list, options) {
   const search = prefix === place.prefix && place.search;
   let revision = list.revision ?? place.rev;
   do {
@@ -28,14 +29,14 @@ async function fill(prefix, list, wanted, options) {
     Object.assign(list, {rows: [...list.rows, ...answer.rows], cursor: answer.cursor, left: answer.left, revision});
     options = {...options, quiet: true};
     draw();
-  } while (list.cursor && list.rows.length < wanted);
+  } while (list.cursor && list.rows.length < list.wanted);
 }
 
 async function fillTree(into, prefix, options) {
-  const wanted = Math.max(lists.get(prefix)?.rows.length ?? 0, ROWS);
-  const list = {rows: []};
+  const list = {rows: [], wanted: lists.get(prefix)?.wanted ?? ROWS};
   into.set(prefix, list);
-  await fill(prefix, list, wanted, options);
+  await fill(prefix, list, {...options, quiet: options.quiet && asked !== prefix});
+  if (asked === prefix) asked = null;
   for (const row of list.rows.filter((each) => each.count)) {
     if (list.rows.length === 1 && !closed.has(row.key)) opened.add(row.key);
     if (opened.has(row.key)) await fillTree(into, row.key, {...options, quiet: true});
@@ -43,26 +44,29 @@ async function fillTree(into, prefix, options) {
 }
 
 // With `keep`, the old rows stay until the new ones are complete.
-export function load({quiet = false, keep = false, written = false} = {}) {
+export function load({quiet = false, keep = false, withDeleted = !keep} = {}) {
   loading.run(async (signal) => {
     const began = performance.now();
     const fresh = new Map();
-    shown = {revision: app.cluster?.revision, quorum: app.cluster?.quorum, refreshAt: Infinity};
+    shown = {moment: moment(), quorum: app.cluster?.quorum, refreshAt: Infinity};
     if (!keep) lists = fresh;
     try {
       await fillTree(fresh, place.prefix, {quiet, signal});
       lists = fresh;
+    } catch (error) {
+      if (error.body?.view) lists = new Map(); // the old rows are not those of this revision
+      throw error;
     } finally {
       if (!signal.aborted) shown.refreshAt = performance.now() + Math.min(REST * (performance.now() - began), 30000);
     }
   });
-  if (deleted && (written || !keep)) findDeleted(true);
+  if (deleted && withDeleted) findDeleted(true);
 }
 
 export function tick() {
   const {revision, quorum} = app.cluster;
   if (place.view && quorum) place.view.newest = Math.max(place.view.newest, revision);
-  const outdated = !place.rev && !place.search && revision !== shown.revision;
+  const outdated = !place.search && moment() !== shown.moment;
   const due = !loading.busy && (quorum !== shown.quorum || performance.now() > shown.refreshAt);
   if (due && (outdated || quorum !== shown.quorum || loading.error)) load({quiet: true, keep: true});
 }
@@ -73,11 +77,20 @@ export function leave() {
   deleted = null;
 }
 
+// Open the folders of a key. Return whether one of them has yet to be read.
 export function reveal(key) {
-  for (const {index} of key.matchAll(/\//g)) opened.add(key.slice(0, index + 1));
+  const folders = [...key.matchAll(/\//g)].map(({index}) => key.slice(0, index + 1));
+  for (const folder of folders) opened.add(folder);
+  return !place.search && folders.some((folder) => folder.length > place.prefix.length && !lists.has(folder));
 }
 
 export const focus = () => document.querySelector("[role=treeitem]")?.focus();
+
+// Add to the tree. If that would abort other work, load everything again instead.
+function extend(task) {
+  if (loading.busy) load({quiet: true, keep: true});
+  else loading.run(task);
+}
 
 function toggle(folder) {
   if (opened.delete(folder)) {
@@ -85,35 +98,34 @@ function toggle(folder) {
     return draw();
   }
   opened.add(folder);
-  if (loading.busy) load({quiet: true, keep: true}); // the work that this replaces must not be lost
-  else loading.run((signal) => fillTree(lists, folder, {signal}));
+  asked = folder;
+  extend((signal) => fillTree(lists, folder, {quiet: true, signal}));
 }
 
 function more(prefix) {
   const list = lists.get(prefix);
-  loading.run((signal) => fill(prefix, list, list.rows.length + ROWS, {quiet: true, signal}));
+  list.wanted = list.rows.length + ROWS;
+  extend((signal) => fill(prefix, list, {quiet: true, signal}));
 }
 
 async function askToDelete(prefix) {
-  try {
-    const {count, revision, command: same} = await call("count", {prefix}, {quiet: true});
-    dialog({
-      title: `Delete ${counted(count, "key")}?`,
-      body: () => [h("p", "All keys that start with ", name(prefix), " will be deleted. Their history stays until it is compacted."), command(same)],
-      action: `Delete ${counted(count, "key")}`,
-      danger: true,
-      confirm: async () => {
-        const answer = await call("delete-prefix", {prefix, counted_at: revision}).catch((error) => {
-          if (error.status === 409) error.message += " Cancel, and count again.";
-          throw error;
-        });
-        notify(`Deleted ${counted(answer.deleted, "key")}.`);
-        changed();
-      },
-    });
-  } catch (error) {
-    notify(error.message, "bad");
-  }
+  const count = () => call("count", {prefix}, {quiet: true});
+  let found = await count().catch((error) => notify(error.message, "bad"));
+  if (!found) return;
+  dialog({
+    title: () => `Delete ${counted(found.count, "key")}?`,
+    body: () => [h("p", "All keys that start with ", name(prefix), " will be deleted. Their history stays until it is compacted."), command(found.command)],
+    action: () => `Delete ${counted(found.count, "key")}`,
+    danger: true,
+    confirm: async () => {
+      const answer = await call("delete-prefix", {prefix, counted_at: found.revision}).catch(async (error) => {
+        if (error.status === 409) found = await count();
+        throw error;
+      });
+      notify(`Deleted ${counted(answer.deleted, "key")}.`);
+      changed();
+    },
+  });
 }
 
 function itemsOf(prefix, level) {

@@ -4,26 +4,30 @@ import {app, call, Latest, notify} from "./api.js";
 import {draw, h} from "./dom.js";
 import {changed, place, read} from "./place.js";
 import {name, number, visible} from "./text.js";
-import {alert, button, compare, dialog, diffView} from "./widgets.js";
+import {alert, button, command, compare, dialog, diffView} from "./widgets.js";
 
 const loading = new Latest();
 const comparing = new Latest();
 let past = {key: null, rows: []};
 let chosen = null; // {revision, diff}
 
-export function load(key, replay) {
-  if (past.key !== key) [past, chosen] = [{key, rows: []}, null];
-  // A key that changes all the time must not pull the rows away from someone who is reading them.
-  else if (chosen || past.rows.length > 20) return void (past.outdated = true);
+// A key that changes all the time must not pull the rows away from someone who is reading them.
+const reading = () => chosen || past.paged;
+
+export function load(key, {replay, fresh}) {
+  if (fresh) [past, chosen] = [{key, rows: []}, null];
+  else if (reading() || loading.busy) return void (past.outdated = true);
   fetchRows(0, replay, true);
 }
 
-function fetchRows(cursor, replay, quiet) {
-  const {key} = past;
-  loading.run(async (signal) => {
-    const answer = await read("versions", {key, cursor, replay}, {quiet, signal});
-    past = {key, ...answer, rows: [...(cursor ? past.rows : []), ...answer.rows], outdated: cursor > 0 && past.outdated};
+async function fetchRows(cursor, replay, quiet) {
+  const mine = past;
+  if (!cursor) mine.outdated = false;
+  await loading.run(async (signal) => {
+    const answer = await read("versions", {key: mine.key, cursor, replay}, {quiet, signal});
+    Object.assign(mine, answer, {rows: [...(cursor ? mine.rows : []), ...answer.rows], paged: cursor > 0});
   });
+  if (mine === past && mine.outdated && !reading() && !loading.busy) fetchRows(0, replay, true);
 }
 
 async function valueAt(key, revision, options) {
@@ -46,16 +50,17 @@ export async function askToRestore(key, revision) {
   try {
     const [{entry}, now] = await Promise.all([revision, 0].map((at) => call("key", {key, revision: at}, {quiet: true})));
     const diff = await compare(now.entry?.value ?? null, entry.value);
+    const change = {key, value: entry.value, expected: now.current_revision};
+    const same = await call("put-command", change, {quiet: true});
     const lease = entry.lease && !now.entry ? " It will have no lease." : "";
     dialog({
       title: `Restore version ${number(entry.version)}?`,
-      body: () => [h("p", name(key), ` gets its value of revision ${number(entry.mod_revision)} again.${lease}`), diffView(diff)],
+      body: () => [h("p", name(key), ` gets its value of revision ${number(entry.mod_revision)} again.${lease}`), diffView(diff), command(same.command)],
       action: "Restore",
       confirm: async () => {
-        const answer = await call("put", {key, value: entry.value, expected: now.current_revision});
+        const answer = await call("put", change);
         notify(`Restored at revision ${number(answer.revision)}.`);
-        chosen = null;
-        past.rows = [];
+        [chosen, past.paged] = [null, false];
         changed();
       },
     });
@@ -91,6 +96,6 @@ function end() {
 export function view() {
   if (past.key !== place.key) return null;
   return h("section.history", {"aria-label": "History"},
-    h("div.row.spread", h("h3", "History"), past.outdated && button("Show newer versions", () => fetchRows(0, false, false), {class: "small"})),
+    h("div.row.spread", h("h3", "History"), past.outdated && reading() && button("Show newer versions", () => fetchRows(0, false, false), {class: "small"})),
     h("ol", past.rows.map(rowView)), alert(loading.error), end());
 }

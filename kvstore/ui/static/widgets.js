@@ -27,9 +27,9 @@ export function choice(label, options, chosen, choose, disabled = []) {
 
 export function debounced(action, ms = 200) {
   let timer;
-  return () => {
+  return (...values) => {
     clearTimeout(timer);
-    timer = setTimeout(action, ms);
+    timer = setTimeout(action, ms, ...values);
   };
 }
 
@@ -70,7 +70,12 @@ export function diffView({lines, complete}) {
 
 let open = null;
 
-// Show a dialog. `body` returns its content. If `confirm` throws, the dialog stays and says why.
+const latest = (text) => (typeof text === "function" ? text() : text);
+
+export const closeDialog = () => document.querySelector("dialog")?.close();
+
+// Show a dialog. `body` returns its content; `title` and `action` may be functions, too.
+// If `confirm` throws, the dialog stays and says why.
 export function dialog({title, body, action, confirm, danger = false}) {
   open = {title, body, action, confirm, danger, error: null, busy: false, key: Symbol()};
   draw();
@@ -99,8 +104,8 @@ export function dialogView() {
   };
   return h("dialog", {key: shown.key, created: (element) => element.showModal(), onclose, "aria-labelledby": "question"},
     h("form", {onsubmit},
-      h("h2", {id: "question"}, shown.title), h("div.stack", shown.body()), alert(shown.error),
+      h("h2", {id: "question"}, latest(shown.title)), h("div.stack", shown.body()), alert(shown.error),
       h("div.row.end",
         button(shown.action ? "Cancel" : "Close", close, {autofocus: shown.danger}),
-        shown.action && h("button", {type: "submit", class: shown.danger ? "danger solid" : "solid"}, shown.action))));
+        shown.action && h("button", {type: "submit", class: shown.danger ? "danger solid" : "solid"}, latest(shown.action)))));
 }

@@ -1,0 +1,36 @@
+"""Says briefly why a member did not answer, in terms of etcdctl's flags."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import grpc
+
+from kvstore.client import never_sent
+
+TIMED_OUT: Final = "timed out"
+_HINTS: Final[Mapping[str, str]] = {
+    "CERTIFICATE_VERIFY_FAILED": ": --cacert must name the CA that has signed its certificate",
+    "WRONG_VERSION_NUMBER": ": it does not speak TLS, which https:// or --cacert asks for",
+    "Unwrap failed": ": it may ask for a client certificate (--cert, --key)",
+    "Socket closed": ": it may speak TLS only (--cacert)",
+}
+"""What a part of gRPC's error text says to those who know TLS."""
+
+
+def explain_silence(error: grpc.RpcError) -> str:
+    """Return why there was no connection."""
+    details = str(error.details()).removesuffix(": OK")
+    hint = next((hint for sign, hint in _HINTS.items() if sign in details), "")
+    return details.rpartition(": ")[2] + hint
+
+
+def reason_of(error: grpc.RpcError) -> str:
+    """Return why a call failed, without gRPC's internals."""
+    details = str(error.details())
+    if any(sign in details.lower() for sign in ("deadline", "timed out", "timeout")):
+        return TIMED_OUT
+    if "Connection refused" in details:
+        return "connection refused"
+    return explain_silence(error) if never_sent(error) else details.removeprefix("etcdserver: ")
