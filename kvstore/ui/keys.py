@@ -10,7 +10,7 @@ from time import monotonic
 from typing import Final
 
 from kvstore.client import prefix_end
-from kvstore.client.kv import Pages
+from kvstore.client.kv import MAX_PAGE_KEYS, PAGE_BYTES, Pages
 from kvstore.monitor.commands import etcdctl, grep
 from kvstore.pb import kv_pb2
 from kvstore.ui.arguments import Arguments, Json, text
@@ -18,6 +18,7 @@ from kvstore.ui.store import Store, View
 
 ROWS: Final = 100
 STEP_S: Final = 0.25
+KEY_OVERHEAD_BYTES: Final = 30
 SEPARATOR: Final = b"/"
 
 
@@ -76,7 +77,9 @@ async def search(store: Store, arguments: Arguments) -> Json:
     view = await store.view(prefix, arguments.number("revision"))
     start = max(arguments.data("cursor"), prefix)
     fields = {"range_end": prefix_end(prefix), "keys_only": True, "serializable": view.stale}
-    pages = Pages(store, 0, start, view.revision, **fields)
+    # A long search must not begin with small pages in every call.
+    fitting = min(PAGE_BYTES // (len(start) + KEY_OVERHEAD_BYTES), MAX_PAGE_KEYS)
+    pages = Pages(store, fitting if start != prefix else 0, start, view.revision, **fields)
     rows: list[Json] = []
     while True:
         page = await pages.read()
