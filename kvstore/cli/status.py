@@ -75,8 +75,8 @@ def in_words(state: ClusterState, settings: Settings, endpoints: str) -> str:
         parts += [table([list(map(printable, row)) for row in rows]), _activity(state)]
     for problem in state.problems:
         text = textwrap.fill(f"! {printable(problem.text)}", _WIDTH, subsequent_indent="  ")
-        parts.append(f"{text}\n    {problem.command}")
-    unaddressed = any(problem.command.startswith("etcdctl") for problem in state.problems)
+        parts.append(f"{text}\n{textwrap.indent(problem.command, '    ')}")
+    unaddressed = any("ETCDCTL_ENDPOINTS=" not in problem.command for problem in state.problems)
     if unaddressed or (state.problems and (settings.tls or settings.user)):
         parts.append(f"These commands need:\n    {exports(settings, endpoints)}")
     return "\n\n".join(filter(None, parts))

@@ -14,8 +14,10 @@ FULL: Final = 0.8
 """Share of the quota at which the server starts to warn, too."""
 _STATUS: Final = "etcdctl endpoint status --cluster -w table"
 _REVISION: Final = """$(etcdctl get health -w fields | awk '/^"Revision"/ {print $3}')"""
-_FREE_SPACE: Final = f"etcdctl compaction --physical {_REVISION}; etcdctl defrag --cluster"
-"""Compacting twice at one revision is an error, which must not keep the rest from running."""
+_PATIENT: Final = "ETCDCTL_COMMAND_TIMEOUT=10m etcdctl"
+_FREE_SPACE: Final = f"{_PATIENT} compaction --physical {_REVISION}\n{_PATIENT} defrag --cluster"
+"""Defragmenting frees nothing before the compaction has ended, which may take more than etcdctl's
+5 s. Compacting twice at one revision is an error, which must not keep the rest from running."""
 
 
 def summary_of(state: ClusterState) -> str:
