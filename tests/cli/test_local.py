@@ -382,6 +382,7 @@ def remove(client: Client, name: str) -> None:
     change(client, "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=gone))
 
 
+@pytest.mark.long
 def test_a_removed_member_is_replaced_as_the_hint_says(tmp_path: Path) -> None:
     """And without it, the cluster starts again."""
     options = ("--size=3", "--data-dir=data")
@@ -410,6 +411,7 @@ def test_a_removed_member_is_replaced_as_the_hint_says(tmp_path: Path) -> None:
             assert [member.name for member in members].count("infra3") == 1
 
 
+@pytest.mark.long
 def test_members_without_data_never_begin_a_cluster_of_their_own(tmp_path: Path) -> None:
     """Even if they are most of them: there would be two clusters behind the same addresses."""
     options = ("--size=3", "--data-dir=data")

@@ -19,6 +19,7 @@ RESTARTS = 4
 
 
 @pytest.mark.skipif(reference_under_test(), reason="etcd loses calls in flight when it stops")
+@pytest.mark.long
 def test_no_call_fails_while_members_are_restarted_one_by_one(tmp_path: Path) -> None:
     """MNT-30, RFT-04, RFT-07."""
     with Cluster(3, tmp_path) as cluster:

@@ -69,6 +69,7 @@ def refusal(cluster: Cluster, number: int) -> str:
     return cluster.members[number].log_tail()
 
 
+@pytest.mark.long
 def test_the_last_upgraded_member_raises_the_level_and_nobody_goes_back(tmp_path: Path) -> None:
     """The next version's compactions need the next level."""
     # A killed member then has what was applied in its log alone.
