@@ -193,6 +193,11 @@ def test_downgrade_is_checked_and_refused(settled: Cluster) -> None:
     """MNT-31: VALIDATE answers the cluster version; ENABLE is refused in so many words."""
     client = settled.client(0)
     invalid = grpc.StatusCode.INVALID_ARGUMENT
+    wait_until(
+        lambda: refused(client.downgrade, VALIDATE, "3.4")[0] == invalid,
+        60,
+        "the members agree on a cluster version",
+    )
     for action in (VALIDATE, ENABLE):
         for text in ("", "3", "three", "v3.5"):
             expected = (invalid, "etcdserver: wrong downgrade target version format")
