@@ -48,9 +48,13 @@ def main(arguments: Sequence[str]) -> int:
     except KeyboardInterrupt:
         return EXIT_CTRL_C
     if options.write_out == "json":
-        print(json.dumps({"healthy": not state.problems, **asdict(state)}))
+        output = json.dumps({"healthy": not state.problems, **asdict(state)})
     else:
-        print(in_words(state, settings, endpoints))
+        output = in_words(state, settings, endpoints)
+    try:
+        print(output, flush=True)
+    except BrokenPipeError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # for the flush at exit
     return EXIT_ATTENTION if state.problems else 0
 
 

@@ -1,6 +1,7 @@
 """``kvstore status`` against real members of kvstore and etcd. Its advice is followed."""
 
 import json
+import os
 import subprocess
 import sys
 
@@ -100,6 +101,17 @@ def test_learners_are_healthy_and_a_member_that_never_started_is_not(program, tm
         follow(settled(endpoint, ["unstarted"])["problems"][0], endpoint, tmp_path)
         cluster.add_member(learner=True)
         assert [member["learner"] for member in settled(endpoint, [])["members"]] == [False, True]
+
+
+def test_a_reader_that_has_gone_changes_neither_the_exit_code_nor_the_errors():
+    reader, writer = os.pipe()
+    os.close(reader)
+    command = [sys.executable, "-m", "kvstore", "status", f"--endpoints=:{free_ports(1)[0]}"]
+    with open(writer, "wb") as pipe:
+        done = subprocess.run(
+            command, env=environment(), stdout=pipe, stderr=subprocess.PIPE, timeout=WAIT_S
+        )
+    assert (done.returncode, done.stderr) == (1, b"")
 
 
 def test_tls_and_users_are_given_as_for_etcdctl(program, tmp_path):
