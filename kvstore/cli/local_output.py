@@ -57,7 +57,7 @@ def pid(member: Member) -> int:
 
 def greeting(cluster: LocalCluster, roles: Sequence[str]) -> str:
     """Return the table of members, and commands to try."""
-    command, scheme = program(), "https" if cluster.folder else "http"
+    command, scheme = _command(), "https" if cluster.folder else "http"
     urls = [f"{scheme}://{member.endpoint}" for member in cluster.members]
     rows = [("NAME", "CLIENT URL", "PEER URL", "PID", "ROLE")]
     rows += [
@@ -107,7 +107,7 @@ def how_it_ended(cluster: LocalCluster, member: Member) -> str:
 """
 
 
-def program() -> str:
+def _command() -> str:
     """Return the command that runs this program in another terminal, in the same directory."""
     script = Path(sys.executable).with_name("kvstore")
     if not script.exists():

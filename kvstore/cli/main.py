@@ -38,7 +38,7 @@ _COMMANDS: Final = CLIENT_COMMANDS.union(
 _SYNONYMS: Final = {"delete": "del", "rm": "del", "set": "put", "ls": "get", "log": "history",
                     "health": "status", "dashboard": "ui", "backup": "snapshot save",
                     "restore": "snapshot restore"}  # fmt: skip
-"""What other programs call our commands. These are suggested, not accepted."""
+"""Names that other programs use for our commands. They are suggested, not accepted."""
 
 _USAGE = """Usage:
 

@@ -33,7 +33,7 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
     parser = Parser(
         prog="kvstore ui",
         description="Serve a dashboard for any etcd cluster, on 127.0.0.1, until Ctrl-C.",
-        epilog="Whoever has the printed address can act with your credentials.",
+        epilog="Anyone with the printed address can act with your credentials.",
         allow_abbrev=False,
     )
     parser.add_argument("--port", type=int, default=0, help="port to listen on (a free one)")

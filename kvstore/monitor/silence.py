@@ -16,7 +16,7 @@ _HINTS: Final[Mapping[str, str]] = {
     "Unwrap failed": ": it may ask for a client certificate (--cert, --key)",
     "Socket closed": ": it may speak TLS only (--cacert)",
 }
-"""What a part of gRPC's error text says to those who know TLS."""
+"""Advice on TLS, by a phrase in gRPC's error text."""
 
 
 def explain_silence(error: grpc.RpcError) -> str:
