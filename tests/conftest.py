@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 from collections.abc import Iterator
@@ -31,8 +32,9 @@ def pytest_xdist_auto_num_workers() -> int:
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
     """Mark the long folders; once tests are chosen by their marks, put the longest ones first."""
+    folders = tuple(f"{TESTS / folder}{os.sep}" for folder in LONG_FOLDERS)
     for item in items:
-        if any(item.path.is_relative_to(TESTS / folder) for folder in LONG_FOLDERS):
+        if str(item.path).startswith(folders):
             item.add_marker(pytest.mark.long)
     yield
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1))
@@ -41,7 +43,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
         items.insert(number * (len(items) // workers), item)  # where a worker's share begins
 
 
+def pytest_collection_finish() -> None:
+    """Hide the collected tests from the garbage collector, or it takes a quarter of the time."""
+    gc.collect()
+    gc.freeze()
+
+
 def pytest_configure(config: pytest.Config) -> None:
+    gc.set_threshold(10_000)  # as in a member
     # Started in the background by a shell they ignore Ctrl-C, and so would all that they start.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
