@@ -129,12 +129,13 @@ def test_without_a_server_its_address_is_named(cluster: Cluster) -> None:
     )
 
 
-def test_a_write_of_unknown_outcome_is_called_that(cluster: Cluster) -> None:
-    asked = cluster.leader()
-    one, other = cluster.followers()
-    with cluster.paused(one), cluster.paused(other):
-        flags = [f"--endpoints={cluster.endpoints[asked]}", "--command-timeout=100ms"]
-        done = run(KVSTORE, cluster, ["put", "unknown", "1", *flags])
+@pytest.mark.parametrize("error", ["timeout", "reset", "hang"])
+def test_a_write_of_unknown_outcome_is_called_that(tmp_path: Path, error: str) -> None:
+    with Cluster(1, tmp_path, links=False, call_faults=True) as cluster:
+        cluster.start()
+        with cluster.lose_answer(error=error):
+            done = run(KVSTORE, cluster, ["put", "unknown", "1", "--command-timeout=3s"])
+        assert run(KVSTORE, cluster, ["get", "unknown"]).stdout == "unknown\n1\n"
     assert done.returncode == 1
     assert done.stderr.startswith("Error: ")
     assert "The write may have taken effect all the same" in done.stderr

@@ -180,6 +180,8 @@ def test_a_write_is_applied_and_its_answer_is_lost(cluster, client, key, error):
         code, message = outcome(client.put, key, b"1", 0.5 if error == "hang" else DEADLINE_S)
         assert code == (4 if error == "hang" else 14)
         assert (message == errors.TIMEOUT.message) == (error == "timeout")
+        if error == "reset":  # grpcio may try the broken connection once more
+            wait_until(lambda: outcome(client.get, key) == "ok", DEADLINE_S, "it reconnects")
         assert wait_until(lambda: client.get(key), DEADLINE_S, "it is applied") == b"1"
         client.put(key, b"2")
     assert fault.proof == "1 call"
