@@ -125,6 +125,7 @@ def _grows(endpoint: str, before: Scrape, name: str) -> bool:
     return increase(before, scrape(endpoint), name) > 0
 
 
+@pytest.mark.long
 def test_a_cluster_in_trouble_shows_it(tmp_path: Path) -> None:
     """Leaders that change, a member that is down, then no quorum and writes that fail."""
     with Cluster(3, tmp_path) as cluster:

@@ -151,6 +151,7 @@ async def write_without_failure(client: AsyncClient, name: str, stop: asyncio.Ev
     return count
 
 
+@pytest.mark.long
 def test_no_write_through_other_members_fails_while_the_leader_is_restarted(tmp_path: Path) -> None:
     """What they forward to a leader that hands over goes on to its successor."""
     with three_members(tmp_path, *CALM) as cluster:

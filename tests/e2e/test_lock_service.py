@@ -347,6 +347,7 @@ WAITERS = 200 if reference_under_test() else 2000
 SERVED = 25
 
 
+@pytest.mark.long
 def test_two_thousand_waiters(cluster: Cluster, client: Client, members: list[Locks]) -> None:
     """CON-05, CON-06, GEN-20: on one connection; served in order, and gone with the connection."""
     held = hold(client, members[0], b"crowd")

@@ -61,6 +61,7 @@ def poll(condition: Callable[[], bool], seconds: float = 30.0) -> bool:
     return True
 
 
+@pytest.mark.long
 def test_defragmentation_gives_space_back_and_changes_nothing(tmp_path: Path) -> None:
     """MNT-18, MNT-02, CMP-11, GEN-05: by etcdctl, on every member; the size falls, hashes do not
     change, and compaction alone lets the size stand."""

@@ -215,6 +215,7 @@ def test_learner_is_not_counted_for_a_quorum(with_learner: tuple[GrowingCluster,
     until_true(lambda: all(_writes(cluster, i) for i in range(3)), what="the voters are back")
 
 
+@pytest.mark.long
 def test_learner_comes_back_with_its_data(with_learner: tuple[GrowingCluster, int]) -> None:
     """It does not ask for the cluster again, and the flags of the first start do not matter."""
     cluster, learner = with_learner
@@ -359,6 +360,7 @@ def test_removed_members_end_and_say_why(tmp_path: Path) -> None:
         assert asked.get(b"kept").kvs[0].value == b"2"
 
 
+@pytest.mark.long
 def test_member_whose_disk_is_lost_is_replaced_and_not_before(tmp_path: Path) -> None:
     """CLU-05, CLU-10, CLU-11: started without its data it must not vote again."""
     with GrowingCluster(3, tmp_path) as cluster:

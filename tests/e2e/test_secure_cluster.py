@@ -306,6 +306,7 @@ def outcomes(cluster: SecureCluster) -> list[tuple[str, int, str, str]]:
     return found
 
 
+@pytest.mark.long
 def test_etcdctl_manages_users_and_roles_as_with_etcd(certificates: Folder, tmp_path: Path) -> None:
     """Each command of `user`, `role` and `auth` prints the same, and so does each refusal."""
     with (
@@ -356,6 +357,7 @@ def test_an_unused_token_ends(certificates: Folder, tmp_path: Path) -> None:
         wait_until(ended, START_S, "the token has ended", poll_s=1.5)  # each use renews it
 
 
+@pytest.mark.long
 def test_authentication_is_switched_under_load(cluster: SecureCluster) -> None:
     """No call is lost, none is refused for good, and none that was refused has an effect."""
     with working(cluster, "switched") as load:
@@ -415,6 +417,7 @@ def by_cryptography(path: Path) -> str:
 @pytest.mark.parametrize(
     "make_key", [by_openssl, pytest.param(by_cryptography, marks=pytest.mark.long)]
 )
+@pytest.mark.long
 def test_a_signed_token_outlives_all_members(
     make_key: Callable[[Path], str], certificates: Folder, tmp_path: Path
 ) -> None:

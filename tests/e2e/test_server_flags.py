@@ -330,6 +330,7 @@ def test_a_backend_full_of_holes_is_packed_at_start_if_that_frees_enough(tmp_pat
         assert client.get(b"small").kvs[0].mod_revision == revision
 
 
+@pytest.mark.long
 def test_one_member_goes_on_alone_when_that_is_forced(tmp_path: Path) -> None:
     """Ids stay, nothing acknowledged is lost, and the next start needs no force."""
     with Cluster(3, tmp_path) as cluster:

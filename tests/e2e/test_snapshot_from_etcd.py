@@ -78,6 +78,7 @@ def test_our_cluster_goes_on_where_etcd_was(expected: View, snapshot: Path, tmp_
     assert list(buckets(again, b"lease")[b"lease"]) == [(0x1002).to_bytes(8, "big")]
 
 
+@pytest.mark.long
 def test_a_member_that_lags_behind_the_restored_ones_catches_up(
     expected: View, snapshot: Path, tmp_path: Path
 ) -> None:

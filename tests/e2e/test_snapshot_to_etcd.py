@@ -119,6 +119,7 @@ def test_etcdutl_finds_a_damaged_byte_by_our_digest(ours: Cluster, tmp_path: Pat
     assert "expected sha256" in done.stderr
 
 
+@pytest.mark.long
 def test_every_member_serves_the_same_database(ours: Cluster, tmp_path: Path) -> None:
     """MNT-25: whichever is asked, leader or not; only its own log position may differ."""
     ours.wait_equal_hashes()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Simulation
 from kvstore.errors import EtcdError
@@ -74,6 +76,7 @@ def _ignore(result: Result) -> None:
     """An alarm that did not come about is tried again by the next event."""
 
 
+@pytest.mark.long
 def test_scenario_14884_members_agree_while_one_is_full_and_alarms_come_and_go() -> None:
     """MNT-08, MNT-16: the state of all members is compared, alarms included, entry by entry."""
     full, strange, puts = 0, 0, 0

@@ -21,6 +21,7 @@ def inside(name: str, directory: Path) -> str:
     return run("-m", "pytest", *options, f"tests/system/inside.py::{name}")
 
 
+@pytest.mark.long
 def test_the_fixture_partitions_and_restarts_members(tmp_path: Path) -> None:
     assert "1 passed" in inside("test_fixture", tmp_path)
 
@@ -39,6 +40,7 @@ def test_a_proxy_that_decrypts_admits_nobody_whom_the_member_refuses(tmp_path: P
     assert "1 passed" in inside("test_access", tmp_path)
 
 
+@pytest.mark.long
 def test_local_serves_over_tls_defragments_and_takes_snapshots(tmp_path: Path) -> None:
     free = free_ports(60)
     base = next(port for port in free if all(port + i in free for i in (1, 10, 11, 20, 21)))

@@ -105,6 +105,7 @@ def test_a_wait_in_vain_says_for_what() -> None:
         wait_until(lambda: None, 0.0, "the moon")
 
 
+@pytest.mark.long
 def test_members_come_and_go_while_it_runs(tmp_path: Path) -> None:
     with Cluster(1, tmp_path) as growing:
         growing.start()

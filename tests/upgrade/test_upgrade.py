@@ -21,6 +21,7 @@ from tests.upgrade.versions import LAST_RELEASE, NEXT_VERSION, PRESENT, Version,
 WAIT_S = 20.0
 
 
+@pytest.mark.long
 def test_members_of_the_last_release_are_upgraded_one_by_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
