@@ -63,7 +63,7 @@ EXIT_USAGE: Final = 2
 
 def _is_server_flag(word: str) -> bool:
     name = word.lstrip("-").partition("=")[0]
-    if not word.startswith("-") or name in ("debug", "h", "help", "version"):
+    if not word.startswith("-") or name in ("debug", "h", "help", "v", "version"):
         return False
     from kvstore.cli.flag_table import BY_NAME, REMOVED_BY_NAME
 
@@ -166,7 +166,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         # Run as a separate program: the server must not depend on the code that breaks it.
         # -P: modules in the working directory must not hide ours.
         os.execv(sys.executable, [sys.executable, "-P", "-m", "jepsen", *words])
-    if command in ("version", "--version", "-version"):
+    if command in ("version", "--version", "-version") or words == ["-v"]:
         sys.stdout.write(version_lines())
         return 0
     if command in ("help", "-h", "--help"):

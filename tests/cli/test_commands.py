@@ -31,7 +31,7 @@ def kvstore(*arguments: str, cwd: Path, **environment: str) -> subprocess.Comple
     )
 
 
-@pytest.mark.parametrize("arguments", [["version"], ["--version"], ["server", "--version"]])
+@pytest.mark.parametrize("arguments", [["version"], ["--version"], ["-v"], ["server", "--version"]])
 def test_the_version_comes_in_the_form_of_etcd(tmp_path: Path, arguments: list[str]) -> None:
     done = kvstore(*arguments, cwd=tmp_path)
     lines = done.stdout.splitlines()
