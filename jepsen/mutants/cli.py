@@ -146,10 +146,10 @@ def table(known: dict[str, Mutant], past: dict[str, Outcome]) -> str:
         if found is None:
             by, cost = "not looked for", ""
         elif found.by not in mutant.told_by:
-            by, cost = "**not found**", f"{found.tries} {_UNITS[found.half]}, {found.seconds:.0f} s"
+            by, cost = "**not found**", f"{_tries(found)}, {found.seconds:.0f} s"
         else:
             by = f"{found.half}: {found.by}" if found.half == "sim" else found.by
-            cost = f"{found.tries} {_UNITS[found.half]}, {found.seconds:.1f} s"
+            cost = f"{_tries(found)}, {found.seconds:.1f} s"
             seconds.append(found.seconds)
         rows.append(f"| `{mutant.name}` | {mutant.breaks} ({mutant.item}) | {by} | {cost} |")
     median = f", median {statistics.median(seconds):.1f} s" if seconds else ""
@@ -163,4 +163,8 @@ def table(known: dict[str, Mutant], past: dict[str, Outcome]) -> str:
     return "\n".join(lines) + "\n"
 
 
-_UNITS: Final = {"sim": "seeds", "chaos": "runs", "power": "cuts"}
+_UNITS: Final = {"sim": "seed", "chaos": "run", "power": "cut"}
+
+
+def _tries(found: Outcome) -> str:
+    return f"{found.tries} {_UNITS[found.half]}{'' if found.tries == 1 else 's'}"
