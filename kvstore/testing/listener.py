@@ -118,15 +118,17 @@ class Listener:
         self._socket, self._listening = None, False
 
     def _accept(self, listening: socket.socket) -> None:
-        try:
-            connection, _ = listening.accept()
-        except (BlockingIOError, ConnectionError):
-            return
-        except OSError:  # out of descriptors: pause until the next poll
-            self._loop.remove_reader(listening)
-            self._listening = False
-            return
-        self._accepted(connection)
+        # An iteration of a busy proxy is long, so one connection each would keep clients waiting.
+        for _ in range(socket.SOMAXCONN):
+            try:
+                connection, _ = listening.accept()
+            except (BlockingIOError, ConnectionError):
+                return
+            except OSError:  # out of descriptors: pause until the next poll
+                self._loop.remove_reader(listening)
+                self._listening = False
+                return
+            self._accepted(connection)
 
 
 def _bind(address: Address) -> socket.socket:

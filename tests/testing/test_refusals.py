@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import select
 import signal
@@ -15,6 +16,7 @@ import pytest
 from kvstore.system.tcp import reset_on_close
 from kvstore.testing import Cluster
 from kvstore.testing.links import CLIENTS, Link, Links
+from kvstore.testing.listener import Listener
 from kvstore.testing.processes import free_ports, wait_until
 
 HOST = "127.0.0.1"
@@ -49,6 +51,22 @@ def connected(links: Links) -> Iterator[tuple[int, socket.socket, socket.socket,
             far.sendall(b"x")
             assert near.recv(1) == b"x"
             yield port, server, near, far
+
+
+def test_all_waiting_clients_are_accepted_in_one_iteration() -> None:
+    async def first_accepted(stack: contextlib.ExitStack) -> int:
+        accepted: list[socket.socket] = []
+        listener = Listener((HOST, 0), lambda: True, lambda s: accepted.append(stack.push(s)))
+        stack.callback(listener.close)
+        for _ in range(50):
+            stack.push(socket.create_connection(listener.address, WAIT_S))
+        async with asyncio.timeout(WAIT_S):
+            while not accepted:
+                await asyncio.sleep(0)
+        return len(accepted)
+
+    with asyncio.Runner() as runner, contextlib.ExitStack() as stack:
+        assert runner.run(first_accepted(stack)) == 50
 
 
 def test_the_port_follows_an_idle_server_and_stays_reserved(links: Links) -> None:
