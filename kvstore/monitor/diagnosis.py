@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from kvstore.monitor.commands import shell_word
+from kvstore.monitor.silence import REFUSED
 from kvstore.monitor.state import ClusterState, MemberState, Problem
 
 MAX_LAG: Final = 10_000
@@ -64,23 +65,37 @@ def _silence(member: MemberState) -> str:
 def _of_cluster(state: ClusterState) -> Iterator[Problem]:
     answering = [member for member in state.members if member.answers]
     if answering and not state.quorum:
-        newest = max(answering, key=lambda member: member.applied_index or 0)
-        text = (
-            "Nothing can be written, and reads may be stale. Service resumes when a majority of"
-            f" the members is connected. If they are lost for good, {newest.name} has the newest"
-            " data: save it, then follow docs/lost-quorum.md."
-        )
-        yield Problem("quorum", text, _at(newest, "snapshot save backup.db"))
+        yield _no_quorum(max(answering, key=lambda member: member.applied_index or 0))
     if error := next((member.login_error for member in answering if member.login_error), ""):
         text = f"The cluster refuses the login ({error}). Pass a user and the right password."
         yield Problem("login", text, "kvstore status --user root")
     names = {member.id: member.name for member in state.members}
     for id_ in sorted(_alarms(state, "CORRUPT")):
-        text = (
-            f"Alarm CORRUPT from {names.get(id_, 'a member')}: the cluster refuses writes. Find the"
-            " member whose hash differs, replace it, then run etcdctl alarm disarm."
-        )
-        yield Problem("corrupt", text, "etcdctl endpoint hashkv --cluster -w table")
+        yield _corrupt(id_, names)
+
+
+def _no_quorum(newest: MemberState) -> Problem:
+    text = (
+        "Nothing can be written, and reads may be stale. Service resumes when a majority of the"
+        f" members is connected. If they are lost for good, {newest.name} has the newest data: "
+    )
+    if newest.version:  # Status has answered, and Snapshot needs the same permission
+        text += "save it, then follow docs/lost-quorum.md."
+        return Problem("quorum", text, _at(newest, "snapshot save backup.db"))
+    text += "follow docs/lost-quorum.md. A login needs a quorum, so etcdctl may get no snapshot."
+    return Problem("quorum", text, "kvstore status -w json")
+
+
+def _corrupt(id_: str, names: Mapping[str, str]) -> Problem:
+    """`id_` is 0 if the cluster cannot tell which member differs."""
+    if id_ not in names and id_ != "0":
+        text = f"Alarm CORRUPT is left from the removed member {id_}: the cluster refuses writes."
+        return Problem("corrupt", text, "etcdctl alarm disarm")
+    text = (
+        f"Alarm CORRUPT from {names.get(id_, 'a member')}: the cluster refuses writes. Find the"
+        " member whose hash differs, replace it, then run etcdctl alarm disarm."
+    )
+    return Problem("corrupt", text, "etcdctl endpoint hashkv --cluster -w table")
 
 
 def _alarms(state: ClusterState, kind: str) -> set[str]:
@@ -109,16 +124,16 @@ def _of_member(member: MemberState, state: ClusterState) -> Iterator[Problem]:
         text = f"Member {name} was added but has not started. Start it, or remove it."
         yield Problem("unstarted", text, f"etcdctl member remove {member.id}")
     elif not member.answers:
-        seen = any(other.peers.get(member.id) for other in state.members)
-        advice = (
-            "Its peers are still connected to it, so it is frozen or cannot be reached from here."
-            if seen
-            else "Start it (in kvstore local: kvstore fault heal), or check how it is addressed."
-        )
+        if member.error == REFUSED:
+            advice = "Start it (in kvstore local: kvstore fault heal), or check its address."
+        elif any(other.peers.get(member.id) for other in state.members):
+            advice = "Its peers are still connected to it: it may be frozen, or cut off from here."
+        else:
+            advice = "Check its address, its load and its log."
         text = f"{name} {_silence(member)}. {advice}"
         yield Problem("down", text, _at(member, "endpoint health"))
     elif not member.serves and state.quorum:
-        text = f"{name} answers but does not serve ({member.error}). Check its links and its log."
+        text = f"{name} answers but does not serve ({member.error}). Check its load, links and log."
         yield Problem("not-serving", text, _STATUS)
     elif member.lag is not None and member.lag > MAX_LAG:
         text = f"{name} is {member.lag:,} entries behind. Check its disk, processor and links."

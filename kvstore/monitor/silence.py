@@ -10,11 +10,12 @@ import grpc
 from kvstore.client import never_sent
 
 TIMED_OUT: Final = "timed out"
+REFUSED: Final = "connection refused"
 _HINTS: Final[Mapping[str, str]] = {
     "CERTIFICATE_VERIFY_FAILED": ": --cacert must name the CA that has signed its certificate",
     "WRONG_VERSION_NUMBER": ": it does not speak TLS, which https:// or --cacert asks for",
     "Unwrap failed": ": it may ask for a client certificate (--cert, --key)",
-    "Socket closed": ": it may speak TLS only (--cacert)",
+    "Socket closed": ": it may speak TLS only (--cacert), or reject the certificate (see its log)",
 }
 """Advice on TLS, by a phrase in gRPC's error text."""
 
@@ -32,5 +33,5 @@ def reason_of(error: grpc.RpcError) -> str:
     if any(sign in details.lower() for sign in ("deadline", "timed out", "timeout")):
         return TIMED_OUT
     if "Connection refused" in details:
-        return "connection refused"
+        return REFUSED
     return explain_silence(error) if never_sent(error) else details.removeprefix("etcdserver: ")

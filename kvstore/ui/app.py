@@ -19,6 +19,7 @@ from kvstore.client.settings import Settings
 from kvstore.monitor.cluster import ClusterMonitor
 from kvstore.monitor.commands import exports
 from kvstore.monitor.silence import reason_of
+from kvstore.monitor.state import Problem
 from kvstore.ui import edits, events, guard, history, keys
 from kvstore.ui.arguments import Arguments, Json, Refused
 from kvstore.ui.diff import diff
@@ -108,9 +109,12 @@ class Dashboard:
 
     async def _cluster(self, _: Arguments) -> Json:
         state = await self._monitor.state()
-        if self._experiments:
-            state = replace(state, problems=list(map(self._experiments.advise, state.problems)))
-        return asdict(state)
+        return asdict(replace(state, problems=list(map(self._advise, state.problems))))
+
+    def _advise(self, problem: Problem) -> Problem:
+        if problem.kind == "login":
+            return replace(problem, command="kvstore ui --user root")
+        return self._experiments.advise(problem) if self._experiments else problem
 
     async def _page(self, request: web.Request) -> web.Response:
         admitted = guard.matches(request.query.get("token", ""), self._token)

@@ -96,7 +96,7 @@ class Experiments:
         if problem.kind not in _HEALABLE:
             return problem
         what = problem.text.partition(". ")[0]
-        advice = f"{what}. Healing ends all faults and starts the members that have ended."
+        advice = f"{what}. If a fault is the cause, heal it. That also starts ended members."
         return Problem(problem.kind, advice, f"{self._faults.command} heal")
 
     async def close(self) -> None:

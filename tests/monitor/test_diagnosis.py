@@ -42,6 +42,20 @@ def test_each_problem_is_reported_once_with_a_command(changes, kinds):
     assert all("etcdctl " in problem.command for problem in problems)
 
 
+@pytest.mark.parametrize(
+    ("member", "command"), [("c", "hashkv"), ("0", "hashkv"), ("dead", "alarm disarm")]
+)
+def test_the_alarm_of_a_removed_member_only_needs_disarming(member, command):
+    (problem,) = problems_of(cluster(alarms=[("CORRUPT", member)]))
+    assert command in problem.command
+
+
+@pytest.mark.parametrize("error", ["connection refused", "timed out", "Socket closed"])
+def test_only_a_member_without_a_process_is_to_be_started(error):
+    (problem,) = problems_of(cluster(serves=False, answers=False, error=error))
+    assert ("Start it" in problem.text) == (error == "connection refused")
+
+
 def test_names_from_the_cluster_reach_the_terminal_as_text():
     state = cluster(name="c\x1b[2J\n", endpoint="http://c;rm\x1b", serves=False, answers=False)
     state.summary, state.problems = summary_of(state), problems_of(state)

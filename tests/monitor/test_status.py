@@ -129,6 +129,17 @@ def test_tls_and_users_are_given_as_for_etcdctl(program, tmp_path):
         assert "--cacert" in settled(url, ["down"])["problems"][0]["text"]
 
 
+def test_without_a_quorum_no_command_is_offered_that_needs_a_login(program, tmp_path):
+    users = {"app": User("secret", read="app/")}
+    with Cluster(2, tmp_path / "cluster", program=program, users=users, links=False) as cluster:
+        cluster.start()
+        cluster.kill(1)
+        state = settled(cluster.endpoints[0], ["quorum"], "--user=root:root")
+        assert "A login needs a quorum" in state["problems"][0]["text"]
+        assert state["problems"][0]["command"] == "kvstore status -w json"
+        assert state["members"][0]["applied_index"] > 0
+
+
 @pytest.mark.parametrize(
     ("flags", "text"),
     [(["--endpoints=a:b"], "the port 'b'"), (["--cacert=nowhere"], "nowhere"), (["-wx"], "json")],

@@ -43,7 +43,7 @@ function memberTable(cluster) {
   const ms = (value) => (value === null ? "–" : `${value.toFixed(1)} ms`);
   const columns = {
     Endpoint: (member) => name(member.endpoint || "–"),
-    Behind: (member) => number(member.lag),
+    "Entries behind": (member) => number(member.lag),
     Read: (member) => ms(member.read_ms),
     Fsync: (member) => ms(member.fsync_ms),
     Database: (member) => size(member.db_bytes),
@@ -76,7 +76,7 @@ export function view() {
         tile("Writes a second", number(cluster.writes_per_s), sparkline(samples.writes)),
         tile("Reads a second", number(sum(cluster, "reads_per_s")), sparkline(samples.reads)),
         quota(cluster),
-        tile("Revision", number(cluster.revision || null), known && h("span.dim", cluster.quorum ? `term ${number(cluster.term)}` : "may be stale")),
+        tile("Revision", number(cluster.revision || null), cluster.term > 0 && h("span.dim", cluster.quorum ? `term ${number(cluster.term)}` : "may be stale")),
         tile("Watchers", number(sum(cluster, "watchers"))),
         tile("Alarms", alarms.length ? h("span.bad.coloured", alarms.join(", ")) : known ? "none" : "–"))),
     memberTable(cluster),
