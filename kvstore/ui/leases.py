@@ -36,9 +36,7 @@ class Leases:
 
     async def page(self, arguments: Arguments) -> Json:
         """List the leases whose id contains a text, from an offset, and their locks."""
-        answer = await self._store.call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest())
-        wanted = text(arguments.data("text")).strip().lower()
-        ids = sorted(lease.ID for lease in answer.leases if wanted in f"{lease.ID:016x}")
+        ids = await self._find(text(arguments.data("text")).strip().lower())
         offset = min(arguments.number("offset"), max(len(ids) - 1, 0) // PAGE * PAGE)
         shown, now = ids[offset : offset + PAGE], monotonic()
         self._large = {id_: kept for id_, kept in self._large.items() if kept[0] > now}
@@ -62,11 +60,21 @@ class Leases:
 
     async def revoke(self, arguments: Arguments) -> Json:
         """Revoke a lease, which deletes its keys."""
-        id_ = text(arguments.data("id"))
-        if not re.fullmatch(r"-?[0-9a-f]{1,16}", id_) or not -(2**63) <= int(id_, 16) < 2**63:
+        if not _is_id(id_ := text(arguments.data("id"))):
             raise Refused(400, "The field id must be a lease id in hex.")
         await self._store.call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=int(id_, 16)))
         return {"command": _lease_command("revoke", id_)}
+
+    async def _find(self, wanted: str) -> list[int]:
+        """Return the ids that contain a text. Without the right to list them, it must be an id."""
+        try:
+            answer = await self._store.call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest())
+        except PermissionDenied:
+            if _is_id(wanted) and await self._lease(int(wanted, 16)):
+                return [int(wanted, 16)]
+            message = "This user may not list all leases. Enter the whole id of one that exists."
+            raise Refused(403, message) from None
+        return sorted(lease.ID for lease in answer.leases if wanted in f"{lease.ID:016x}")
 
     async def _lease(self, id_: int) -> Json:
         """Return a lease, or nothing if it has ended meanwhile."""
@@ -112,6 +120,10 @@ class Leases:
             "more": answer.count - len(answer.kvs),
             "command": etcdctl("get", text(prefix), "--prefix", "--sort-by=CREATE"),
         }
+
+
+def _is_id(word: str) -> bool:
+    return bool(re.fullmatch(r"-?[0-9a-f]{1,16}", word)) and -(2**63) <= int(word, 16) < 2**63
 
 
 def _lease_command(verb: str, id_: str) -> str:

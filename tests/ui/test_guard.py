@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, User
 from kvstore.testing.processes import free_ports
 from tests.monitor.shell import WAIT_S, environment
@@ -95,6 +96,23 @@ def test_a_restricted_user_sees_its_prefix_and_never_its_password(read_only):
     answers = [read_only.call(name, key="kept", prefix="k") for name in READS]
     assert "ETCDCTL_USER=app" in answers[0]["exports"]
     assert "hunter2" not in json.dumps(answers)
+
+
+def test_a_user_who_may_not_list_leases_finds_one_by_its_id(tmp_path):
+    users = {"app": User("hunter2", read="k", write="k")}
+    with Cluster(1, tmp_path / "cluster", users=users) as cluster:
+        cluster.start()
+        client = cluster.client(timeout_s=WAIT_S)
+        for id_, key in ((0xA1, "kept"), (0xB2, "other")):
+            client.call("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=id_, TTL=3600))
+            client.put(key, "", lease=id_)
+        with dashboard_of(cluster, tmp_path, "--user=app:hunter2", "--dial-timeout=20s") as ui:
+            for text in ("", "a", "no id"):
+                assert "whole id" in ui.call("leases", 403, text=text)["error"]
+            assert [lease["keys"] for lease in ui.call("leases", text="a1")["leases"]] == [["kept"]]
+            assert [lease["keys"] for lease in ui.call("leases", text="b2")["leases"]] == [[]]
+        with dashboard_of(cluster, tmp_path, "--dial-timeout=20s") as ui:
+            assert ui.call("cluster")["problems"][0]["command"] == "kvstore ui --user root"
 
 
 @pytest.mark.parametrize(
