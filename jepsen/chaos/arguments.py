@@ -86,7 +86,7 @@ Exit code: 0 valid, 1 invalid, 2 wrong options or no start, 3 unknown.""",
         choices=("proxies", "namespaces"),
         default="proxies",
         help="how to break links: proxies on 127.0.0.1 (default), or network namespaces with"
-        " nftables, which need root and drop packets below TCP",
+        " nftables, which need root, drop packets below TCP, and exclude -- COMMAND",
     )
     server = made.add_mutually_exclusive_group()
     server.add_argument("--binary", help="server to test: any program that takes etcd's flags")
