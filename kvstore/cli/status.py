@@ -77,8 +77,9 @@ def in_words(state: ClusterState, settings: Settings, endpoints: str) -> str:
     parts = [printable(state.summary)]
     if any(member.answers for member in state.members):
         parts += [table([list(map(printable, row)) for row in rows]), _activity(state)]
+    wrapper = textwrap.TextWrapper(_WIDTH, subsequent_indent="  ", break_on_hyphens=False)
     for problem in state.problems:
-        text = textwrap.fill(f"! {printable(problem.text)}", _WIDTH, subsequent_indent="  ")
+        text = wrapper.fill(f"! {printable(problem.text)}")
         parts.append(f"{text}\n{textwrap.indent(problem.command, '    ')}")
     unaddressed = any("ETCDCTL_ENDPOINTS=" not in problem.command for problem in state.problems)
     if unaddressed or (state.problems and (settings.tls or settings.user)):

@@ -56,6 +56,13 @@ def test_only_a_member_without_a_process_is_to_be_started(error):
     assert ("Start it" in problem.text) == (error == "connection refused")
 
 
+def test_no_name_is_wrapped_at_its_hyphen():
+    for length in range(60, 100):
+        state = cluster(name=f"{'x' * length} etcd-member-one", lag=MAX_LAG + 1)
+        state.problems = problems_of(state)
+        assert "etcd-member-one" in in_words(state, Settings(""), "a:1").partition("!")[2]
+
+
 def test_names_from_the_cluster_reach_the_terminal_as_text():
     state = cluster(name="c\x1b[2J\n", endpoint="http://c;rm\x1b", serves=False, answers=False)
     state.summary, state.problems = summary_of(state), problems_of(state)
