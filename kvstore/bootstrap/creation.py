@@ -8,7 +8,7 @@ from pathlib import Path
 from kvstore.membership.cluster import Cluster
 from kvstore.node.member import store_applied
 from kvstore.storage.backend.contract import Backend, store_format
-from kvstore.storage.wal.log import Wal
+from kvstore.storage.wal.log import Recovered, Wal
 from raft import HardState, SnapshotMeta
 
 
@@ -16,9 +16,17 @@ def create_at(
     wal_dir: Path, backend: Backend, cluster: Cluster, member_id: int, position: SnapshotMeta
 ) -> None:
     """Commit the backend, then create a log that begins after `position`. Raises StorageError."""
+    create_and_open(wal_dir, backend, cluster, member_id, position)[0].close()
+
+
+def create_and_open(
+    wal_dir: Path, backend: Backend, cluster: Cluster, member_id: int, position: SnapshotMeta
+) -> tuple[Wal, Recovered]:
+    """Do `create_at`, and return what `Wal.open` would, without reading a segment of zeros."""
     store_format(backend)
     store_applied(backend, position)
     backend.commit()
     metadata = json.dumps({"member_id": member_id, "cluster_id": cluster.cluster_id}).encode()
     hard_state = HardState(term=position.term, vote=0, commit=position.index)
-    Wal.create(str(wal_dir), metadata, hard_state=hard_state, snapshot=position).close()
+    wal = Wal.create(str(wal_dir), metadata, hard_state=hard_state, snapshot=position)
+    return wal, Recovered(metadata, hard_state, position, [])

@@ -55,6 +55,7 @@ def test_a_second_start_finds_the_member_that_the_first_made(tmp_path: Path) -> 
     assert (first.fresh, second.fresh) == (True, False)
     assert second.member_id == first.member_id
     assert second.cluster.members == first.cluster.members
+    assert second.recovered == first.recovered
 
 
 def test_a_restarted_member_has_what_another_process_read(
