@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvstore.monitor.commands import shell_word
@@ -69,9 +69,8 @@ def _of_cluster(state: ClusterState) -> Iterator[Problem]:
     if error := next((member.login_error for member in answering if member.login_error), ""):
         text = f"The cluster refuses the login ({error}). Pass a user and the right password."
         yield Problem("login", text, "kvstore status --user root")
-    names = {member.id: member.name for member in state.members}
     for id_ in sorted(_alarms(state, "CORRUPT")):
-        yield _corrupt(id_, names)
+        yield _corrupt(id_, state.members)
 
 
 def _no_quorum(newest: MemberState) -> Problem:
@@ -86,9 +85,12 @@ def _no_quorum(newest: MemberState) -> Problem:
     return Problem("quorum", text, "kvstore status -w json")
 
 
-def _corrupt(id_: str, names: Mapping[str, str]) -> Problem:
+def _corrupt(id_: str, members: Sequence[MemberState]) -> Problem:
     """`id_` is 0 if the cluster cannot tell which member differs."""
-    if id_ not in names and id_ != "0":
+    names = {member.id: member.name for member in members}
+    # Without the member list, only the given endpoints are known, and they stand in for names.
+    listed = all(member.name != member.endpoint for member in members)
+    if listed and id_ not in names and id_ != "0":
         text = f"Alarm CORRUPT is left from the removed member {id_}: the cluster refuses writes."
         return Problem("corrupt", text, "etcdctl alarm disarm")
     text = (

@@ -50,6 +50,13 @@ def test_the_alarm_of_a_removed_member_only_needs_disarming(member, command):
     assert command in problem.command
 
 
+def test_without_the_member_list_no_member_is_taken_for_removed():
+    state = cluster(name="http://c:1", alarms=[("CORRUPT", "dead")])
+    del state.members[:2]
+    (problem,) = problems_of(state)
+    assert "hashkv" in problem.command and "removed" not in problem.text
+
+
 @pytest.mark.parametrize("error", ["connection refused", "timed out", "Socket closed"])
 def test_only_a_member_without_a_process_is_to_be_started(error):
     (problem,) = problems_of(cluster(serves=False, answers=False, error=error))
