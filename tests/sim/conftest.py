@@ -9,7 +9,7 @@ import pytest
 from tests.sim.test_requests import STORIES
 
 SEEDS = 4
-"""Seeds that are run one by one; `test_simulator` runs many more on all cores."""
+"""Seeds that are run one by one; `test_simulator` runs hundreds more on all cores."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
