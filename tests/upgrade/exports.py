@@ -29,6 +29,7 @@ COMMANDS = {
     "kvstore.cli.main": (
         *("server", "local", "fault", "certs", "put", "get", "del", "watch", "version"),
         *("snapshot save", "snapshot status", "snapshot restore"),
+        *("defrag", "history", "status", "ui"),
     ),
     "jepsen.__main__": (
         *("chaos", "power", "sim", "soak", "check", "mutants", "emptied", "hunts", "fuzz"),
@@ -62,10 +63,15 @@ def attributes(cls: type) -> list[str]:
     return [name + signature(getattr(cls, name, None)) for name in found if name[0] != "_"]
 
 
+def module_name(path: Path) -> str:
+    """Return the name by which a relative path is imported."""
+    return ".".join(path.with_suffix("").parts).removesuffix(".__init__")
+
+
 def names(tree: Path) -> Iterator[tuple[str, list[str]]]:
     """Yield each public module, class and registry with what it offers."""
     for path in (path for package in PACKAGES for path in (tree / package).rglob("*.py")):
-        name = ".".join(path.relative_to(tree).with_suffix("").parts).removesuffix(".__init__")
+        name = module_name(path.relative_to(tree))
         if name not in DOCUMENTED and "\n__all__" not in path.read_text():
             continue
         module = dict(inspect.getmembers(importlib.import_module(name)))

@@ -12,8 +12,9 @@ import grpc
 import pytest
 
 from jepsen.client import Client
+from kvstore.client import PermissionDenied
 from kvstore.pb.rpc_pb2 import NOSPACE, AlarmRequest
-from kvstore.testing import Cluster
+from kvstore.testing import Cluster, User
 from kvstore.testing.processes import free_ports, wait_until
 from tests.upgrade.contents import (
     CALM,
@@ -25,7 +26,7 @@ from tests.upgrade.contents import (
     start,
     wait_for_equal_hashes,
 )
-from tests.upgrade.versions import PRESENT, Version
+from tests.upgrade.versions import PRESENT, RELEASES, Version
 
 
 @pytest.mark.parametrize("end", ["kill", "stop"])
@@ -54,6 +55,22 @@ def test_a_data_directory_opens(tmp_path: Path, release: Version, end: str) -> N
         cluster.kill()
         cluster.start()
         assert contents(endpoint) == written
+
+
+@pytest.mark.parametrize("release", list(RELEASES)[1:], indirect=True)  # 0.1.0 had no users
+def test_users_and_their_permissions_open(tmp_path: Path, release: Version) -> None:
+    users = {"app": User("secret", read="app/")}
+    with Cluster(1, tmp_path, users=users, links=False) as cluster:
+        start(cluster, release)
+        cluster.client(timeout_s=WAIT_S).put("app/k", "v")
+        cluster.stop(0)
+
+        start(cluster, PRESENT)
+
+        app = cluster.client(user="app", timeout_s=WAIT_S)
+        assert app.value("app/k") == "v"
+        with pytest.raises(PermissionDenied):
+            app.put("app/k")
 
 
 @pytest.mark.long

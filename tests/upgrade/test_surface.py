@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import importlib
 import sys
 import tomllib
 from importlib import metadata
@@ -13,7 +14,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from tests.test_imports import imported
-from tests.upgrade.exports import PACKAGES
+from tests.upgrade.exports import PACKAGES, module_name
 from tests.upgrade.surface import broken, measure, recorded
 from tests.upgrade.versions import PRESENT, RELEASES, ROOT
 
@@ -29,6 +30,8 @@ CHANGED_SIGNATURES = {
         "raft: Progress",
     }
 }
+PUBLIC_MODULES = {"raft", "kvstore.client", "kvstore.testing"}
+"""Only these may gain exported names."""
 
 
 def test_everything_that_a_release_offered_is_still_offered(tmp_path: Path) -> None:
@@ -36,6 +39,23 @@ def test_everything_that_a_release_offered_is_still_offered(tmp_path: Path) -> N
     assert list(releases) == list(RELEASES), "run `python -m tests.upgrade.surface`"
     for release, offered in releases.items():
         assert broken(offered, present) == CHANGED_SIGNATURES.get(release, set()), release
+
+
+def test_internal_modules_export_only_what_a_release_did() -> None:
+    """A name in an `__all__` is offered for good, so none may get there by accident."""
+    released = {
+        (owner, item.partition("(")[0]) for items in recorded().values() for owner, item in items
+    }
+    exported = {
+        (module, name)
+        for package in PACKAGES
+        for path in (ROOT / package).rglob("*.py")
+        if "__all__" in path.read_text()
+        and (module := module_name(path.relative_to(ROOT))) not in PUBLIC_MODULES
+        for name in getattr(importlib.import_module(module), "__all__", ())
+    }
+    assert exported
+    assert exported - released == set()
 
 
 @pytest.mark.parametrize(
