@@ -176,3 +176,46 @@ def test_periodic_progress_is_not_lost_while_events_wait():
     assert not client.take()
     list(world.hub.fan_out())
     assert client.take_one().header.revision == 2
+
+
+@pytest.mark.parametrize("path", ["live", "few keys", "sweep"])
+@pytest.mark.parametrize("prev_kv", [False, True])
+@pytest.mark.parametrize(("keys", "size"), [(12, 100_000), (3000, 400)])
+def test_a_large_revision_shares_its_response_with_no_other(path, prev_kv, keys, size, monkeypatch):
+    """Alone it may be just small enough for the client, however small its first event is."""
+    monkeypatch.setattr("kvstore.watch.behind.has_few_keys", lambda *_: path == "few keys")
+    world = noting_world()
+    client = world.client()
+    large = [(b"k%d" % number, bytes(size)) for number in range(keys)]
+    if prev_kv:
+        world.txn(large)
+    start = world.store.revision + 1
+    if path == "live":
+        client.watch(b"k", b"l", prev_kv=prev_kv)
+    for _ in range(2):
+        world.txn([(b"k-", b"small"), (b"k+", b"small")])
+    world.txn([(key, b"") for key, _ in large] if prev_kv else large)
+    world.put(b"k-", b"small")
+    list(world.hub.fan_out())
+    if path != "live":
+        client.watch(b"k", b"l", prev_kv=prev_kv, start_revision=start)
+    sent, found = world.hub.events_sent, []
+    world.catch_up()
+    while responses := client.take():
+        found += [revisions([response]) for response in responses]
+        world.catch_up()
+    assert found == [[start] * 2 + [start + 1] * 2, [start + 2] * keys, [start + 3]]
+    assert world.hub.events_sent - sent == keys + 5
+
+
+def test_a_full_stream_resumes_at_the_revision_that_got_its_own_response():
+    world = noting_world(queue_limit=1)
+    client = world.client()
+    client.watch(b"k", b"l")
+    world.put(b"k")
+    world.txn([(b"k1", b""), (b"k2", bytes(MERGED_BYTES))])
+    list(world.hub.fan_out())
+    first = client.take_one()
+    assert (first.header.revision, revisions([first])) == (2, [2])
+    world.catch_up()
+    assert revisions(client.take()) == [3, 3]
