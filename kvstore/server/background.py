@@ -70,6 +70,9 @@ class Ticker:
         due = loop.time() + interval
         leaderless_since = loop.time()
         while True:
+            while (progress_due := core.hub.next_tick(loop.time())) < due:
+                await asyncio.sleep(progress_due - loop.time())
+                core.hub.tick(max(progress_due, loop.time()))
             await asyncio.sleep(max(0.0, due - loop.time()))
             now = loop.time()
             if now - due > interval:

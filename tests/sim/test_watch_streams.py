@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import pytest
 
 from jepsen.sim.rpc import Exchange
+from jepsen.sim.surroundings import Surroundings
 from kvstore.pb import rpc_pb2
 from tests.sim.test_requests import Story
 
 PATH = "/etcdserverpb.Watch/Watch"
 WATCHES = 500
+PROGRESS_S = 1.0
+"""The interval of periodic progress on simulated members."""
 
 
 @pytest.fixture
@@ -38,3 +43,23 @@ def test_a_client_that_creates_watches_and_reads_nothing_is_stopped(story: Story
         stream.read_next()
         story.run(0.01)
     assert created == list(range(WATCHES))
+
+
+def test_progress_comes_at_its_interval_and_not_at_the_next_heartbeat() -> None:
+    """WCH-33: here a heartbeat takes as long as the interval."""
+    story = Story(1, around=Surroundings(tick_s=PROGRESS_S))
+    loop, times = story.simulation.loop, list[float]()
+    story.run(PROGRESS_S / 2)
+    stream = Exchange(
+        loop,
+        story.leader,
+        PATH,
+        "client",
+        on_message=lambda _: times.append(loop.now),
+        on_end=lambda _: None,
+    )
+    create = rpc_pb2.WatchCreateRequest(key=b"k", progress_notify=True)
+    stream.send(rpc_pb2.WatchRequest(create_request=create).SerializeToString())
+    story.run(10 * PROGRESS_S)
+    gaps = [later - earlier for earlier, later in pairwise(times)]
+    assert gaps == pytest.approx([1.05 * PROGRESS_S] * 9, abs=0.08 * PROGRESS_S)

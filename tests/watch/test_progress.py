@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 from tests.watch.world import PROGRESS_INTERVAL_S, TERM, World, revisions
 
 LATEST_S = PROGRESS_INTERVAL_S * 1.1
@@ -156,3 +158,18 @@ def test_a_stream_without_watches_gets_no_progress() -> None:
     client.take()
     client.stream.progress(TERM)
     assert client.take() == []
+
+
+def test_ticks_at_the_times_asked_for_keep_the_interval() -> None:
+    """WCH-33: also for a watch that is created while the hub has nothing to wait for."""
+    world = World()
+    client = world.client()
+    now = world.hub.next_tick(world.now - PROGRESS_INTERVAL_S / 3)
+    client.watch(b"a", progress_notify=True)
+    times = [world.now]
+    for _ in range(40):
+        world.hub.tick(now)
+        times += [now for _ in client.take()]
+        now = world.hub.next_tick(now)
+    assert len(times) >= 20
+    assert all(PROGRESS_INTERVAL_S <= b - a <= LATEST_S for a, b in pairwise(times))
