@@ -1,7 +1,7 @@
 """Locks, with the keys that etcdctl and etcd's Go client use (CON-02, 04, 05).
 
-Each contender writes ``name/<its lease ID in hex>``. The oldest key holds the lock, and every other
-contender watches only the one before it.
+Each contender writes ``name/<its lease ID in hex>``. The oldest key under ``name/`` holds the
+lock, and every other contender watches only the one before it.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import threading
 from time import monotonic
 from typing import Any, Final, Self
 
-from kvstore.client.connection import MAX_PAUSE_S, Connection
+from kvstore.client.connection import MAX_PAUSE_S, Connection, log
 from kvstore.client.errors import (
     ClientError,
     Closed,
@@ -26,7 +26,7 @@ from kvstore.client.kv import AsyncKV
 from kvstore.client.lease import AsyncLease, Leases
 from kvstore.client.policy import policy_of
 from kvstore.client.resource import Resource
-from kvstore.client.txn import Key
+from kvstore.client.txn import Delete, Key
 from kvstore.client.values import Data, encode
 from kvstore.client.watch import Watch
 from kvstore.client.watcher import wait_for_event
@@ -42,21 +42,12 @@ async def find_contender(
 ) -> tuple[kv_pb2.KeyValue | None, int]:
     """Return the oldest (ASCEND) or newest (DESCEND) contender, and the revision of the read.
 
-    Other keys under the name are skipped: they would block the lock for good.
+    Every key under the name counts, as in etcd: a leader may move its key to another lease or none.
     """
-    prefix, limit = encode(name) + b"/", 1
-    while True:
-        found = await AsyncKV(connection).get(
-            prefix, prefix=True, sort_target="CREATE", sort_order=order, limit=limit, **fields
-        )
-        first = next((kv for kv in found.kvs if _is_contender(kv, prefix)), None)
-        if first is not None or not found.more:
-            return first, found.header.revision
-        limit *= 16
-
-
-def _is_contender(kv: kv_pb2.KeyValue, prefix: bytes) -> bool:
-    return kv.lease != 0 and kv.key == b"%s%x" % (prefix, kv.lease)
+    found = await AsyncKV(connection).get(
+        encode(name) + b"/", prefix=True, sort_target="CREATE", sort_order=order, limit=1, **fields
+    )
+    return found.kvs[0] if found.kvs else None, found.header.revision
 
 
 class AsyncLock(AsyncKV, Resource):
@@ -66,6 +57,7 @@ class AsyncLock(AsyncKV, Resource):
         super().__init__(connection)
         self._name = name
         self._entered = threading.Lock()
+        self._hint = ""
         self.lease = lease
         self.lost = lease.lost
         self.key = b"%s/%x" % (encode(name), lease.id)
@@ -75,6 +67,17 @@ class AsyncLock(AsyncKV, Resource):
     async def release(self) -> None:
         """Release the lock. In an outage, the client keeps trying in the background."""
         await self.lease.close()
+        if self.lease._revoked and self.revision:
+            await self._delete_own_key()
+
+    async def _delete_own_key(self) -> None:
+        """Delete the key if a put has taken it off the lease. Otherwise it would block for good."""
+        kv, ours = AsyncKV(self._connection), Key(self.key).create_revision == self.revision
+        try:
+            if await kv.txn(ours):
+                await kv.txn(ours, then=Delete(self.key))
+        except ClientError as error:
+            log.info("the key %r may have outlived its lease: %s", self.key, error)
 
     async def close(self) -> None:
         await self.release()
@@ -124,7 +127,8 @@ class AsyncLock(AsyncKV, Resource):
                 if lock is None:  # it never reached the cluster: the endpoints may be wrong
                     raise
             if monotonic() >= deadline:
-                raise LockTimeout(f"{name!r} was not acquired within {timeout_s:g} s")
+                text = f"{name!r} was not acquired within {timeout_s:g} s"
+                raise LockTimeout(text, hint=lock._hint if lock else "")
             await connection.sleep(MAX_PAUSE_S)
 
     async def _wait_in_line(self, value: bytes, deadline: float) -> bool:
@@ -139,7 +143,12 @@ class AsyncLock(AsyncKV, Resource):
                     if revision != self.revision:
                         await self._check_own_key()
                     return not self.lost
+                self._hint = ""
+                if not ahead.lease:
+                    self._hint = f"it waits for {ahead.key!r}, which has no lease and never expires"
                 if monotonic() < deadline:
+                    if self._hint:
+                        log.warning("%r may never be acquired: %s", self._name, self._hint)
                     await self._wait_for_deletion(ahead.key, revision, deadline)
             except Unavailable:
                 await self._connection.sleep(MAX_PAUSE_S)

@@ -1,7 +1,7 @@
 """Leases, and the locks and elections that they hold or wait for.
 
-A lock is a queue of keys ``NAME/LEASE``, each attached to that lease, and the oldest holds it.
-etcd has no list of locks, so they are found through the leases of the page that is shown.
+A lock is the queue of all keys under ``NAME/``, and the oldest holds it. etcd has no list of locks,
+so they are found through the leases of the page that is shown, by their keys ``NAME/LEASE``.
 """
 
 from __future__ import annotations
@@ -110,9 +110,13 @@ class Leases:
         except PermissionDenied:
             return {"queue": []}
         queue = [
-            {"lease": f"{kv.lease:x}", "value": preview(kv.value), "revision": kv.create_revision}
+            {
+                "key": text(kv.key),
+                "lease": f"{kv.lease:x}" if kv.lease else None,
+                "value": preview(kv.value),
+                "revision": kv.create_revision,
+            }
             for kv in answer.kvs
-            if kv.lease and kv.key == b"%s%x" % (prefix, kv.lease)
         ]
         return {
             "name": text(name),

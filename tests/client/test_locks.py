@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.client import Closed, LeaseLost, LockLost, LockTimeout, Put
-from kvstore.pb import rpc_pb2
+from kvstore.pb import election_pb2, rpc_pb2
 from tests.client.peers import WAIT_S, etcdctl, eventually
 
 
@@ -106,13 +106,44 @@ def test_a_holder_notices_that_its_key_is_gone(client):
         assert lock.lost.wait(WAIT_S)
 
 
-def test_data_and_other_locks_under_the_name_do_not_block(client):
-    client.txn(then=[Put(f"job/{n}") for n in range(20)])
-    with client.lock("job/part", ttl=60), client.election("job", ttl=60).campaign("me") as term:
-        term.put("job/state")
-        assert client.election("job").leader() == "me"
-        with pytest.raises(LockTimeout):
-            client.lock("job", timeout_s=0)
+@pytest.mark.parametrize("change", ["another lease", "no lease"])
+def test_a_leader_keeps_leading_when_its_key_leaves_its_lease(client, background, change):
+    def call(method, **fields):
+        request = getattr(election_pb2, f"{method}Request")(**fields)
+        return client.call(f"v3electionpb.Election/{method}", request)
+
+    leader = call("Campaign", name=b"job", lease=client.lease(600).id, value=b"first").leader
+    if change == "another lease":
+        leader.lease = client.lease(600).id
+        call("Proclaim", leader=leader, value=b"moved")
+    else:
+        client.put(leader.key, "moved")
+    election = client.election("job", ttl=60)
+    assert election.leader() == next(election.observe()) == "moved"
+    with pytest.raises(LockTimeout):
+        election.campaign("second", timeout_s=0)
+    second = background(election.campaign, "second")
+    wait_for_contenders(client, 2)
+    call("Resign", leader=leader)
+    assert second.result(WAIT_S).put("k") and election.leader() == "second"
+
+
+def test_any_older_key_under_the_name_blocks_and_is_named(client, caplog, background):
+    client.put("job/state")
+    with pytest.raises(LockTimeout, match="b'job/state', which has no lease"):
+        client.lock("job", timeout_s=0)
+    waiting = background(client.lock, "job", ttl=60)
+    eventually(lambda: "waits for b'job/state'" in caplog.text)
+    client.delete("job/state")
+    waiting.result(WAIT_S).release()
+    with client.lock("job/part", ttl=60), pytest.raises(LockTimeout):
+        client.lock("job", timeout_s=0)
+
+
+def test_a_release_deletes_a_key_that_has_left_its_lease(client):
+    with client.lock("job", ttl=60) as lock:
+        client.put(lock.key, "written by hand")
+    assert client.get("job/", prefix=True).count == 0
 
 
 def test_a_lock_alternates_with_etcdctl(client, server, background):

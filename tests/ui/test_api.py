@@ -100,3 +100,12 @@ def test_a_small_change_in_a_long_value_is_found(ui):
     assert answer["complete"] and len(answer["lines"]) < 10
     assert [line for line in answer["lines"] if line[0] in "+-"] == [["-", "50000"], ["+", "new"]]
     assert not ui.call("diff", old="\n".join(lines), new="\n".join(lines[::-1]))["complete"]
+
+
+def test_a_lock_is_held_by_its_oldest_key_whatever_its_lease(ui, client):
+    other, waiter = client.lease(600), client.lease(600)
+    client.put("job/1a")
+    client.put("job/2b", lease=other)
+    client.put(f"job/{waiter.id:x}", lease=waiter)
+    (lock,) = ui.call("leases")["locks"]
+    assert [entry["lease"] for entry in lock["queue"]] == [None, f"{other.id:x}", f"{waiter.id:x}"]

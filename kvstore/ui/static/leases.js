@@ -50,9 +50,9 @@ function countdown(lease) {
 }
 
 function lockView(lock) {
-  const entry = ({lease, value}, index) => h("li",
+  const entry = ({key, lease, value}, index) => h("li",
     h("span.badge", {class: index ? "" : "lead"}, index ? "waits" : "holds"),
-    h("a.name", {href: address("leases", {id: lease})}, lease),
+    lease ? h("a.name", {href: address("leases", {id: lease})}, lease) : h("span", name(key), " has no lease"),
     h("span.preview", visible(value)),
     countdown(page.leases.find(({id}) => id === lease)));
   return h("li.card", {key: lock.name},
