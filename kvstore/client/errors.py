@@ -159,6 +159,21 @@ _TRANSIENT: Final = (
     StatusCode.INTERNAL,
     StatusCode.UNKNOWN,
 )
+_SHARED_CODES: Final = (
+    StatusCode.RESOURCE_EXHAUSTED,
+    StatusCode.PERMISSION_DENIED,
+    StatusCode.UNAUTHENTICATED,
+    StatusCode.UNIMPLEMENTED,
+    StatusCode.DATA_LOSS,
+    StatusCode.ABORTED,
+)
+"""Also given by grpcio or a proxy for a reset stream, an HTTP status or an unusable answer."""
+_REFUSALS: Final = (
+    *("etcdserver: ", "unknown method ", "unknown service "),
+    *("grpc: received message ", "grpc: Decompressor is not installed"),
+    *("Sent message larger", "CLIENT: Sent message larger"),  # grpcio has not sent it
+)
+"""How a text with one of those codes begins if the request was refused."""
 _CLASSES: Final[dict[str, type[ClientError]]] = {
     etcd.COMPACTED.message: Compacted,
     etcd.FUTURE_REV.message: InvalidRequest,
@@ -194,16 +209,17 @@ def is_transient(error: grpc.RpcError) -> bool:
     """Return whether the member or the connection failed, rather than the request."""
     if isinstance(error, ClientError):
         return isinstance(error, Unavailable)
-    details = error.details()
-    return details in NOT_PROPOSED or (error.code() in _TRANSIENT and details not in _CLASSES)
+    details = str(error.details())
+    if details in NOT_PROPOSED or "RST_STREAM" in details:
+        return True
+    return error.code() in _TRANSIENT and details not in _CLASSES
 
 
 def may_have_applied(error: grpc.RpcError) -> bool:
     """Return whether a write that failed in this way can have taken effect."""
     details = str(error.details())
-    # grpcio's capital R marks a response that was too large; servers refuse with a small one.
-    if "Received message larger" in details or details == etcd.ANSWER_TOO_LARGE.message:
-        return True
+    if error.code() in _SHARED_CODES:
+        return not details.startswith(_REFUSALS)
     return is_transient(error) and details not in NOT_PROPOSED and not never_sent(error)
 
 

@@ -125,7 +125,7 @@ class Threads:
 
     async def unary(self, stub: Any, request: Any, metadata: Metadata, timeout_s: float) -> Any:
         try:
-            return stub(request, timeout=timeout_s, metadata=metadata)
+            return _usable(stub(request, timeout=timeout_s, metadata=metadata))
         except ValueError as error:
             if "closed" not in str(error):
                 raise
@@ -198,7 +198,7 @@ class Tasks:
                 raise RuntimeError("an AsyncClient belongs to the event loop of its first call")
             self._loop = loop
         try:
-            return await stub(request, timeout=timeout_s, metadata=metadata)
+            return _usable(await stub(request, timeout=timeout_s, metadata=metadata))
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if task is None or task.cancelling():
@@ -222,6 +222,13 @@ class Tasks:
             await asyncio.wait(self._tasks)
         if channels:
             await asyncio.sleep(CLOSING_S)
+
+
+def _usable(response: T | None) -> T:
+    """Raise for the None that grpcio returns in place of a missing or undecodable response."""
+    if response is None:
+        raise Unavailable("the response is missing or malformed", grpc.StatusCode.INTERNAL)
+    return response
 
 
 def _call_cancelled() -> Unavailable:
