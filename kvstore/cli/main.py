@@ -122,6 +122,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         words.insert(0, "server")  # launchers made for etcd take a program and no subcommand
     words = _command_first(words)
     command, rest = (words[0], words[1:]) if words else ("", [])
+    if command == "server" and rest and rest[0] in NOT_HERE:
+        command = rest[0]
     if command == "server":
         from kvstore.cli import server
 

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli.flag_reasons import REASONS
+from kvstore.cli.main import main
 
 USAGE_EXIT = 2
 CONFIG_EXIT = 1
@@ -86,6 +87,15 @@ def test_a_proxy_of_etcd_is_refused_with_the_reason(tmp_path: Path, command: str
     done = kvstore(command, "start", cwd=tmp_path)
     assert done.returncode == USAGE_EXIT
     assert f"{command} is not part of this program: a " in done.stderr
+
+
+@pytest.mark.parametrize("words", [["gateway", "start"], ["grpc-proxy", "--help"]])
+def test_a_link_named_etcd_gives_the_same_reason(
+    words: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(sys, "argv", ["/usr/local/bin/etcd", *words])
+    assert main() == USAGE_EXIT
+    assert f"{words[0]} is not part of this program: a " in capsys.readouterr().err
 
 
 def test_a_broken_rule_is_a_log_line(tmp_path: Path) -> None:
