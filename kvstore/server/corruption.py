@@ -156,14 +156,18 @@ class CorruptionChecker:
         while True:
             await asyncio.sleep(interval_s)
             if self._core.member.is_leader:
-                await self._check_compactions()
+                log.info("starting compact hash check")
+                fields = {"number-of-hashes-checked": await self._check_compactions()}
+                log.info("finished compaction hash check", extra=fields)
 
-    async def _check_compactions(self) -> None:
-        """Compare compactions, newest first, until one could be compared on all members."""
-        own_id = self._core.member.raft.id
+    async def _check_compactions(self) -> int:
+        """Compare compactions, newest first, until one could be compared on all members. Return
+        how many were tried."""
+        own_id, checked = self._core.member.raft.id, 0
         for own in self._core.store.compaction_hashes.newest_first():
             if own.hash_revision <= self._checked_revision:
-                return
+                break
+            checked += 1
             verdict = compare(own_id, own, await self._ask_all(own.hash_revision))
             self._blame(verdict.suspects, own)
             if verdict.complete:
@@ -173,7 +177,8 @@ class CorruptionChecker:
                         "successfully checked hash on whole cluster",
                         extra={"revision": own.hash_revision},
                     )
-                return
+                break
+        return checked
 
     # The alarm.
 

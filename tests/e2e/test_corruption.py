@@ -95,6 +95,7 @@ def test_sound_members_pass_all_checks(tmp_path: Path) -> None:
         for line in (
             "initial corruption checking passed; no corruption",
             "successfully checked hash on whole cluster",
+            '"msg":"finished compaction hash check","number-of-hashes-checked":1',
             '"msg":"finished peer corruption check","number-of-peers-checked":2',
         ):
             wait_until(
