@@ -1,4 +1,4 @@
-"""Read a member's own ``member/snap/db`` as a snapshot, by exporting it to a temporary file."""
+"""Read a member's own ``member/snap/db`` as a snapshot: in place, or through a temporary file."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from kvstore.formats import DATABASE
 from kvstore.snapshot.errors import SnapshotError
 from kvstore.snapshot.export import export
 from kvstore.snapshot.progress import Progress, unreported
-from kvstore.storage.backend.contract import META, load_format
-from kvstore.storage.backend.pages import check_pages
+from kvstore.storage.backend.contract import META, Readable, load_format
+from kvstore.storage.backend.pages import check_pages, is_lmdb
 from kvstore.storage.backend.readonly import LmdbFile
 from kvstore.storage.errors import StorageError
 
@@ -44,30 +44,43 @@ def exported(path: str, scratch: str | None, progress: Progress = unreported) ->
 
     Raises SnapshotError, OSError.
     """
-    _refuse_in_use(path)
     progress("Converting", 0, 0)
     with tempfile.TemporaryFile(dir=scratch) as file:
-        try:
-            check_pages(path)
-            with closing(LmdbFile(path)) as tables:
-                # The first format has no number, and differs in nothing that is exported.
-                version = load_format(tables) or 0
-                if version > DATABASE.newest:
-                    raise SnapshotError(f"{path} {DATABASE.problem(version)}")
-                for _ in tables.scan(META, b"", None):  # only a scan notices a lost write
-                    pass
-                export(tables, _Reporting(file, progress))
-        except StorageError as error:
-            raise SnapshotError(f"{path}: {error}") from error
-        file.flush()
+        with opened(path) as tables:
+            export(tables, _Reporting(file, progress))
         yield file
+
+
+def is_own_database(path: str) -> bool:
+    """Return whether a file begins like a member's database. Raises OSError."""
+    with open(path, "rb") as file:
+        return is_lmdb(file.read(512))
+
+
+@contextmanager
+def opened(path: str) -> Iterator[Readable]:
+    """Yield the tables of a database. Raises SnapshotError, also for damage found in them."""
+    _refuse_in_use(path)
+    try:
+        check_pages(path)
+        with closing(LmdbFile(path)) as tables:
+            # The first format has no number, and differs in nothing that is exported.
+            version = load_format(tables) or 0
+            if version > DATABASE.newest:
+                raise SnapshotError(f"{path} {DATABASE.problem(version)}")
+            for _ in tables.scan(META, b"", None):  # only a scan notices a lost write
+                pass
+            yield tables
+    except StorageError as error:
+        raise SnapshotError(f"{path}: {error}") from error
 
 
 def _refuse_in_use(path: str) -> None:
     """Refuse the file of a running member, whose commits would overwrite pages being read."""
-    with suppress(OSError), open(f"{path}-lock", "r+b") as lock:
+    with suppress(OSError), open(f"{path}-lock", "rb") as lock:
         try:
-            fcntl.lockf(lock, fcntl.LOCK_EX | fcntl.LOCK_NB, 1)  # LMDB's users share this byte
+            # Each of LMDB's readers locks one byte. Asking this way works on a read-only mount.
+            fcntl.lockf(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except (BlockingIOError, PermissionError):
             raise SnapshotError(
                 f"{path} is in use by a running member: stop it, or use `snapshot save`"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -14,10 +15,14 @@ from kvstore.bbolt.errors import BoltDamaged
 from kvstore.bbolt.layout import BUCKET_FLAG
 from kvstore.bbolt.page import LeafElement
 from kvstore.bbolt.reader import Bucket, Database
+from kvstore.bbolt.writer import BoltWriter
 from kvstore.mvcc.keyvalue import TOMBSTONE_KEY_SIZE, decode_revision_key
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.snapshot import schema
 from kvstore.snapshot.errors import SnapshotError
+from kvstore.snapshot.export import Pair, buckets
+from kvstore.storage.backend.contract import Readable
+from kvstore.version import STORAGE_VERSION
 
 _VERSION: Final = re.compile(rb"\d+\.\d+\.\d+")
 
@@ -69,6 +74,42 @@ def status(database: Database) -> Status:
         meta.high_water * meta.page_bytes,
         version.decode() if _VERSION.fullmatch(version) else "",
     )
+
+
+class _Nowhere:
+    """A file that keeps nothing."""
+
+    def seek(self, offset: int) -> int:
+        return offset
+
+    def write(self, data: bytes) -> int:
+        return len(data)
+
+    def flush(self) -> None:
+        """Do nothing, because there is nothing to flush."""
+
+
+def own_status(tables: Readable) -> Status:
+    """Return the `status` that an export of a member's tables would have, without any file.
+
+    Raises CorruptBackend, SnapshotError.
+    """
+    checksum = revision = 0
+    live: set[bytes] = set()
+
+    def summed(name: bytes, pairs: Iterable[Pair]) -> Iterator[Pair]:
+        nonlocal checksum, revision
+        checksum = google_crc32c.extend(checksum, name)
+        for key, value in pairs:
+            checksum = google_crc32c.extend(checksum, key + value)
+            if name == schema.KEY:
+                revision = _follow([(key, value, 0)], live, revision)
+            yield key, value
+
+    writer = BoltWriter(_Nowhere())
+    for name, pairs in sorted(buckets(tables).items()):
+        writer.bucket(name, summed(name, pairs))
+    return Status(checksum, revision, len(live), writer.finish(), STORAGE_VERSION)
 
 
 def _follow(elements: list[LeafElement], live: set[bytes], revision: int) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import tempfile
 from contextlib import closing
 from pathlib import Path
 
@@ -79,6 +80,15 @@ def test_an_unreadable_database_is_refused(
     assert not (tmp_path / "new").exists()
 
 
+def test_the_status_needs_no_temporary_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    started(config_for(tmp_path))
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
+    assert main(["snapshot", "status", "-wjson", f"{tmp_path}/member/snap/db"]) == 0
+    assert json.loads(capsys.readouterr().out)["totalKey"] == 0
+
+
 def test_a_member_is_defragmented_once_it_has_stopped(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -93,6 +103,8 @@ def test_a_member_is_defragmented_once_it_has_stopped(
         client.compact(client.put(b"k", b"small").header.revision, physical=True)
         assert main(command) == 1
         assert "in use by another process" in capsys.readouterr().err
+        assert main(["snapshot", "status", str(path)]) == 1
+        assert "in use by a running member" in capsys.readouterr().err
         cluster.stop(0)
         before = path.stat().st_size
         assert main(command) == 0
