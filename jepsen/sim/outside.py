@@ -88,6 +88,9 @@ class SimOutside:
             )
         return self._transport
 
+    def on_full_disk(self, make_room: Callable[[], None]) -> None:
+        """Do nothing: the simulated log always has room."""
+
     def backend_thread(self) -> Executor:
         return self._node.thread
 

@@ -40,7 +40,6 @@ from kvstore.snapshot.file import is_etcd_database, open_snapshot
 from kvstore.snapshot.load import load
 from kvstore.storage.backend.lmdb import LmdbBackend
 from kvstore.storage.durable import make_directory, replace_durably, sync_data, sync_directory
-from kvstore.storage.room import require_room
 
 log = logging.getLogger("server")
 
@@ -101,7 +100,6 @@ def _adopt(database: Database, origin: Origin, snap_dir: Path, wal_dir: Path, as
     log.info("converting the database", extra={"path": str(snap_dir / "db")})
     draft = snap_dir / _STAGING / PLAN
     _remove_staging(snap_dir, wal_dir)
-    require_room(snap_dir, 0)  # LMDB maps its lock file, and would crash on a full disk
     try:
         _build(database, origin, snap_dir / _STAGING, wal_dir / _STAGING)
         with draft.open("x") as file:

@@ -192,10 +192,11 @@ class Parts:
             Reconfiguration(config.strict_reconfig_check, config.max_learners, peers.connected),
             backend,
             Backups(
-                *(self.state.snap_dir, backend, thread.commit, thread.lock),
+                *(self.state.snap_dir, backend, thread.reading_commit, thread.lock),
                 measured.backend_copy.observe,
             ),
             self.defragmenter,
+            thread,
         )
         self.corruption = CorruptionChecker(core, self.calls, self.services.maintenance.hashed)
         self.membership = Membership(core, self.transport, self.router)
@@ -214,6 +215,7 @@ class Parts:
         member.machine.publish = pacer.fan_out
         hub.on_behind = Wakeup(self.scheduler, Work.WATCHES, hub.catch_up).later
         member.machine.on_applied = self._applied
+        self.outside.on_full_disk(self.thread.loans.recall_from_thread)
         self.applier.on_compacted = self.compaction_due.set
         self.applier.on_members_changed = self.membership.changed
         self.snapshots.on_installed = self._installed
@@ -271,7 +273,7 @@ def limits_of(config: Config) -> Limits:
         snapshot_catchup_entries=config.snapshot_catchup_entries,
         election_s=election_s,
         warning_apply_s=config.warning_apply_s,
-        quota_bytes=config.quota_backend_bytes,
+        quota_bytes=max(config.quota_backend_bytes, 0),
     )
 
 

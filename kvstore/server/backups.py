@@ -6,7 +6,8 @@ while it opens the backend's file, no commit may run.
 If the disk has room, the image is an unnamed file in the data directory: the client can take its
 time, and nothing is left behind however this process ends. Otherwise the client receives the image
 while it is being made. The trade-off there: the store keeps an old commit until the client has
-everything, so the database grows with everything written meanwhile.
+everything, so the database grows with everything written meanwhile. Either kind is aborted if the
+member needs the space (`loans`).
 """
 
 from __future__ import annotations
@@ -16,16 +17,17 @@ import logging
 import os
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO
 
 from kvstore.rpc.snapshot import PIECE_BYTES, Image
 from kvstore.server.conversion import Conversion, failed
+from kvstore.server.loans import Failure
 from kvstore.storage.backend.contract import Backend
-from kvstore.storage.room import COMMITS_BYTES, SPARE_BYTES
+from kvstore.storage.room import SPARE_BYTES
 from kvstore.system.files import reopenable
 
 log = logging.getLogger("snapshot")
@@ -58,16 +60,12 @@ class PipedImage:
     conversion: Conversion
     pipe: asyncio.StreamReader
     size: int
-    room: Callable[[], int]
-    """Returns the free space on the store's disk, bytes."""
 
     @property
     def urgent(self) -> bool:
         return True
 
     async def read(self, count: int) -> bytes:
-        if self.room() < COMMITS_BYTES:
-            raise failed("the disk is nearly full, and a snapshot in progress fills it further")
         try:
             return await self.pipe.readexactly(count)
         except asyncio.IncompleteReadError:
@@ -85,19 +83,19 @@ class Backups:
         self,
         directory: Path,
         backend: Backend,
-        commit: Callable[[], Awaitable[None]],
+        reading_commit: Callable[[Failure], AbstractAsyncContextManager[None]],
         commits: asyncio.Lock,
         observe: Callable[[float], None],
     ) -> None:
         """Args:
         directory: the backend's folder, which gets the image files.
-        commit: makes everything applied so far durable.
+        reading_commit: see `BackendThread.reading_commit`.
         commits: lock that keeps commits from starting while it is held.
         observe: gets the duration of each image, seconds.
         """
         self._directory = directory
         self._backend = backend
-        self._commit = commit
+        self._reading_commit = reading_commit
         self._commits = commits
         self._observe = observe
         self._one = asyncio.Lock()
@@ -112,6 +110,7 @@ class Backups:
         async with AsyncExitStack() as held:
             async with self._one:
                 started = time.perf_counter()
+                await held.enter_async_context(self._reading_commit(failed))
                 need = self._backend.size_in_use() * 5 // 4 + SPARE_BYTES
                 if self._backend.room() < need:
                     image: Image = await self._pipe(held)
@@ -148,11 +147,10 @@ class Backups:
             conversion = await self._convert(into, held)
         finally:
             os.close(into)
-        return PipedImage(conversion, reader, await conversion.told("size"), self._backend.room)
+        return PipedImage(conversion, reader, await conversion.told("size"))
 
     async def _convert(self, target: int, held: AsyncExitStack) -> Conversion:
         """Start writing an image. The store keeps the image's state until `held` closes."""
-        await self._commit()
         async with self._commits:
             source = held.enter_context(self._backend.pinned_file())
             try:

@@ -86,6 +86,9 @@ class Outside(Protocol):
         observe: gets the bytes, write seconds and sync seconds of each write, on any thread.
         """
 
+    def on_full_disk(self, make_room: Callable[[], None]) -> None:
+        """Have the log's thread call `make_room` if a new segment does not fit."""
+
     def transport(self, state: State) -> Transport:
         """Return this member's connections. There are none before `set_peers`."""
 
@@ -124,6 +127,9 @@ class Machine:
             call_soon=self._loop.call_soon_threadsafe,
             metrics=observe,
         )
+
+    def on_full_disk(self, make_room: Callable[[], None]) -> None:
+        self._wal.make_room = make_room
 
     def transport(self, state: State) -> PeerTransport:
         return PeerTransport(

@@ -30,8 +30,7 @@ from kvstore.server.background import Tasks
 from kvstore.server.measurements import Measurements
 from kvstore.server.outside import Transport
 from kvstore.storage.backend.contract import REVISIONS, TABLES, Commit, NewFile
-from kvstore.storage.errors import SnapshotRejected, StorageError
-from kvstore.storage.room import COMMITS_BYTES
+from kvstore.storage.errors import CopyFailed, SnapshotRejected, StorageError
 from kvstore.storage.snapshot_stream import CHUNK_BYTES, IncomingSnapshot, OutgoingSnapshot
 from raft import Message, SnapshotMeta
 
@@ -89,7 +88,8 @@ class MemberSnapshots:
         # A member that was just added has usually not started yet.
         if message.to in self._transport.stats.connected:
             try:
-                ok = await self._stream(message)
+                async with self.thread.reading_commit(partial(CopyFailed, "another member")):
+                    ok = await self._stream(message)
             except StorageError as error:
                 log.error("could not send a snapshot: %s", error, extra={"to": f"{message.to:x}"})
                 self.on_damage(error)
@@ -98,7 +98,6 @@ class MemberSnapshots:
 
     async def _stream(self, message: Message) -> bool:
         raft, backend = self.core.member.raft, self._backend
-        await self.thread.commit()
         commit = backend.last_commit()
         message.snapshot = meta = load_applied(commit) or SnapshotMeta()
 
@@ -107,8 +106,6 @@ class MemberSnapshots:
                 return "this member is no longer the leader"
             if raft.log.snapshot_index > meta.index:
                 return "the log now begins after it"
-            if backend.room() < COMMITS_BYTES:
-                return "the disk is nearly full, and sending a snapshot makes the database grow"
             return ""
 
         source = OutgoingSnapshot(commit, useless, self.chunk_bytes)
@@ -133,8 +130,9 @@ class MemberSnapshots:
         """
         meta, member = message.snapshot, self.core.member
         assert meta is not None
-        async with self._receiving:
-            path = received_snapshot(self._folder, meta.index)
+        path = received_snapshot(self._folder, meta.index)
+        borrowing = self.thread.loans.until_recalled(partial(CopyFailed, str(path)))
+        async with self._receiving, borrowing:
             file = self._backend.new_file(str(path), chunks.size)
             taken = False
             try:

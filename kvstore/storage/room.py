@@ -1,7 +1,7 @@
 """Disk and address space: how much may be taken without endangering the member.
 
-A log that cannot be written ends the process. Copies, images and received snapshots can wait, so
-they must leave some space.
+A log or a commit that cannot be written ends the process. Copies may use nearly all free space all
+the same, because the member takes it back when it needs it (`server.loans`).
 """
 
 from __future__ import annotations
@@ -12,10 +12,12 @@ import os
 from kvstore.storage.wal.log import SEGMENT_BYTES
 
 COMMITS_BYTES = 16 << 20
-"""Space for some commits. With less, old commits are not kept for readers, as the file would
-grow."""
+"""Space for some commits, and the most writes that wait because of a nearly full disk."""
 SPARE_BYTES = SEGMENT_BYTES + COMMITS_BYTES
-"""Space that must stay free, for the log's next segment (allocated as a whole) and some commits."""
+"""Space for the log's next segment (allocated as a whole) and some commits. A disk with less is
+nearly full."""
+MARGIN_BYTES = 256 << 10
+"""Space that a copy always leaves free, for a lock file and the file system's own records."""
 
 
 def free_bytes(directory: str | os.PathLike[str]) -> int:
@@ -24,12 +26,17 @@ def free_bytes(directory: str | os.PathLike[str]) -> int:
     return disk.f_bavail * disk.f_frsize
 
 
+def fits(directory: str | os.PathLike[str], need: int) -> bool:
+    """Return whether `need` bytes fit on a directory's disk and leave `MARGIN_BYTES` free."""
+    return free_bytes(directory) >= need + MARGIN_BYTES
+
+
 def require_room(directory: str | os.PathLike[str], need: int) -> None:
-    """Raise OSError unless `need` bytes fit on a directory's disk and leave `SPARE_BYTES` free."""
-    free = free_bytes(directory)
-    if free < need + SPARE_BYTES:
+    """Raise OSError unless `need` bytes fit."""
+    if not fits(directory, need):
+        free = free_bytes(directory)
         raise OSError(
-            f"no space left on device: {free} bytes are free, {need + SPARE_BYTES} needed"
+            f"no space left on device: {free} bytes are free, {need + MARGIN_BYTES} needed"
         )
 
 

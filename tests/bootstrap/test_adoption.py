@@ -26,7 +26,7 @@ from tests.e2e.client import Client, delete_op, put_op
 from tests.e2e.cluster import Cluster
 from tests.e2e.etcdctl import ok
 from tests.e2e.snapshots import ETCD, ETCDUTL, TTL_S, View, fill, restore, run, save, view
-from tests.e2e.test_data_directory import mounted_tmpfs
+from tests.storage.disks import mounted_tmpfs
 
 OLD = [
     pytest.mark.long,

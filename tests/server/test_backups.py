@@ -7,7 +7,7 @@ import contextlib
 import hashlib
 import os
 import signal
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +21,7 @@ from kvstore.rpc.snapshot import Image
 from kvstore.server import backups as images_module
 from kvstore.server import conversion
 from kvstore.server.backups import Backups, FileImage, PipedImage
+from kvstore.server.loans import Failure, Loans
 from kvstore.storage.backend.contract import META, REVISIONS
 from kvstore.storage.backend.lmdb import LmdbBackend
 
@@ -35,7 +36,8 @@ class Store:
         self.commits = asyncio.Lock()
         self.folder = folder
         self.times: list[float] = []
-        self.images = Backups(folder, self.backend, self.commit, self.commits, self.times.append)
+        self.loans = Loans()
+        self.images = Backups(folder, self.backend, self.reading, self.commits, self.times.append)
 
     def fill(self, generation: int, count: int = COUNT) -> None:
         """Write (and with a higher generation overwrite) all revisions."""
@@ -47,6 +49,12 @@ class Store:
     async def commit(self) -> None:
         async with self.commits:
             self.backend.commit()
+
+    @contextlib.asynccontextmanager
+    async def reading(self, failure: Failure) -> AsyncIterator[None]:
+        await self.commit()
+        async with self.loans.until_recalled(failure):
+            yield
 
 
 def run(work: Coroutine[Any, Any, None]) -> None:
@@ -234,19 +242,23 @@ def test_an_image_that_has_no_room_is_sent_while_it_is_made(
     run(work())
 
 
-def test_a_disk_that_fills_up_ends_an_image_that_is_being_made(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_an_image_ends_when_the_member_needs_its_space(
+    tmp_path: Path, left: Callable[[], set[int]]
 ) -> None:
-    """The limit is `COMMITS_BYTES`: the old commit that it needs makes the database grow."""
-    monkeypatch.setattr(images_module, "SPARE_BYTES", 1 << 60)
+    async def hold(store: Store, taken: asyncio.Event) -> None:
+        async with store.images.open():
+            taken.set()
+            await asyncio.Future()
 
     async def work() -> None:
-        store = Store(tmp_path)
+        store, taken = Store(tmp_path), asyncio.Event()
         store.fill(0)
-        async with store.images.open() as image:
-            monkeypatch.setattr(images_module, "COMMITS_BYTES", 1 << 60)
-            with pytest.raises(EtcdError, match="the disk is nearly full"):
-                await image.read(4096)
+        holding = asyncio.ensure_future(hold(store, taken))
+        await taken.wait()
+        await store.loans.recall()
+        assert (left(), store.backend.open_reads()) == (set(), 1)
+        with pytest.raises(EtcdError, match="no space left on device"):
+            await holding
         store.backend.close()
 
     run(work())

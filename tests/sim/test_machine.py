@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from functools import partial
 
 import pytest
@@ -11,7 +10,7 @@ from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Outcome, Simulation
 from jepsen.sim.surroundings import LARGEST_VALUE, MANY_LEASES, Surroundings
 from kvstore.sockets import PEER_TIMEOUT_S
-from kvstore.storage.room import COMMITS_BYTES, SPARE_BYTES
+from kvstore.storage.room import MARGIN_BYTES
 from tests.sim.test_requests import Story
 
 SMALL = Plan(1, members=3, clients=2, transactors=0, watchers=1, chaos_s=15.0, changes=False)
@@ -50,22 +49,20 @@ def test_each_link_has_a_length_of_its_own_in_either_direction() -> None:
 
 @pytest.mark.parametrize("streams", [False, True])
 def test_a_member_without_disk_space_takes_its_snapshot_later(streams: bool) -> None:
-    """With the rules of `kvstore.storage.room`, on either side."""
-    for place, free in ("receiver", SPARE_BYTES // 2), ("sender", COMMITS_BYTES // 2):
-        story = Story(0, around=Surroundings(streams=streams))
-        behind, counts = story.followers[0], story.simulation.checks.counts
-        full = behind if place == "receiver" else story.leader
-        story.leave_behind(behind)
-        answers = [story.put(story.leader, b"%s %d" % (place.encode(), n)) for n in range(200)]
-        story.until(lambda answers=answers: all(answers))
-        story.run(2 * PEER_TIMEOUT_S)  # else the connection still brings the entries
-        full.backend.free_bytes = free
-        story.simulation.network.heal()
-        story.run(20.0)
-        assert behind.member.applied_index < story.leader.member.raft.log.snapshot_index
-        assert "snapshot installed" not in counts
-        full.backend.free_bytes = sys.maxsize
-        story.until(partial(counts.__contains__, "snapshot installed"))
+    """With the rules of `kvstore.storage.room`: the sender needs none, and the receiver little."""
+    story = Story(0, around=Surroundings(streams=streams))
+    behind, counts = story.followers[0], story.simulation.checks.counts
+    story.leave_behind(behind)
+    answers = [story.put(story.leader, b"receiver %d" % n) for n in range(200)]
+    story.until(lambda: all(answers))
+    story.run(2 * PEER_TIMEOUT_S)  # else the connection still brings the entries
+    behind.backend.free_bytes = story.leader.backend.free_bytes = 0
+    story.simulation.network.heal()
+    story.run(20.0)
+    assert behind.member.applied_index < story.leader.member.raft.log.snapshot_index
+    assert "snapshot installed" not in counts
+    behind.backend.free_bytes = 2 * MARGIN_BYTES
+    story.until(partial(counts.__contains__, "snapshot installed"))
 
 
 def test_a_process_that_holds_too_much_is_killed_and_the_others_serve() -> None:

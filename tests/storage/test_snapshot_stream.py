@@ -184,10 +184,10 @@ def test_a_chunk_that_no_member_sends_is_rejected(
 
 
 def test_a_snapshot_without_room_is_refused_before_it_is_sent(tmp_path: Path) -> None:
-    """The limit is what the disk has, less `SPARE_BYTES`: the log is written there."""
+    """The limit is what the disk has, less `MARGIN_BYTES`."""
     free = room.free_bytes(tmp_path)
     with pytest.raises(CopyFailed, match=r"no space left on device: \d+ bytes are free"):
-        packed(tmp_path / "received", free - room.SPARE_BYTES + (64 << 20))
+        packed(tmp_path / "received", free + (1 << 30))
     with pytest.raises(CopyFailed, match="no space left on device"):
         packed(tmp_path / "received", 1 << 50)
     assert os.listdir(tmp_path) == []
@@ -198,7 +198,7 @@ def test_a_snapshot_larger_than_announced_does_not_fill_the_disk(
 ) -> None:
     incoming = IncomingSnapshot(packed(tmp_path / "received"))
     incoming.write(encode_chunk(META, PAIRS[:50]))
-    monkeypatch.setattr(room, "free_bytes", lambda directory: room.SPARE_BYTES - 1)
+    monkeypatch.setattr(room, "free_bytes", lambda directory: room.MARGIN_BYTES)
     with pytest.raises(CopyFailed, match="no space left on device"):
         incoming.write(encode_chunk(META, PAIRS[50:]))
     assert os.listdir(tmp_path) == []

@@ -34,7 +34,7 @@ from kvstore.storage.wal import Wal
 from kvstore.testing import Cluster, membership
 from kvstore.testing.processes import wait_until
 from raft import NORMAL
-from tests.e2e.test_data_directory import mounted_tmpfs
+from tests.storage.disks import mounted_tmpfs
 from tests.upgrade.contents import (
     CALM,
     LEASE,
