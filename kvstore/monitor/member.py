@@ -183,7 +183,7 @@ def _take_metrics(state: MemberState, metrics: Metrics) -> None:
     state.applied_index = whole("etcd_server_proposals_applied_total")
     state.watchers = whole("etcd_debugging_mvcc_watcher_total")
     state.db_bytes = whole("etcd_mvcc_db_total_size_in_bytes")
-    state.quota_bytes = whole("etcd_server_quota_backend_bytes")
+    state.quota_bytes = max(whole("etcd_server_quota_backend_bytes") or 0, 0) or None
     for labels, value in metrics.series("etcd_debugging_server_alarms"):
         if value:
             state.alarms.append((labels.get("alarm_type", ""), labels.get("server_id", "")))

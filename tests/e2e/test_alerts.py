@@ -17,6 +17,7 @@ from pathlib import Path
 import grpc
 import pytest
 
+from kvstore.cli.main import main
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
 from tests.e2e.cluster import Cluster, reference_under_test
@@ -119,6 +120,18 @@ def test_a_healthy_cluster_raises_none_and_has_a_figure_for_each(tmp_path: Path)
             "etcd_network_peer_received_bytes_total",
         ):
             assert all(increase(b, n, counted) > 0 for b, n in zip(before, now, strict=True))
+
+
+def test_a_member_without_a_quota_is_not_low_on_space(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with Cluster(1, tmp_path, flags=["--quota-backend-bytes=-5"]) as cluster:
+        cluster.start()
+        cluster.client(0).put(b"k", b"v")
+        assert running(cluster)[0].sum("etcd_server_quota_backend_bytes") == -5  # as in etcd
+        assert not low_quota_space(running(cluster))
+        assert main(["status", f"--endpoints={cluster.endpoints[0]}"]) == 0
+        assert "of quota" not in capsys.readouterr().out
 
 
 def _grows(endpoint: str, before: Scrape, name: str) -> bool:
