@@ -174,17 +174,22 @@ def range_parts(store: Store, request: RangeRequest) -> Parts[None]:
 def _fetch_parts(store: Store, at: int, found: list[Found], keys_only: bool) -> Parts[list[bytes]]:
     """Yield full parts with the KeyValues of `found`. Return the remaining KeyValues."""
     key_values: list[bytes] = []
-    size = read = 0
-    for first in range(0, len(found), PART_FETCH_KEYS):
-        batch = [entry[1:] for entry in found[first : first + PART_FETCH_KEYS]]
-        for value in store.values_at(batch):
+    size = read = start = 0
+    number = 1
+    while start < len(found):
+        for value in store.values_at([entry[1:] for entry in found[start : start + number]]):
             key_values.append(without_value(value) if keys_only else value)
             size += len(key_values[-1])
             read += len(value)
+            start += 1
             if size >= PART_BYTES or read >= SLICE_BYTES:
-                yield Part(key_values)
-                _check_readable(store, at)
-                key_values, size, read = [], 0, 0
+                break  # a stream that waits for its client must not hold further values
+        else:
+            number = min(2 * number, PART_FETCH_KEYS)
+            continue
+        yield Part(key_values)
+        _check_readable(store, at)
+        key_values, size, read, number = [], 0, 0, 1
     return key_values
 
 

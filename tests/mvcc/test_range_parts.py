@@ -222,3 +222,16 @@ def test_key_and_sort_options_are_checked_as_for_a_range() -> None:
         with pytest.raises(EtcdError) as refused:
             check_range_stream(request)
         assert refused.value.status is error
+
+
+def test_no_large_value_is_read_ahead_of_its_part(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A stream whose client does not read would hold them all."""
+    member = memory_member()
+    fill(member, 20, PART_BYTES)
+    values_at, read = member.store.values_at, []
+    monkeypatch.setattr(
+        type(member.store), "values_at", lambda _, at: read.extend(at) or values_at(at)
+    )
+    parts = range_parts(member.store, everything())
+    for sent in range(1, 21):
+        assert (len(next(parts).key_values), len(read)) == (1, sent)
