@@ -50,9 +50,9 @@ class MemberEnd:
     send: Callable[[Sequence[bytes]], Awaitable[None]]
     peer: str = "client:0"
 
-    def push(self, data: bytes) -> Awaitable[None]:
+    def push(self, pieces: Sequence[bytes]) -> Awaitable[None]:
         """Send responses with their prefixes."""
-        return self.send(unframed(data))
+        return self.send(unframed(b"".join(pieces)))
 
 
 class Answers:

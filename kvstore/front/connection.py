@@ -6,6 +6,7 @@ put into the client's table once, and then each answer is one `struct.pack` arou
 
 from __future__ import annotations
 
+from functools import partial
 from struct import Struct
 from typing import Final
 
@@ -15,7 +16,7 @@ from kvstore.http2.connection import UNLIMITED, Connection
 from kvstore.http2.frames import DATA, END_HEADERS, END_STREAM, FRAME_BYTES, head
 from kvstore.http2.head import Heads
 from kvstore.http2.hpack import indexed, literal
-from kvstore.http2.sending import Stream
+from kvstore.http2.sending import Stream, nothing
 from kvstore.http2.unfinished import Unfinished
 
 STATUS_200: Final = b"\x88"
@@ -41,10 +42,12 @@ _before = Struct(">IBI2sIBIBI").pack
 _behind = Struct(">IBI1s").pack
 """HEADERS with `_KNOWN_OK`."""
 
-WAITING_BYTES: Final = 64 << 20
+READS_WAIT_BYTES: Final = 64 << 20
+WAITING_BYTES: Final = 128 << 20
 FEW_ANSWERS: Final = 2
-"""Unread answers of one connection after which further requests wait, if there are more than a few.
-So small calls need not wait for a single long answer."""
+"""Unread answers to unary calls of one connection after which further reads wait, and after which
+all requests do, if there are more than a few. So small calls need not wait for a single long
+answer. Streams do not count: each stops by itself."""
 
 SMALL_TABLE: Final = 4096
 """A client whose table is smaller gets literals."""
@@ -58,7 +61,7 @@ class GrpcConnection(Connection):
         common_name: in its certificate, if that stands for a user.
     """
 
-    __slots__ = ("_known", "_literal", "common_name", "peer")
+    __slots__ = ("_known", "_literal", "_unread", "_unread_bytes", "common_name", "peer")
 
     def __init__(
         self,
@@ -82,11 +85,18 @@ class GrpcConnection(Connection):
         """Whether the usual fields are in the client's table."""
         self._literal = False
         """Whether they may not be put there."""
+        self._unread = self._unread_bytes = 0
+        """Number and bytes of the answers to unary calls that have not left completely."""
 
     @property
     def backed_up(self) -> bool:
-        """Whether the client has to read answers before it gets more."""
-        return self.waiting_bytes >= WAITING_BYTES and self.waiting_answers > FEW_ANSWERS
+        """Whether the client has to read answers before its next read begins."""
+        return self._unread_bytes >= READS_WAIT_BYTES and self._unread > FEW_ANSWERS
+
+    @property
+    def blocked(self) -> bool:
+        """Whether the client has to read answers before any further request is served."""
+        return self._unread_bytes >= WAITING_BYTES and self._unread > FEW_ANSWERS
 
     def answer(self, number: int, message: bytes) -> None:
         """Answer a unary call."""
@@ -141,6 +151,16 @@ class GrpcConnection(Connection):
         stream.write(prefix)
         stream.write(message)
         stream.finish(OK)
+        if not stream.gone:
+            self._unread += 1
+            self._unread_bytes += size
+            stream.on_change = partial(self._answer_left, stream, size)
+
+    def _answer_left(self, stream: Stream, size: int) -> None:
+        if stream.gone:
+            stream.on_change = nothing
+            self._unread -= 1
+            self._unread_bytes -= size
 
     def refuse(self, number: int, status: Status) -> None:
         """Answer a call with an error. It travels in the only header section."""

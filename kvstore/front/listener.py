@@ -15,7 +15,7 @@ from kvstore import sockets
 from kvstore.front.secure import Door
 from kvstore.front.site import Site
 from kvstore.front.turn import Turn
-from kvstore.front.wire import Greeting, Http2Wire
+from kvstore.front.wire import TICK_S, Greeting, Http2Wire
 from kvstore.problems import Problems
 from kvstore.tls.contexts import ServerTls
 
@@ -25,12 +25,10 @@ ACCEPTS: Final = 100
 PAUSE_S: Final = 0.5
 """Pause after a failed accept, seconds: what was lacking may be there again."""
 
-TICK_S: Final = 1.0
-"""Time between two looks at all connections, seconds."""
-
 UNREAD_BYTES: Final = 2 << 30
 """Answers that all clients of a port together may leave unread: as much as the longest message that
-gRPC clients accept. Above it, the client with most of them loses its connection."""
+gRPC clients accept. Requests that wait in streams count too. Above it, the client with most of them
+loses its connection."""
 
 SILENT_S: Final = 1.0
 """Time for a new client to ask for something while others wait for its place, seconds."""
@@ -224,8 +222,15 @@ class Listener:
 
     def _bound_unread(self) -> None:
         """End the connection of the client that leaves most unread, if all do so too much."""
-        unread = {w: w.connection.waiting_bytes for w in self.wires if isinstance(w, Http2Wire)}
-        if sum(unread.values()) > self._max_unread:
+        wires = [w for w in self.wires if isinstance(w, Http2Wire)]
+        room = self._max_unread - sum(w.connection.kept_bytes for w in wires)
+        if sum(w.connection.waiting_bytes for w in wires) <= room:
+            return
+        # An event that many watches wait for takes its memory only once.
+        buffers = {w: w.connection.waiting_buffers() for w in wires}
+        distinct = {key: size for own in buffers.values() for key, size in own.items()}
+        if sum(distinct.values()) > room:
+            unread = {w: sum(own.values()) + w.connection.kept_bytes for w, own in buffers.items()}
             worst = max(unread, key=unread.__getitem__)
             self._site.unread(unread[worst], worst.connection.peer)
             worst.abort()

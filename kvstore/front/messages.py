@@ -116,6 +116,11 @@ class Splitter:
         self._buffer = self._buffer[self._at :] + data if self._at < len(self._buffer) else data
         self._at = 0
 
+    @property
+    def pending(self) -> int:
+        """Bytes that are not returned yet."""
+        return len(self._buffer) - self._at
+
     def next(self) -> bytes | None:
         """Return the next message, or None if it is incomplete. Raises EtcdError."""
         start = self._at + PREFIX_BYTES

@@ -81,8 +81,9 @@ class Pipe(Protocol):
         """Sends responses, and returns when there is room for more."""
 
     @property
-    def push(self) -> Callable[[bytes], Awaitable[None] | None]:
-        """Sends responses that have their prefixes. Returns what to await before the next ones."""
+    def push(self) -> Callable[[Sequence[bytes]], Awaitable[None] | None]:
+        """Sends the pieces of responses that have their prefixes. Returns what to await before the
+        next ones."""
 
 
 Outcome = bytes | Awaitable[bytes] | None
@@ -148,7 +149,7 @@ class GrpcRouter:
         self.deadlines = Deadlines()
         self.broken_rules: Counter[str] = Counter()
         self.unread_connections = 0
-        self.unfinished = Unfinished(max(UNFINISHED_BYTES, 4 * max_recv_bytes))
+        self.unfinished = Unfinished(max(UNFINISHED_BYTES, 4 * max_recv_bytes), _later)
         self._streams: dict[Call, None] = {}
         self._waiting: dict[Call, None] = {}
         self._stopped = False
@@ -554,12 +555,12 @@ class Requests:
         self._method.sent += len(messages)
         self._router.sent_bytes += sum(map(len, messages)) + PREFIX_BYTES * len(messages)
 
-    def push(self, data: bytes, number: int) -> Awaitable[None] | None:
-        """Send a number of messages that have their prefixes, without waiting. Returns what to
-        await before the next ones, None if there is room for them."""
+    def push(self, pieces: Sequence[bytes], number: int) -> Awaitable[None] | None:
+        """Send the pieces of a number of messages that have their prefixes, without waiting.
+        Returns what to await before the next ones, None if there is room for them."""
         self._method.sent += number
-        self._router.sent_bytes += len(data)
-        return self._pipe.push(data)
+        self._router.sent_bytes += sum(map(len, pieces))
+        return self._pipe.push(pieces)
 
 
 async def single_request(requests: AsyncIterator[Any]) -> Any:
@@ -567,6 +568,10 @@ async def single_request(requests: AsyncIterator[Any]) -> Any:
     async for request in requests:
         return request
     raise EtcdError(NO_MESSAGE)
+
+
+def _later(seconds: float, call: Callable[[], None]) -> None:
+    asyncio.get_running_loop().call_later(seconds, call)
 
 
 def _counter(clients: Clients, version: bytes) -> list[int]:

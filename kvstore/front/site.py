@@ -32,7 +32,8 @@ _GRPC: Final = b"application/grpc"
 _NOT_POST: Final = Status(Code.INTERNAL, "gRPC requests must use the POST method")
 
 UNFINISHED_S: Final = 60.0
-"""Time after which a request without a complete body is given up, seconds."""
+"""Time after which a request without a complete body is given up, seconds. The wait for its
+admission does not count."""
 
 END_S: Final = 1.0
 """Time for cancelled tasks to end, seconds."""
@@ -67,6 +68,11 @@ class Limits:
     keepalive_timeout_s: float = 20.0
     names_users: bool = False
     body_bytes: int = 0
+
+
+def _expected(begin: bytearray) -> int:
+    """Return the size of a unary call's body by its prefix, or 0 if that is incomplete."""
+    return PREFIX_BYTES + int(read_prefix(begin)[1]) if len(begin) >= PREFIX_BYTES else 0
 
 
 class Site:
@@ -112,6 +118,7 @@ class Site:
         head.plan = plan
         head.streamed = plan.method.kind != "unary"
         head.enough = self._is_refused
+        head.expected = _expected
 
     def _is_refused(self, begin: bytearray) -> bool:
         """Return whether the beginning of a unary call's body shows that the call will fail."""

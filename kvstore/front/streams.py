@@ -12,10 +12,13 @@ from kvstore.front.connection import OK, START, STATUS_200
 from kvstore.front.exchange import Exchange, Field
 from kvstore.front.messages import PREFIX_BYTES, Splitter, framed, status_fields
 from kvstore.http2.hpack import literal
-from kvstore.http2.sending import Stream, nothing
+from kvstore.http2.sending import NARROW_WINDOW, Stream, nothing
 
 WHOLE_BYTES: Final = 65_536
 """A message of at least this many bytes is not copied to stand behind its prefix."""
+
+BODY_WINDOW: Final = 1 << 20
+"""Added to the window of a request that is not gRPC, once its body turns out to be long."""
 
 
 class AsyncStream:
@@ -86,6 +89,8 @@ class RpcStream(AsyncStream):
             message = self._splitter.next()
             if message is not None:
                 return message
+            if (begun := self._splitter.pending) and not self.stream.gone:
+                self.stream.keep(begun)
             piece = await self.piece()
             if not piece:
                 self._splitter.finish()
@@ -96,11 +101,13 @@ class RpcStream(AsyncStream):
         """Return up to `most` further requests that have arrived."""
         return self._splitter.several(most)
 
-    def push(self, data: bytes) -> Awaitable[None] | None:
-        """Send responses with their prefixes, without waiting. Returns what to await before the
-        next ones, None if there is room for them."""
+    def push(self, pieces: Sequence[bytes]) -> Awaitable[None] | None:
+        """Send the pieces of responses with their prefixes, without waiting. Returns what to await
+        before the next ones, None if there is room for them."""
         self._start()
-        return None if self.stream.write(data) else self.give()
+        for piece in pieces:
+            self.stream.write(piece)
+        return self.give() if self.stream.queue else None
 
     def _start(self) -> None:
         if not self._started:
@@ -138,9 +145,14 @@ class Http2Exchange(AsyncStream, Exchange):
             self.fields = [(b"host", stream.head.authority), *self.fields]
         self.secure = secure
         self.peer = peer
+        self._widened = False
 
     async def read(self) -> bytes:
-        return await self.piece()
+        piece = await self.piece()
+        if len(piece) >= NARROW_WINDOW and not self._widened:
+            self._widened = True
+            self.stream.widen(BODY_WINDOW)
+        return piece
 
     async def start(self, status: int, fields: Iterable[Field], length: int | None = None) -> None:
         self.started = True

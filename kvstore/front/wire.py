@@ -23,8 +23,11 @@ if TYPE_CHECKING:
 GREETING_S: Final = 10.0
 """Time for a client to say which protocol it speaks, seconds."""
 
+TICK_S: Final = 1.0
+"""Time between two looks at all connections, seconds."""
+
 WAITING_REQUESTS: Final = 100_000
-"""Requests that may wait while a connection is backed up. Its window bounds their bytes."""
+"""Requests that may wait while a connection is blocked. Its window bounds their bytes."""
 
 BUFFER_BYTES: Final = 1 << 17
 """Bytes that may wait for the socket in this process, and again in the kernel. A watch event has to
@@ -127,6 +130,7 @@ class Http2Wire(asyncio.Protocol):
         self._heard_at = self._loop.time()
         self._pinged_at = 0.0
         """When the server has asked a silent client for a sign of life; 0 if it has not."""
+        self._silence: asyncio.TimerHandle | None = None
         self._draining = self._failed = self._over = self._asked = self._waits = False
         self._push = Wakeup(turn.scheduler, Work.READS, self._send_more)
         self._since: dict[int, float] = {}
@@ -177,7 +181,7 @@ class Http2Wire(asyncio.Protocol):
 
     def _handle(self) -> None:
         connection, data = self.connection, self._rest
-        reads = not connection.requests or connection.backed_up
+        reads = not connection.requests or connection.blocked
         if reads:
             self._rest = data[connection.receive(data, self._heard_at) :]
         self._serve()
@@ -192,7 +196,7 @@ class Http2Wire(asyncio.Protocol):
         if not self._asked:
             self._asked = True
             self._port.asked(self)
-        if not connection.backed_up:
+        if not connection.blocked:
             connection.hold_credit(False)
             if self._site.serve(connection, self._turn.scheduler, secure=self._secure):
                 self._put_off(busy=True)
@@ -217,7 +221,7 @@ class Http2Wire(asyncio.Protocol):
             return
         if connection.unfinished:
             self._push.later(served=True)
-        if connection.requests and not self._waits and not connection.backed_up:
+        if connection.requests and not self._waits and not connection.blocked:
             self._put_off(busy=True)  # they have waited for this
 
     def _send_more(self) -> bool:
@@ -272,17 +276,34 @@ class Http2Wire(asyncio.Protocol):
 
     def tick(self, now: float) -> None:
         """Look for a client that has vanished, and for requests that are never completed."""
-        silent_s = now - max(self._heard_at, self._pinged_at)
-        if self._pinged_at > self._heard_at and silent_s > self._site.limits.keepalive_timeout_s:
-            log.info("lost a silent client", extra={"remote": self.connection.peer})
-            self._transport.abort()
-        elif silent_s > self._site.limits.keepalive_s > 0 and self._pinged_at <= self._heard_at:
-            self._pinged_at = now
-            self.connection.emit(frame(PING, 0, 0, bytes(8)))
+        self._keep_alive(now)
+        self.connection.adjust_first_window()
         incomplete = self.connection.incomplete
         if incomplete or self._since:
             self._since = {number: self._since.get(number, now) for number in incomplete}
             for number, since in self._since.items():
-                if now - since > self._site.patience_s(incomplete[number]):
+                if self._site.unfinished.waits(self.connection, number):
+                    self._since[number] = now
+                elif now - since > self._site.patience_s(incomplete[number]):
                     self.connection.give_up(number)
                     self.connection.refuse(number, CONTEXT_DEADLINE_EXCEEDED)
+
+    def _keep_alive(self, now: float) -> None:
+        """Ping a silent client, or give it up. What is due before the next tick gets a timer."""
+        limits, pinged = self._site.limits, self._pinged_at > self._heard_at
+        if limits.keepalive_s <= 0 or self._transport.is_closing():
+            return
+        due = self._heard_at + limits.keepalive_s
+        if pinged:
+            due = self._pinged_at + limits.keepalive_timeout_s
+        if now < due:
+            if due - now < TICK_S:
+                if self._silence is not None:
+                    self._silence.cancel()
+                self._silence = self._loop.call_at(due, self._keep_alive, due)
+        elif pinged:
+            log.info("lost a silent client", extra={"remote": self.connection.peer})
+            self._transport.abort()
+        else:
+            self._pinged_at = self._loop.time()
+            self.connection.emit(frame(PING, 0, 0, bytes(8)))

@@ -39,7 +39,7 @@ from kvstore.http2.frames import (
 )
 from kvstore.http2.head import MAX_LIST_BYTES, Head, Heads, Malformed, TooLarge, check_trailers
 from kvstore.http2.hpack import BadBlock, Decoder, Field
-from kvstore.http2.sending import CONNECTION_WINDOW, STREAM_WINDOW, Sender, Stream
+from kvstore.http2.sending import CONNECTION_WINDOW, NARROW_WINDOW, STREAM_WINDOW, Sender, Stream
 from kvstore.http2.unfinished import Unfinished
 
 UNLIMITED: Final = 2**32 - 1
@@ -58,6 +58,9 @@ IGNORED: Final = 1000
 SKIPPED: Final = 100
 """Gaps in the numbers of streams that are remembered, to name the right error."""
 
+BODY_BYTES: Final = 512
+"""Estimated memory of an incomplete request, not counting its bytes."""
+
 _TOO_LONG: Final = (FRAME_BYTES + 1) << 8
 _DRAIN_PING: Final = b"draining"
 
@@ -68,14 +71,17 @@ Section = tuple[Head, bytes]
 class Body:
     """A request's body that arrives in several frames."""
 
-    __slots__ = ("counted", "credit", "data", "section")
+    __slots__ = ("asked", "counted", "credit", "data", "section")
 
     def __init__(self, section: Section) -> None:
         self.section = section
         self.data = bytearray()
         self.credit = STREAM_WINDOW
+        """Bytes that the client may still send. It may not have heard of a narrow window yet."""
         self.counted = 0
         """Bytes of it that `Unfinished` knows of."""
+        self.asked = 0
+        """Its whole size, once it has asked to be admitted."""
 
 
 class Connection(Sender):
@@ -103,6 +109,7 @@ class Connection(Sender):
         "_holds_credit",
         "_ignored",
         "_max_streams",
+        "_narrow",
         "_now",
         "_owed",
         "_skipped",
@@ -142,7 +149,7 @@ class Connection(Sender):
         self._decoder = Decoder(varying)
         self._blocks: dict[bytes, Section] = {}
         self._max_streams = max_streams
-        self._greeted = self._draining = False
+        self._greeted = self._draining = self._narrow = False
         self._now = 0.0
         self._waiting: dict[int, Section | Body] = {}
         self._cut: set[int] = set()
@@ -187,6 +194,22 @@ class Connection(Sender):
         if self._stop_waiting(number):
             self._cut.add(number)
 
+    def admit(self, number: int) -> None:
+        """Let the client send the rest of a request."""
+        body = self._waiting[number]
+        assert isinstance(body, Body)
+        body.credit += body.asked
+        self.emit(frames.window_update(number, body.asked))
+
+    def adjust_first_window(self) -> None:
+        """Narrow the first window of all streams while memory is crowded, and widen it after."""
+        if self._narrow != self._unfinished.crowded and self._greeted and not self.over:
+            if self._narrow and self._waiting:
+                return  # they would all send more at once
+            self._narrow = not self._narrow
+            window = NARROW_WINDOW if self._narrow else STREAM_WINDOW
+            self.emit(frames.settings({frames.INITIAL_WINDOW_SIZE: window}))
+
     def refuse_newest(self) -> None:
         """Give up the newest request that has begun to arrive. Its client may send it again."""
         for number in reversed(self._waiting):
@@ -199,7 +222,7 @@ class Connection(Sender):
         """Drop an incomplete request. Returns whether there was one."""
         waited = self._waiting.pop(number, None)
         if isinstance(waited, Body) and waited.counted:
-            self._unfinished.add(self, -waited.counted)
+            self._unfinished.release(self, number, waited.counted, waited.asked)
         return waited is not None
 
     def announce_drain(self) -> None:
@@ -383,6 +406,8 @@ class Connection(Sender):
         if received:
             self._count(received)
             self.returned(received)
+        if at > NARROW_WINDOW and not self._narrow:
+            self.adjust_first_window()
         return at
 
     def _room(self) -> int:
@@ -429,10 +454,10 @@ class Connection(Sender):
         if not payload and not ended:
             self.calm.spend(self._now)
         party: Any = self._waiting.get(stream) or self.streams.get(stream)
+        self.returned(size)  # a stream that is not read must not use up the window of all
         if type(party) is Stream and not party.ended:
             party.arrived(payload, size, ended=ended)
             return
-        self.returned(size)
         if type(party) is tuple:
             party = self._waiting[stream] = Body(party)
         if type(party) is Body:
@@ -458,11 +483,21 @@ class Connection(Sender):
             if not ended:
                 self._cut.add(stream)
         else:
-            if body.credit <= STREAM_WINDOW // 2:
-                self.emit(frames.window_update(stream, STREAM_WINDOW - body.credit))
-                body.credit = STREAM_WINDOW
-            body.counted += len(data)
-            self._unfinished.add(self, len(data))
+            if padding := size - len(data):
+                self.emit(frames.window_update(stream, padding))
+                body.credit += padding
+            self._hold(stream, body, len(data))
+
+    def _hold(self, stream: int, body: Body, size: int) -> None:
+        """Count new bytes of an incomplete body, and ask for room for the rest."""
+        size += 0 if body.counted else BODY_BYTES
+        body.counted += size
+        self._unfinished.add(self, size)
+        if not body.asked and stream in self._waiting:  # else it has just been refused
+            expected = body.section[0].expected(body.data)
+            if expected > NARROW_WINDOW:
+                body.asked = expected
+                self._unfinished.ask(self, stream, expected)
 
     def _count(self, size: int) -> None:
         self._credit -= size

@@ -20,6 +20,9 @@ KEPT_HEADS: Final = 1000
 KEPT_BYTES: Final = 2048
 """Sections that are kept for later requests, and how long they may be. Clients choose the text."""
 
+WHOLE_BODY_BYTES: Final = 1 << 20
+"""Window for a body that is wanted as a whole, unless the application knows its size."""
+
 _NAME: Final = re.compile(rb"[!#$%&'*+\-.^_`|~0-9a-z]+")
 _VALUE: Final = re.compile(rb"(?!\t)[^\x00\r\n]*(?<!\t)")
 """Allows spaces at either end, unlike section 8.2.1: gRPC's metadata may have them."""
@@ -49,11 +52,13 @@ class Head:
             moment that the header section is there. Otherwise it gets the whole body.
         enough: tells whether an incomplete body is to be handed over as it is, because the rest
             would change nothing.
+        expected: tells from the beginning of a body how long it may become; 0 if it cannot yet.
     """
 
     __slots__ = (
         "authority",
         "enough",
+        "expected",
         "fields",
         "length",
         "method",
@@ -77,10 +82,15 @@ class Head:
         self.plan: Any = None
         self.streamed = True
         self.enough: Callable[[bytearray], bool] = _never
+        self.expected: Callable[[bytearray], int] = _longest
 
 
 def _never(begin: bytearray) -> bool:
     return False
+
+
+def _longest(begin: bytearray) -> int:
+    return WHOLE_BODY_BYTES
 
 
 def _split(fields: Sequence[Field]) -> tuple[dict[bytes, bytes], list[Field]]:

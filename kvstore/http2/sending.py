@@ -33,9 +33,14 @@ if TYPE_CHECKING:
 INITIAL_WINDOW: Final = 65_535
 """Both windows of a client that has not said anything (section 6.9.2)."""
 
-STREAM_WINDOW: Final = 1 << 20
+STREAM_WINDOW: Final = INITIAL_WINDOW
 CONNECTION_WINDOW: Final = 16 << 20
-"""Bytes of requests that a client may send before the server has read them."""
+"""Bytes of requests that a client may send before the server has read them. With a smaller first
+window, a client that sends before it has seen the settings gets a negative one, which some
+mishandle."""
+
+NARROW_WINDOW: Final = 1 << 10
+"""Replaces `STREAM_WINDOW` while memory is crowded (see `unfinished`)."""
 
 TURN_BYTES: Final = 1 << 18
 """Most bytes of waiting answers that one turn hands to the socket."""
@@ -56,7 +61,7 @@ class Sender:
         window: bytes of bodies that the client takes on all streams.
         stream_window: the same for each new stream.
         waiting_bytes: bytes of answers that wait for a window or for the socket.
-        waiting_answers: number of streams with such bytes.
+        kept_bytes: `Stream.kept` of all streams.
         streams: id -> what serves the request. It has a method `leave`, which is called if the
             client gives the request up. The application adds what it cannot answer at once.
     """
@@ -67,13 +72,13 @@ class Sender:
         "_lead",
         "_ready",
         "_sent",
+        "kept_bytes",
         "on_lazy_output",
         "on_output",
         "out",
         "paused",
         "stream_window",
         "streams",
-        "waiting_answers",
         "waiting_bytes",
         "window",
     )
@@ -85,7 +90,7 @@ class Sender:
         self._lazy: list[bytes] = []
         self.paused = False
         self.window = self.stream_window = INITIAL_WINDOW
-        self.waiting_bytes = self.waiting_answers = 0
+        self.waiting_bytes = self.kept_bytes = 0
         self.streams: dict[int, Any] = {}
         self._grown: dict[int, int] = {}
         """What the client has added to the windows of streams that have no `Stream`."""
@@ -144,6 +149,11 @@ class Sender:
         """Whether more could be sent."""
         return bool(self._ready) and self.window > 0 and not self.paused
 
+    def waiting_buffers(self) -> dict[int, int]:
+        """Return the sizes of the buffers that hold `waiting_bytes`, by their identity."""
+        streams = (stream for stream in self.streams.values() if type(stream) is Stream)
+        return {id(p.obj): memoryview(p.obj).nbytes for stream in streams for p in stream.queue}
+
     def pause(self) -> None:
         """Send no more bodies: the socket's buffer is full."""
         self.paused = True
@@ -167,7 +177,6 @@ class Sender:
                 if stream.window > 0:
                     ready[number] = stream
             else:
-                self.waiting_answers -= 1
                 stream.drained()
 
     def grow(self, number: int, size: int) -> None:
@@ -225,6 +234,7 @@ class Stream:
         on_change: called when more has arrived, when there is room to write, and when it is gone.
         window: bytes of the answer that the client takes.
         queue: parts of the answer that wait.
+        kept: bytes of the request that wait in memory.
     """
 
     __slots__ = (
@@ -238,6 +248,7 @@ class Stream:
         "gone",
         "head",
         "id",
+        "kept",
         "on_change",
         "queue",
         "varied",
@@ -258,13 +269,16 @@ class Stream:
         self.varied = varied
         self.ended = ended
         self.gone = False
+        self.kept = 0
         self.on_change: Callable[[], None] = nothing
         self.window = connection.stream_window + connection._grown.pop(number, 0)
         self.queue: deque[memoryview] = deque()
         self._connection = connection
         self._credit = STREAM_WINDOW
+        """Bytes that the client may still send. It may not have heard of a narrow window yet."""
         self._expected = head.length if head is not None else None
         self._held = 0
+        """Bytes that have arrived, and are not given back to the client yet."""
         self._received: list[bytes] = []
         self._tail: bytes | None = None
         """The header section behind the answer, once that is complete; empty if there is none."""
@@ -275,13 +289,22 @@ class Stream:
         """Take what has arrived of the body. The client may then send as much again."""
         data = self._received[0] if len(self._received) == 1 else b"".join(self._received)
         self._received.clear()
-        held, self._held = self._held, 0
-        if held and not self.gone:
-            self._connection.returned(held)
-            if not self.ended and self._credit <= STREAM_WINDOW // 2:
-                self._connection.emit(window_update(self.id, STREAM_WINDOW - self._credit))
-                self._credit = STREAM_WINDOW
+        self.keep(-self.kept)
+        if self._held >= NARROW_WINDOW // 2:
+            self.widen(self._held)
+            self._held = 0
         return data
+
+    def keep(self, size: int) -> None:
+        """Count so many more bytes of the request as kept, until the next `read`."""
+        self.kept += size
+        self._connection.kept_bytes += size
+
+    def widen(self, size: int) -> None:
+        """Let the client send so many more bytes."""
+        if not (self.ended or self.gone):
+            self._connection.emit(window_update(self.id, size))
+            self._credit += size
 
     @property
     def unread(self) -> bool:
@@ -292,6 +315,7 @@ class Stream:
         """Take in a piece of the body; `size` includes padding."""
         self._credit -= size
         self._held += size
+        self.keep(size)
         if self._credit < 0:
             self._connection.reset(self.id, Error.FLOW_CONTROL_ERROR)
             return
@@ -331,7 +355,6 @@ class Stream:
             connection._sent += size
             connection.emit(head(size, DATA, 0, self.id), data)
             return True
-        connection.waiting_answers += not self.queue
         self.queue.append(memoryview(data))
         connection.waiting_bytes += size
         if self.window > 0:
@@ -358,11 +381,8 @@ class Stream:
         connection = self._connection
         connection._ready.pop(self.id, None)
         connection.waiting_bytes -= sum(map(len, self.queue))
-        connection.waiting_answers -= bool(self.queue)
         self.queue.clear()
-        if self._held:  # nobody reads it any more
-            connection.returned(self._held)
-            self._held = 0
+        self.keep(-self.kept)
         self.on_change()
 
     # For `Sender`.
@@ -396,7 +416,5 @@ class Stream:
             # The client need not send the rest (section 8.1).
             connection.emit(rst_stream(self.id, Error.NO_ERROR))
             connection.ignore(self.id)
-        if self._held:
-            connection.returned(self._held)
-            self._held = 0
+        self.keep(-self.kept)
         self.on_change()

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_right
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import accumulate
@@ -38,6 +39,8 @@ MAX_WAITING_BYTES: Final = 256 * 1024 * 1024
 """Bytes of requests without an answer after which new ones are refused."""
 RECOUNT_BYTES: Final = 16 * 1024 * 1024
 """Bytes of new requests after which all are counted again; so many more than allowed may wait."""
+LARGE_BYTES: Final = 1024
+"""Size above which a request counts in `Proposals.backlog`."""
 
 Result = bytes | Status
 """The encoded response to a request, or the error."""
@@ -64,15 +67,19 @@ class Proposals:
         full: whether requests should be refused because those that wait take too much memory.
     """
 
-    __slots__ = ("_added_bytes", "_begun_at", "_election_s", "_lead_lost_at", "_member_id", "_next",
-                 "_oldest", "_queued", "_taker", "_timeout_s", "_unsent", "failed", "full", "life",
-                 "mark", "repeated", "waiting")  # fmt: skip
+    __slots__ = ("_added_bytes", "_begun_at", "_election_s", "_large", "_large_bytes",
+                 "_lead_lost_at", "_member_id", "_next", "_oldest", "_queued", "_taker",
+                 "_timeout_s", "_unsent", "failed", "full", "life", "mark", "repeated",
+                 "waiting")  # fmt: skip
 
     def __init__(self, member_id: int, mark: int, timeout_s: float, election_s: float) -> None:
         self.waiting: dict[int, Waiter] = {}
         self.full = False
         self._added_bytes = 0
         """Bytes of the requests that came since the last `count`."""
+        self._large: deque[tuple[int, int]] = deque()
+        """(number, bytes) of large requests, from the oldest that may still wait."""
+        self._large_bytes = 0
         self.failed = 0
         self.repeated = 0
         self.life = NO_LIFE
@@ -99,10 +106,21 @@ class Proposals:
         entry = encode(kind, body, self.life, number)
         self.waiting[number] = (done, now + self._timeout_s, now, entry, has_left)
         self._queued.append(entry)
-        self._added_bytes += len(entry)
+        size = len(entry)
+        if size > LARGE_BYTES:
+            self._large.append((number, size))
+            self._large_bytes = self.backlog() + size
+        self._added_bytes += size
         if self._added_bytes >= RECOUNT_BYTES:
             self.count()
         return number
+
+    def backlog(self) -> int:
+        """Return the bytes of the large requests from the oldest unanswered one on."""
+        large, waiting = self._large, self.waiting
+        while large and not (large[0][0] in waiting and waiting[large[0][0]][3]):
+            self._large_bytes -= large.popleft()[1]
+        return self._large_bytes
 
     def count(self) -> None:
         """Find out whether there is room for more requests. Answers leave without being counted, as

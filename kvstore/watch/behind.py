@@ -56,7 +56,7 @@ class WatchersBehind:
 
     def add(self, watcher: Watcher) -> None:
         """Start to serve a watcher from its next revision on."""
-        if watcher.stream.full:
+        if not watcher.stream.takes_history:
             self._wait_in(watcher.stream.blocked, watcher)
         else:
             self._wait_in(self._next, watcher)
@@ -102,7 +102,7 @@ class WatchersBehind:
             self._hub.sync(watcher)
         elif watcher.next_revision < store.compact_revision:
             self._cancel_compacted(watcher)
-        elif watcher.stream.full:
+        elif not watcher.stream.takes_history:
             self._wait_in(watcher.stream.blocked, watcher)
         else:
             return False
@@ -174,7 +174,7 @@ class WatchersBehind:
         """Send a cohort's responses while there is room, and set `next_revision` accordingly."""
         header = self._hub.header(self._store.revision)
         for response in responses:
-            if watcher.stream.full:
+            if not watcher.stream.takes_history:
                 watcher.next_revision = response.first
                 return
             self._hub.send(watcher, (header, *response.fields), response.events)

@@ -10,7 +10,7 @@ can reach hundreds of watchers without being encoded hundreds of times.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from kvstore.mvcc.keyvalue import length_delimited, varint
 
@@ -25,6 +25,9 @@ that gRPC clients accept by default."""
 
 MERGED_EVENTS = 1000
 """The same in events: etcd sends no more revisions than this in one response (WCH-23)."""
+
+SHARED_BYTES = 4 << 10
+"""Size from which a field is sent from the buffer that all its watchers share."""
 
 CREATED = b"\x18\x01"
 """WatchResponse.created = true (field 3)."""
@@ -111,6 +114,20 @@ def merged(messages: Sequence[Message], events: Sequence[int]) -> list[Message]:
             growing[id_field] = at, before + size, joined + count
             parts = header, *out[at][2:-1], *each[2:-1]
             out[at] = message(parts, len(header) + before + size, id_field)
+    return out
+
+
+def pieces(parts: Iterable[bytes]) -> list[bytes]:
+    """Join the small parts between those of at least `SHARED_BYTES`."""
+    out: list[bytes] = []
+    small: list[bytes] = []
+    for part in parts:
+        if len(part) < SHARED_BYTES:
+            small.append(part)
+        else:
+            out += b"".join(small), part
+            small.clear()
+    out.append(b"".join(small))
     return out
 
 

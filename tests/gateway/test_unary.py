@@ -14,6 +14,7 @@ import pytest
 from kvstore.errors import Code
 from kvstore.gateway.app import CALLS_OF_A_CONNECTION, JSON_PER_BYTE
 from kvstore.gateway.convert import THREAD_BYTES
+from kvstore.http2.unfinished import ADMITTED_BYTES
 from tests.gateway.server import MAX_RECV_BYTES, WAIT_S, Running, raw
 from tests.rpc.harness import RawClient
 
@@ -275,3 +276,19 @@ def test_calls_of_one_connection_are_served_some_at_a_time_but_locks_at_once() -
         assert ask(server, "/v3/kv/put", {})[0] == 200
         client.reset(1)
         assert {server.service.seen.get(timeout=WAIT_S) for _ in "12"} == {"cancelled", "started"}
+
+
+def test_a_long_request_waits_for_the_backlog(
+    server: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls, calls_at_looks = len(server.service.calls), list[int]()
+
+    def backlog() -> int:
+        if len(calls_at_looks) == 3:
+            return 0
+        calls_at_looks.append(len(server.service.calls))
+        return ADMITTED_BYTES
+
+    monkeypatch.setattr(server.router.unfinished, "backlog", backlog)
+    assert ask(server, "/v3/kv/put", {"key": "aw==", "value": b64(bytes(5000))})[0] == 200
+    assert calls_at_looks == [calls] * 3

@@ -61,8 +61,8 @@ class Echo:
                 break
         streams = self.connection.streams.values()
         queues = [stream.queue for stream in streams if isinstance(stream, Stream) and stream.queue]
-        waiting = (self.connection.waiting_answers, self.connection.waiting_bytes)
-        assert waiting == (len(queues), sum(len(part) for queue in queues for part in queue))
+        assert self.connection.waiting_bytes == sum(len(part) for queue in queues for part in queue)
+        assert self.connection.kept_bytes == sum(s.kept for s in streams if isinstance(s, Stream))
 
     def work(self) -> bool:
         """Pass on what streams have brought; return whether that was anything."""

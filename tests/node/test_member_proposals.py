@@ -81,6 +81,17 @@ class Connected(Single):
         return self.start(Kind.PUT, rpc_pb2.PutRequest(key=b"k", value=value).SerializeToString())
 
 
+def test_the_backlog_counts_large_requests_until_they_are_answered() -> None:
+    follower = Connected()
+    follower.follow()
+    follower.connected = False
+    for size in (10, 9_000, 10, 9_000):
+        follower.begin_put(bytes(size))
+    assert 18_000 < follower.member.proposals.backlog() < 18_100
+    follower.member.tick(Limits().request_timeout_s + 1)
+    assert follower.member.proposals.backlog() == 0
+
+
 def test_requests_that_wait_take_no_more_memory_than_they_may(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -5,19 +5,24 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+from functools import partial
 from select import select
 from typing import cast
 from urllib.request import urlopen
 
 import pytest
 from h2.errors import ErrorCodes
-from h2.events import ConnectionTerminated, PingAckReceived
+from h2.events import ConnectionTerminated, DataReceived, PingAckReceived, ResponseReceived
 from h2.settings import SettingCodes
 
 from kvstore.front.calls import Call, Deadlines
 from kvstore.front.http1 import IGNORED_BYTES, UNREAD_BYTES
+from kvstore.front.router import SendMessages
+from kvstore.front.site import UNFINISHED_S
 from kvstore.front.turn import Turn
+from kvstore.front.wire import Http2Wire
 from kvstore.http2.sending import CONNECTION_WINDOW
+from kvstore.http2.unfinished import ADMITTED_BYTES
 from kvstore.mvcc import fields
 from kvstore.mvcc.fields import Fields
 from tests.rpc.harness import SERVICE, WAIT_S, Put, RawClient, Running, frame, put
@@ -304,3 +309,74 @@ def test_values_written_long_ago_leave_memory(monkeypatch: pytest.MonkeyPatch) -
     assert written.get_many([b"0", b"9999"]) == [None, b"value 9999"]
     written.add(b"9999", bytes(fields.WRITTEN_VALUE_BYTES + 1))
     assert written.get_many([b"9999"]) == [None]
+
+
+def test_unread_streams_hold_up_no_call(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Neither by their responses nor by the requests that wait behind those."""
+    monkeypatch.setattr("kvstore.front.connection.WAITING_BYTES", 100_000)
+    body = frame(put(bytes(16_000)))
+    with Running() as server, RawClient(server.port) as client:
+        client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 100})
+        for _ in range(CONNECTION_WINDOW // (4 * len(body)) + 10):
+            stream = client.open("stream_echo")
+            client.unread.add(stream)
+            client.data(stream, body)
+            client.wait_for(stream, DataReceived)
+            client.data(stream, body * 4)
+        assert client.call("echo", frame(put(b"served"))).messages == [b"served"]
+
+
+def test_unread_answers_hold_up_reads_before_other_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvstore.front.connection.READS_WAIT_BYTES", 100_000)
+    with Running() as server, RawClient(server.port) as client:
+        streams = send_unread(client, 60)
+        (wire,) = server.listener.wires
+        assert isinstance(wire, Http2Wire)
+        assert client.call("fail", frame(put(b"answered", b"5"))).message == "answered"
+        assert wire.connection.backed_up
+        for stream in streams:
+            client.reset(stream)
+        assert client.call("fail", frame(put(b"answered", b"5"))).message == "answered"
+        assert not wire.connection.backed_up
+
+
+def test_a_response_that_many_streams_share_counts_once() -> None:
+    shared = bytes(100_000)
+
+    async def send_shared(call: Call, requests: object, send: SendMessages) -> None:
+        await send(shared)
+
+    with Running(max_unread=150_000) as server, RawClient(server.port) as client:
+        server.router.stream(SERVICE + "shared", Put.FromString, send_shared)
+        client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 0})
+        for _ in range(10):
+            client.wait_for(client.open("shared"), ResponseReceived)
+        server.on_loop(server.listener._bound_unread)
+        assert client.call("fail", frame(put(b"answered", b"5"))).message == "answered"
+
+
+@pytest.mark.parametrize("method", ["stream_deaf", "stream_echo"])
+def test_requests_that_wait_in_streams_have_a_bound(method: str) -> None:
+    """Whether their handler does not read them, or they are never completed."""
+    with Running(max_unread=150_000) as server, RawClient(server.port) as client:
+        for _ in range(3):
+            client.data(client.open(method), frame(bytes(90_000))[:60_000])
+        with contextlib.suppress(ConnectionError):
+            while client.read():
+                pass
+        assert server.router.unread_connections == 1
+
+
+def test_the_wait_for_admission_is_not_held_against_a_request() -> None:
+    with Running() as server, RawClient(server.port) as client:
+        server.router.unfinished.backlog = lambda: ADMITTED_BYTES
+        stream, body = client.open("echo"), frame(put(bytes(90_000)))
+        client.data(stream, body[:1000])
+        client.call("echo", frame(put(b"all before this has arrived")))
+        (wire,) = server.listener.wires
+        for later_s in (0, 2 * UNFINISHED_S):
+            server.on_loop(partial(wire.tick, server.loop.time() + later_s))
+        client.call("echo", frame(put(b"the ticks are over")))
+        server.router.unfinished.backlog = lambda: 0
+        client.data(stream, body[1000:], end=True)
+        assert client.answer(stream).messages == [bytes(90_000)]

@@ -26,6 +26,24 @@ def test_a_run_is_a_function_of_its_seed(seed: int) -> None:
     assert first.revision > 10
 
 
+def test_a_bulk_load_waits_for_a_slow_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Through a follower, with three times as much as may wait for the log."""
+    monkeypatch.setattr("kvstore.node.proposals.MAX_WAITING_BYTES", 1_000_000)
+    monkeypatch.setattr("kvstore.node.proposals.RECOUNT_BYTES", 1)
+    monkeypatch.setattr("kvstore.http2.unfinished.ADMITTED_BYTES", 300_000)
+    story = Story(0, around=HTTP2)
+    nodes = story.simulation.nodes
+    for node in nodes:
+        node.disk.write_s = 0.2
+    follower = next(node for node in nodes if node is not story.leader)
+    loop, ends = story.simulation.loop, list[Status]()
+    for number in range(30):
+        put = rpc_pb2.PutRequest(key=b"%d" % number, value=bytes(100_000)).SerializeToString()
+        unary(loop, follower, PUT, f"client {number % 3}", put, lambda end, _: ends.append(end))
+    story.until(lambda: len(ends) == 30)
+    assert ends == [OK] * 30
+
+
 def test_long_messages_cross_small_windows() -> None:
     """Both ways, whatever window a client draws."""
     story = Story(0, around=HTTP2)

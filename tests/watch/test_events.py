@@ -215,8 +215,9 @@ def test_a_historical_response_is_bounded_in_bytes_but_never_splits_a_revision()
         world.txn([(b"a1", half), (b"a2", half), (b"a3", half)])
     client = world.client()
     client.watch(b"a", b"b", start_revision=1)
-    world.catch_up()
-    assert [revisions([response]) for response in client.take()] == [[2] * 3, [3] * 3, [4] * 3]
+    for revision in (2, 3, 4):
+        world.catch_up()
+        assert revisions([client.take_one()]) == [revision] * 3
 
 
 FRAGMENT_LIMIT = 1000 + MESSAGE_OVERHEAD_BYTES

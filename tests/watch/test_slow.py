@@ -8,7 +8,7 @@ from kvstore.mvcc.store import Store
 from kvstore.watch import history as watch_history
 from kvstore.watch.behind import CATCH_UP_WATCHERS
 from kvstore.watch.history import CATCH_UP_REVISIONS
-from kvstore.watch.stream import QUEUE_RESPONSES
+from kvstore.watch.stream import HISTORY_BYTES, QUEUE_RESPONSES
 from tests.watch.world import TERM, World, revisions
 
 
@@ -367,3 +367,38 @@ def test_take_stops_at_the_byte_limit_but_always_makes_progress() -> None:
     assert revisions(client.take(max_bytes=1500)) == [3, 4]
     assert revisions(client.take(max_bytes=1500)) == [5]
     assert client.take(max_bytes=1) == []
+
+
+def test_streams_send_a_large_event_from_the_same_buffer() -> None:
+    """Else a thousand unread watches would hold a thousand copies."""
+    world = World()
+    clients = [world.client() for _ in range(2)]
+    for client in clients:
+        client.watch(b"a")
+    world.put(b"a", bytes(100_000))
+    one, other = (max(client.stream.take_pieces(1 << 20)[0], key=len) for client in clients)
+    assert one is other
+
+
+@pytest.mark.parametrize("few_keys", [True, False])
+def test_little_history_is_read_ahead_of_a_client(
+    few_keys: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Previous values count, though the deletions that bring them are tiny."""
+    monkeypatch.setattr("kvstore.watch.behind.has_few_keys", lambda *_: few_keys)
+    world, keys = World(), [b"k%d" % number for number in range(20)]
+    world.txn([(key, bytes(HISTORY_BYTES // 3)) for key in keys])
+    deleted = [world.delete(key) for key in keys]
+    value_at, read = world.store.value_at, []
+    monkeypatch.setattr(
+        type(world.store), "value_at", lambda _, *at: read.append(at) or value_at(*at)
+    )
+    client = world.client()
+    client.watch(b"k", b"l", start_revision=deleted[0], prev_kv=True)
+    world.catch_up()
+    assert len(read) == client.stream.queued_bytes // (HISTORY_BYTES // 3) == 3
+    found = []
+    while responses := client.take():
+        found += revisions(responses)
+        world.catch_up()
+    assert found == deleted
