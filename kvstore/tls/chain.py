@@ -1,18 +1,16 @@
 """Verify a certificate chain by etcd's rules, which are those of Go's ``crypto/x509``.
 
-Only chains that OpenSSL would misjudge come here: see `tls.trust`. Where this module differs from
-Go, it is stricter: it refuses short RSA keys, policy constraints, and name constraints of a form
-that it cannot check.
+Every chain comes here, and OpenSSL must accept it too: see `tls.trust`. A client usually connects
+many times, so the results that do not depend on the time are cached.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
+from functools import lru_cache
 from itertools import pairwise
 from typing import Final
-from urllib.parse import urlsplit
 
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
@@ -20,13 +18,18 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 
-from kvstore.tls import der, reasons
+from kvstore.tls import der, names, reasons
 from kvstore.tls.der import Certificate
+from kvstore.tls.policies import satisfies_policies
+from kvstore.tls.syntax import check_syntax
 from kvstore.tls.verify import Refused
 
-MAX_CANDIDATES: Final = 32
+MAX_CANDIDATES: Final = 100
 """Most issuers tried for one chain. Certificates with equal names can form very many paths."""
-MIN_RSA_BITS: Final = 2048
+MIN_RSA_BITS: Final = 1024
+SAFE_RSA_BITS: Final = 2048
+"""Go refuses keys below the first size. Below the second, OpenSSL decides."""
+MAX_RSA_EXPONENT: Final = 2**31 - 1
 
 Anchors = Mapping[bytes, Sequence[Certificate]]
 """The trusted certificates, by subject."""
@@ -38,7 +41,9 @@ _MAY_BE_CRITICAL: Final = {
     der.NAME_CONSTRAINTS,
     der.CRL_POINTS,
     der.POLICIES,
-    der.INHIBIT_ANY_POLICY,  # policies have no effect without policy constraints
+    der.POLICY_MAPPINGS,
+    der.POLICY_CONSTRAINTS,
+    der.INHIBIT_ANY_POLICY,
     der.EXTENDED_KEY_USAGE,
 }
 _SHA2: Final = (hashes.SHA256(), hashes.SHA384(), hashes.SHA512())
@@ -46,10 +51,7 @@ _SHA2: Final = (hashes.SHA256(), hashes.SHA384(), hashes.SHA512())
 _PKCS1: Final = {f"2a864886f70d0101{n:02x}": sha for n, sha in enumerate(_SHA2, 11)}
 _ECDSA: Final = {f"2a8648ce3d0403{n:02x}": sha for n, sha in enumerate(_SHA2, 2)}
 _DIGESTS: Final = {f"6086480165030402{n:02x}": sha for n, sha in enumerate(_SHA2, 1)}
-_PSS, _ED25519 = "2a864886f70d01010a", "2b6570"
-_CURVES: Final = (ec.SECP224R1, ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
-_PERMITTED, _EXCLUDED = 0xA0, 0xA1
-_DOMAIN: Final = re.compile(rb"([\w*-]+\.)*(?!\d+\Z)[\w-]+")
+_PSS: Final = "2a864886f70d01010a"
 
 
 def verify_chain(
@@ -62,20 +64,22 @@ def verify_chain(
 
     Raises:
         Refused: there is none.
-        ValueError: a certificate is malformed.
     """
     problem = reasons.UNKNOWN_AUTHORITY
     for chain in _paths(shown, anchors):
         try:
             # From the anchor down, so that only trusted keys are used.
             if all(_has_signed(*link) for link in pairwise(reversed(chain))):
-                for depth, certificate in enumerate(chain):
-                    _check(certificate, usage, now)
-                    if depth:
-                        _check_issuer(certificate, chain[:depth], anchor=certificate is chain[-1])
+                for certificate in shown:
+                    check_syntax(certificate, sent=True)
+                _check_constraints(tuple(chain), usage)
+                if not all(each.validity[0] <= now <= each.validity[1] for each in chain):
+                    raise Refused(reasons.EXPIRED)
                 return chain
         except Refused as error:
             problem = str(error)
+        except ValueError as error:
+            problem = reasons.MALFORMED + str(error)
     raise Refused(problem)
 
 
@@ -88,8 +92,15 @@ def _paths(shown: Sequence[Certificate], anchors: Anchors) -> Iterator[list[Cert
             yield path
             continue
         for issuer in issuers_of(last, shown, anchors):
-            if len(paths) <= MAX_CANDIDATES and all(issuer.der != each.der for each in path):
+            if len(paths) <= MAX_CANDIDATES and not any(_is_same(issuer, each) for each in path):
                 paths.append([*path, issuer])
+
+
+def _is_same(one: Certificate, other: Certificate) -> bool:
+    """Return whether two certificates are for the same owner, who may be in a chain only once."""
+    return (one.subject, one.public_key) == (other.subject, other.public_key) and (
+        one.extensions.get(der.ALT_NAMES) == other.extensions.get(der.ALT_NAMES)
+    )
 
 
 def issuers_of(
@@ -101,6 +112,8 @@ def issuers_of(
 
 
 def _key(certificate: Certificate) -> PublicKeyTypes:
+    if certificate.key_type not in (der.RSA_KEY, der.EC_KEY, der.ED25519):
+        raise Refused(reasons.UNSUPPORTED_KEY)
     try:
         key = load_der_public_key(certificate.public_key)
     except UnsupportedAlgorithm:
@@ -108,13 +121,12 @@ def _key(certificate: Certificate) -> PublicKeyTypes:
     if isinstance(key, rsa.RSAPublicKey):
         if key.key_size < MIN_RSA_BITS:
             raise Refused(reasons.SHORT_KEY)
-    elif not isinstance(key, ed25519.Ed25519PublicKey) and not (
-        isinstance(key, ec.EllipticCurvePublicKey) and isinstance(key.curve, _CURVES)
-    ):
-        raise Refused(reasons.UNSUPPORTED_KEY)
+        if key.public_numbers().e > MAX_RSA_EXPONENT:
+            raise Refused(reasons.UNSUPPORTED_KEY)
     return key
 
 
+@lru_cache(maxsize=128)
 def _has_signed(issuer: Certificate, certificate: Certificate) -> bool:
     (_, oid), *parameters = der.elements(certificate.algorithm)
     algorithm = oid.hex()
@@ -123,9 +135,9 @@ def _has_signed(issuer: Certificate, certificate: Certificate) -> bool:
         (_, digest), *_ = der.elements(fields)
         (_, oid), *_ = der.elements(der.content(digest))
         algorithm = oid.hex()
-    if algorithm not in (*_PKCS1, *_ECDSA, *_DIGESTS, _ED25519):
-        raise Refused(reasons.WEAK_SIGNATURE)
     key, signature, signed = _key(issuer), certificate.signature, certificate.signed
+    if algorithm not in (*_PKCS1, *_ECDSA, *_DIGESTS, der.ED25519):
+        raise Refused(reasons.WEAK_SIGNATURE)
     try:
         if isinstance(key, rsa.RSAPublicKey) and algorithm in _PKCS1:
             key.verify(signature, signed, padding.PKCS1v15(), _PKCS1[algorithm])
@@ -134,7 +146,7 @@ def _has_signed(issuer: Certificate, certificate: Certificate) -> bool:
             key.verify(signature, signed, padding.PSS(padding.MGF1(sha), sha.digest_size), sha)
         elif isinstance(key, ec.EllipticCurvePublicKey) and algorithm in _ECDSA:
             key.verify(signature, signed, ec.ECDSA(_ECDSA[algorithm]))
-        elif isinstance(key, ed25519.Ed25519PublicKey) and algorithm == _ED25519:
+        elif isinstance(key, ed25519.Ed25519PublicKey) and algorithm == der.ED25519:
             key.verify(signature, signed)
         else:
             return False
@@ -143,55 +155,50 @@ def _has_signed(issuer: Certificate, certificate: Certificate) -> bool:
     return True
 
 
-def _check(certificate: Certificate, usage: str, now: datetime) -> None:
-    """Check what every certificate of a chain must satisfy."""
-    start, end = certificate.validity
-    if not start <= now <= end:
-        raise Refused(reasons.EXPIRED)
-    if certificate.critical - _MAY_BE_CRITICAL:
-        raise Refused(reasons.CRITICAL_EXTENSION)
-    if der.POLICY_CONSTRAINTS in certificate.extensions:
-        raise Refused(reasons.UNCHECKED_CONSTRAINT)
-    restricted = der.EXTENDED_KEY_USAGE in certificate.extensions
-    if restricted and not certificate.extended_usages & {usage, der.ANY_USAGE}:
-        raise Refused(reasons.WRONG_USAGE)
-    _key(certificate)
+@lru_cache(maxsize=128)
+def _check_constraints(chain: tuple[Certificate, ...], usage: str) -> None:
+    """Check everything about a chain but its signatures and dates."""
+    check_syntax(chain[-1], sent=False)
+    _key(chain[0])
+    for depth, certificate in enumerate(chain):
+        if not _understands_critical(certificate):
+            raise Refused(reasons.CRITICAL_EXTENSION)
+        restricted = der.EXTENDED_KEY_USAGE in certificate.extensions
+        if restricted and not certificate.extended_usages & {usage, der.ANY_USAGE}:
+            raise Refused(reasons.WRONG_USAGE)
+        if depth:
+            _check_issuer(certificate, chain[:depth], anchor=certificate is chain[-1])
+    if not satisfies_policies(chain):
+        raise Refused(reasons.WRONG_POLICY)
+
+
+def _understands_critical(certificate: Certificate) -> bool:
+    critical = certificate.critical
+    if der.ALT_NAMES in critical and names.FORMS.isdisjoint(form for form, _ in certificate.names):
+        return False
+    if der.NAME_CONSTRAINTS in critical and names.has_other_forms(certificate):
+        return False
+    return critical <= _MAY_BE_CRITICAL
 
 
 def _check_issuer(issuer: Certificate, below: Sequence[Certificate], *, anchor: bool) -> None:
     """Check that a CA may issue the certificates below it."""
-    is_ca = issuer.is_ca if issuer.version == 3 else anchor and not issuer.extensions
+    is_ca = issuer.is_ca
+    if issuer.version < 3:
+        is_ca = anchor and (is_ca or not issuer.extensions)
     if not (is_ca and issuer.allows(der.CERT_SIGN)):
         raise Refused(reasons.NOT_A_CA)
     if issuer.path_length is not None and len(below) - 1 > issuer.path_length:
         raise Refused(reasons.PATH_TOO_LONG)
-    for kind, subtrees in issuer.extension(der.NAME_CONSTRAINTS):
-        bases = [base for _, subtree in der.elements(subtrees) for base in der.elements(subtree)]
-        forms = {form for form, _ in bases}
-        if kind not in (_PERMITTED, _EXCLUDED) or forms - {der.DNS, der.IP, der.EMAIL, der.URI}:
-            raise Refused(reasons.UNCHECKED_CONSTRAINT)
-        excluded = kind == _EXCLUDED
-        for form, name in (name for each in below for name in each.extension(der.ALT_NAMES)):
-            matches = [_within(form, name, base, excluded) for of, base in bases if of == form]
-            if matches and any(matches) == excluded:
-                raise Refused(reasons.NAME_NOT_PERMITTED)
-
-
-def _within(form: int, name: bytes, base: bytes, excluded: bool) -> bool:
-    """Return whether a name constraint covers a name. Raises Refused if the name is malformed."""
-    if form == der.IP:
-        name = name.removeprefix(bytes(10) + b"\xff\xff") if excluded else name  # IPv4 in IPv6
-        network, mask = int.from_bytes(base[: len(name)]), int.from_bytes(base[len(name) :])
-        return len(base) == 2 * len(name) and int.from_bytes(name) & mask == network & mask
-    if form == der.EMAIL:
-        if b"@" in base:
-            return name.lower() == base.lower() if excluded else name == base
-        name = name.partition(b"@")[2]
-    elif form == der.URI:
-        name = urlsplit(name).hostname or b""
-    if not _DOMAIN.fullmatch(name):
+    if not names.permits(issuer, below):
         raise Refused(reasons.NAME_NOT_PERMITTED)
-    name, base = name.lower(), base.lower()
-    if excluded and name == b"*." + base.partition(b".")[2]:  # the wildcard includes the base
-        return True
-    return not base or name == base or name.endswith(b"." + base.removeprefix(b"."))
+
+
+def left_to_openssl(chain: Sequence[Certificate]) -> str:
+    """Return why OpenSSL must see all of a valid chain, as a refusal; empty if it need not."""
+    if any(map(names.has_other_forms, chain[1:])):
+        return reasons.UNCHECKED_CONSTRAINT
+    keys = map(_key, chain)
+    if any(isinstance(key, rsa.RSAPublicKey) and key.key_size < SAFE_RSA_BITS for key in keys):
+        return reasons.SHORT_KEY
+    return ""

@@ -22,7 +22,7 @@ from kvstore.tls import der
 from kvstore.tls.certificates import own_certificate
 from kvstore.tls.reasons import FAILURES
 from kvstore.tls.settings import CIPHERS, TlsSettings
-from kvstore.tls.trust import Trust, Verifying
+from kvstore.tls.trust import Context, NotVerified, Trust
 from kvstore.tls.verify import (
     Refused,
     check_names,
@@ -45,6 +45,37 @@ log = logging.getLogger(__name__)
 
 class TlsError(OSError):
     """The settings cannot be used. The text names the flag and the file."""
+
+
+class Verifying:
+    """Mixin for `ssl.SSLObject` and `ssl.SSLSocket`: no handshake ends without `Trust.check`.
+
+    That includes the server's name, because OpenSSL's rules exclude ``*.etcd`` and host names that
+    end in a dot.
+
+    Attributes:
+        problem: what to report if OpenSSL refuses the certificate; it may blame a harmless field.
+    """
+
+    problem = ""
+
+    @property
+    def dialed(self: Any) -> str | None:
+        """The host that this end has dialed; None on the server's side."""
+        return None if self.server_side else self.server_hostname or ""
+
+    def do_handshake(self: Any, *args: Any) -> None:
+        """Continue the handshake. Raises as `ssl` does."""
+        try:
+            super().do_handshake(*args)  # type: ignore[misc]
+            if self.context.verify_mode != ssl.CERT_NONE:
+                self.context.trust.check(shown_by(self), self.dialed)
+        except Refused as error:
+            raise NotVerified(str(error)) from None
+        except ssl.SSLCertVerificationError as error:
+            if self.problem:
+                raise NotVerified(self.problem, error.verify_code) from None
+            raise
 
 
 class Session(Verifying, ssl.SSLObject):
@@ -154,15 +185,15 @@ class ServerTls:
             return self._blank()
         return _trusting(self._blank, settings, settings.cert_file)
 
-    def _blank(self) -> ssl.SSLContext:
+    def _blank(self) -> Context:
         settings = self._settings
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context = Context(ssl.PROTOCOL_TLS_SERVER)
         _limit(context, settings)
         _load_pair(context, settings, "cert_file", "key_file")
         context.sslobject_class = Session
         context.sni_callback = _note_name
         # Clients of etcd do not resume sessions. Tickets cost time, and a session that comes back
-        # with one of TLS 1.2 has forgotten the client's chain.
+        # with one of TLS 1.2 has forgotten the client's chain. Python cannot turn off session IDs.
         context.num_tickets = 0
         context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
         if self._alpn:
@@ -194,7 +225,7 @@ class ClientTls:
         self._context = _Latest(files, self._make)
 
     def context(self) -> ssl.SSLContext:
-        """Return the context for the next handshake. It checks the name that is called."""
+        """Return the context for the next handshake. It checks the dialed and allowed names."""
         return self._context.get()
 
     def _make(self) -> ssl.SSLContext:
@@ -202,9 +233,9 @@ class ClientTls:
             return self._blank()
         return _trusting(self._blank, self._settings, getattr(self._settings, self._pair[0]))
 
-    def _blank(self) -> ssl.SSLContext:
+    def _blank(self) -> Context:
         settings = self._settings
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context = Context(ssl.PROTOCOL_TLS_CLIENT)
         _limit(context, settings)
         context.sslobject_class, context.sslsocket_class = Session, _Socket
         context.check_hostname = False  # these two classes check it
@@ -297,7 +328,7 @@ def _load_pair(context: ssl.SSLContext, settings: TlsSettings, cert: str, key: s
 
 
 def _trusting(
-    blank: Callable[[], ssl.SSLContext], settings: TlsSettings, cert_file: str
+    blank: Callable[[], Context], settings: TlsSettings, cert_file: str
 ) -> ssl.SSLContext:
     """Return a context that trusts the given authorities, or else those of the machine."""
     context = blank()
@@ -308,8 +339,16 @@ def _trusting(
             raise _unusable(settings, "trusted_ca_file", error) from None
     else:
         context.load_default_certs()
-    trusted = _read(settings.trusted_ca_file or ssl.get_default_verify_paths().cafile)
-    return Trust(context, trusted, blank).context(_read(cert_file))
+    trusted = _read(settings.trusted_ca_file) if settings.trusted_ca_file else _machine_roots()
+    return Trust(context, trusted, blank, settings).context(_read(cert_file))
+
+
+def _machine_roots() -> bytes:
+    """Return the certificates in OpenSSL's default file and directories, PEM."""
+    paths = ssl.get_default_verify_paths()
+    folders = os.environ.get(paths.openssl_capath_env, paths.openssl_capath).split(os.pathsep)
+    hashed = [str(file) for each in folders if each for file in Path(each).glob("????????.[0-9]*")]
+    return b"\n".join(map(_read, (paths.cafile, *hashed)))
 
 
 def _read(path: str | None) -> bytes:

@@ -21,15 +21,21 @@ BASIC_CONSTRAINTS: Final = "551d13"
 NAME_CONSTRAINTS: Final = "551d1e"
 CRL_POINTS: Final = "551d1f"
 POLICIES: Final = "551d20"
+POLICY_MAPPINGS: Final = "551d21"
 AUTHORITY_KEY_ID: Final = "551d23"
 POLICY_CONSTRAINTS: Final = "551d24"
 EXTENDED_KEY_USAGE: Final = "551d25"
 INHIBIT_ANY_POLICY: Final = "551d36"
+AUTHORITY_ACCESS: Final = "2b06010505070101"
 NETSCAPE_TYPE: Final = "6086480186f8420101"
 
 ANY_USAGE: Final = "551d2500"
 SERVER_AUTH: Final = "2b06010505070301"
 CLIENT_AUTH: Final = "2b06010505070302"
+
+RSA_KEY: Final = "2a864886f70d010101"
+EC_KEY: Final = "2a8648ce3d0201"
+ED25519: Final = "2b6570"
 
 DIGITAL_SIGNATURE: Final = 0x80
 CERT_SIGN: Final = 0x04
@@ -45,9 +51,12 @@ OID: Final = 0x06
 SEQUENCE: Final = 0x30
 
 _BOOLEAN, _INTEGER, _BITS, _OCTETS, _T61, _UTC_TIME = 0x01, 0x02, 0x03, 0x04, 0x14, 0x17
-_VERSION, _EXTENSIONS = 0xA0, 0xA3
+_SET, _VERSION, _EXTENSIONS = 0x31, 0xA0, 0xA3
 _COMMON_NAME: Final = "550403"
-_PEM: Final = re.compile(rb"^-----BEGIN CERTIFICATE-----([^-]*)-----END", re.MULTILINE)
+_PEM: Final = re.compile(
+    rb"^(?:\xef\xbb\xbf)?-----BEGIN (?:X509 |TRUSTED )?CERTIFICATE-----([^-]*)-----END",
+    re.MULTILINE,
+)
 _WIDE_STRINGS: Final = {0x1C: "utf-32-be", 0x1E: "utf-16-be"}
 
 
@@ -55,18 +64,25 @@ def elements(data: bytes) -> list[tuple[int, bytes]]:
     """Split consecutive DER elements into (tag, content)."""
     found, at = [], 0
     while at < len(data):
-        tag, length = data[at : at + 2]
-        at += 2
-        if tag & 0x1F == 0x1F or length == 0x80:
-            raise ValueError("not DER")
-        if length > 0x80:
-            start, at = at, at + length - 0x80
-            length = int.from_bytes(data[start:at])
-        if at + length > len(data):
-            raise ValueError("truncated element")
-        found.append((tag, data[at : at + length]))
-        at += length
+        tag, start, at = _element(data, at)
+        found.append((tag, data[start:at]))
     return found
+
+
+def _element(data: bytes, at: int) -> tuple[int, int, int]:
+    """Return the tag of the element at an offset, and the start and end of its content."""
+    tag, length = data[at : at + 2]
+    at += 2
+    if tag & 0x1F == 0x1F:
+        raise ValueError("not DER")
+    if length >= 0x80:
+        start, at = at, at + length - 0x80
+        length = int.from_bytes(data[start:at])
+        if length < 0x80 or not data[start]:
+            raise ValueError("not DER")
+    if at + length > len(data):
+        raise ValueError("truncated element")
+    return tag, at, at + length
 
 
 def content(data: bytes, tag: int = SEQUENCE) -> bytes:
@@ -75,6 +91,19 @@ def content(data: bytes, tag: int = SEQUENCE) -> bytes:
     if found != tag:
         raise ValueError(f"tag {found:#x} instead of {tag:#x}")
     return inside
+
+
+def items(data: bytes, tag: int = SEQUENCE) -> list[bytes]:
+    """Return the contents of consecutive elements that must all have one tag."""
+    found = elements(data)
+    if any(other != tag for other, _ in found):
+        raise ValueError(f"an element without tag {tag:#x}")
+    return [inside for _, inside in found]
+
+
+def first(data: bytes, tag: int = SEQUENCE) -> bytes:
+    """Return the content of the first element. Go and OpenSSL ignore the rest of an extension."""
+    return content(data[: _element(data, 0)[2]], tag)
 
 
 def encode(tag: int, inside: bytes) -> bytes:
@@ -113,28 +142,39 @@ class Certificate:
         self.extensions: dict[str, bytes] = {}
         self.critical: set[str] = set()
         listed = dict(optional).get(_EXTENSIONS)
-        for _, extension in elements(content(listed)) if listed else ():
-            (_, oid), *flags, (_, value) = elements(extension)
+        for extension in items(content(listed)) if listed else ():
+            (_, oid), *flags, (tag, value) = elements(extension)
             if oid.hex() in self.extensions:
                 raise ValueError("duplicate extension")
             self.extensions[oid.hex()] = value
-            if any(any(flag) for _, flag in flags):
+            if tag != _OCTETS or flags not in ([], [(_BOOLEAN, b"\0")], [(_BOOLEAN, b"\xff")]):
+                raise ValueError("malformed extension")
+            if flags and any(flags[0][1]):
                 self.critical.add(oid.hex())
 
     def extension(self, oid: str) -> list[tuple[int, bytes]]:
         """Return the elements of an extension that is a sequence; none if it is absent."""
-        return elements(content(self.extensions[oid])) if oid in self.extensions else []
+        return elements(first(self.extensions[oid])) if oid in self.extensions else []
+
+    def listed(self, oid: str, tag: int = SEQUENCE) -> list[bytes]:
+        """Return the items of an extension that is a list of one type; none if it is absent."""
+        return items(first(self.extensions[oid]), tag) if oid in self.extensions else []
+
+    @cached_property
+    def names(self) -> list[tuple[int, bytes]]:
+        """Its alternative names, as (tag, name). Go reads them only in version 3."""
+        return self.extension(ALT_NAMES) if self.version == 3 else []
+
+    @cached_property
+    def key_type(self) -> str:
+        """The object identifier of its key's algorithm."""
+        return first(first(content(self.public_key)), OID).hex()
 
     @cached_property
     def common_name(self) -> str:
         """The last common name of the subject, as in Go; empty if there is none."""
-        name = ""
-        for _, attributes in elements(content(self.subject)):
-            for _, attribute in elements(attributes):
-                (_, oid), value = elements(attribute)
-                if oid.hex() == _COMMON_NAME:
-                    name = _text(*value)
-        return name
+        names = [_text(*value) for oid, value in attributes(self.subject) if oid == _COMMON_NAME]
+        return names[-1] if names else ""
 
     @cached_property
     def validity(self) -> tuple[datetime, datetime]:
@@ -156,18 +196,18 @@ class Certificate:
     @property
     def key_id(self) -> bytes | None:
         """Its subject key identifier."""
-        return content(self.extensions[KEY_ID], _OCTETS) if KEY_ID in self.extensions else None
+        return first(self.extensions[KEY_ID], _OCTETS) if KEY_ID in self.extensions else None
 
     @property
     def extended_usages(self) -> set[str]:
         """Its extended key usages."""
-        return {oid.hex() for _, oid in self.extension(EXTENDED_KEY_USAGE)}
+        return {oid.hex() for oid in self.listed(EXTENDED_KEY_USAGE, OID)}
 
     def allows(self, usage: int) -> bool:
         """Return whether its key usage has this bit, or is absent."""
         if KEY_USAGE not in self.extensions:
             return True
-        return bool(int.from_bytes(content(self.extensions[KEY_USAGE], _BITS)[1:2]) & usage)
+        return bool(int.from_bytes(first(self.extensions[KEY_USAGE], _BITS)[1:2]) & usage)
 
 
 @lru_cache(maxsize=128)
@@ -183,6 +223,12 @@ def read_pem(pem: bytes) -> list[Certificate]:
         with contextlib.suppress(ValueError):
             found.append(Certificate(base64.b64decode(block)))
     return found
+
+
+def attributes(name: bytes) -> list[tuple[str, tuple[int, bytes]]]:
+    """Return the (object identifier, (tag, value)) pairs of a subject or issuer."""
+    pairs = (elements(pair) for part in items(content(name), _SET) for pair in items(part))
+    return [(oid.hex(), value) for (_, oid), value in pairs]
 
 
 def _text(tag: int, data: bytes) -> str:

@@ -17,6 +17,11 @@ NAME_NOT_PERMITTED: Final = (
     "x509: a root or intermediate certificate is not authorized to sign for this name; reissue the"
     " certificate with names that the CA's nameConstraints permit"
 )
+WRONG_POLICY: Final = (
+    "x509: no valid chains built: invalid policies; reissue the certificate with the"
+    " certificatePolicies that its CAs require"
+)
+MALFORMED: Final = "x509: malformed certificate: "
 WRONG_USAGE: Final = (
     "x509: certificate specifies an incompatible key usage; the extendedKeyUsage of the certificate"
     " and of its CAs must list clientAuth for a client, serverAuth for a server, both for a peer"
@@ -32,8 +37,8 @@ WEAK_SIGNATURE: Final = (
     "x509: cannot verify signature: insecure algorithm; reissue the certificate with SHA-256"
 )
 UNCHECKED_CONSTRAINT: Final = (
-    "x509: cannot check the policy or directory name constraints of a nonstandard chain; reissue"
-    " the certificate with keyUsage=digitalSignature and extendedKeyUsage=serverAuth,clientAuth"
+    "x509: cannot check the directory name constraints of a nonstandard chain; reissue the"
+    " certificate with keyUsage=digitalSignature and extendedKeyUsage=serverAuth,clientAuth"
 )
 NONSTANDARD: Final = (
     "x509: OpenSSL cannot use this nonstandard certificate with the CAs sent along; remove outdated"

@@ -1,9 +1,13 @@
-"""Make OpenSSL accept the valid certificates that only its own conventions exclude.
+"""Verify the other end's certificates twice: by etcd's rules (`tls.chain`) and by OpenSSL.
+
+Both must accept a chain. `Trust.check` runs after every handshake, including a resumed one, in
+which OpenSSL verifies nothing.
 
 OpenSSL enforces fields that etcd ignores, such as a leaf's key usage, and tries only one issuer.
-Python has no verify callback, but its message callback sees the other end's certificates just
-before OpenSSL verifies them. A standard chain is left to OpenSSL. A nonstandard one is verified by
-`tls.chain`; if it is valid, this one handshake continues in a context that explicitly trusts it.
+Python has no verify callback, but its message callback sees the certificates just before OpenSSL
+verifies them. If a nonstandard chain is valid, this one handshake continues in a context that
+explicitly trusts it. If any chain is invalid, it continues in one that trusts nothing, so that the
+other end gets an alert.
 
 OpenSSL's verification is never turned off, and it still demands proof of the private key. The
 callback is a private attribute of `ssl`: on a Python without it, nonstandard chains are refused.
@@ -21,49 +25,33 @@ from typing import Any, Final
 
 from kvstore.system.files import readable_once
 from kvstore.tls import der, reasons
-from kvstore.tls.chain import Anchors, issuers_of, verify_chain
+from kvstore.tls.chain import Anchors, issuers_of, left_to_openssl, verify_chain
 from kvstore.tls.der import Certificate
-from kvstore.tls.verify import Refused, check_host, failure, identify
+from kvstore.tls.settings import TlsSettings
+from kvstore.tls.verify import Refused, check_host, check_names, failure, identify
 
 MAX_CHAIN_BYTES: Final = 32 * 1024
 MAX_CHAIN_LENGTH: Final = 16
-"""Larger chains are left to OpenSSL, because anyone can send one."""
+"""Anyone can send a larger chain, so it is read only after OpenSSL has accepted it."""
 
 _HANDSHAKE, _CERTIFICATE, _FINISHED = 22, 11, 20
 _NO_COMPRESSED_CERTIFICATES: Final = 1 << 34
 """``SSL_OP_NO_RX_CERTIFICATE_COMPRESSION`` of OpenSSL 3.2."""
 _KEY_ID, _ISSUER, _SERIAL, _DIRECTORY_NAME = 0x80, 0xA1, 0x82, 0xA4
 """Tags in an authority key identifier."""
+_OWN_ALERT: Final = (reasons.EXPIRED, reasons.WRONG_USAGE)
+"""Refusals for which OpenSSL sends a better alert than "unknown CA" if it sees the chain."""
 _CALLBACK: Final[Any] = getattr(ssl.SSLContext.__base__, "_msg_callback", None)
 """The attribute itself. `ssl.SSLContext` wraps it in slow conversions to enums."""
 
 
-class Verifying:
-    """Mixin for `ssl.SSLObject` and `ssl.SSLSocket` that matches the server's name by Go's rules.
+class Context(ssl.SSLContext):
+    """A context that knows the verifier of its handshakes, if it verifies the other end."""
 
-    OpenSSL's own rules exclude ``*.etcd`` and host names that end in a dot.
-
-    Attributes:
-        problem: what to report if OpenSSL refuses the certificate; it may blame a harmless field.
-    """
-
-    problem = ""
-
-    def do_handshake(self: Any, *args: Any) -> None:
-        """Continue the handshake. Raises as `ssl` does."""
-        try:
-            super().do_handshake(*args)  # type: ignore[misc]
-            if not self.server_side and self.context.verify_mode == ssl.CERT_REQUIRED:
-                check_host(identify(self.getpeercert(True)), self.server_hostname or "")
-        except Refused as error:
-            raise _NotVerified(str(error)) from None
-        except ssl.SSLCertVerificationError as error:
-            if self.problem:
-                raise _NotVerified(self.problem, error.verify_code) from None
-            raise
+    trust: Trust
 
 
-class _NotVerified(ssl.SSLCertVerificationError):
+class NotVerified(ssl.SSLCertVerificationError):
     """A refused certificate, with etcd's text."""
 
     def __init__(self, problem: str, code: int = 1) -> None:
@@ -74,7 +62,7 @@ class _NotVerified(ssl.SSLCertVerificationError):
 
 def describe(error: Exception) -> str:
     """Return why a connection failed, for the log. TLS errors get etcd's words."""
-    if not isinstance(error, ssl.SSLError) or isinstance(error, _NotVerified):
+    if not isinstance(error, ssl.SSLError) or isinstance(error, NotVerified):
         return str(error) or type(error).__name__
     code = getattr(error, "verify_code", 0)
     text = failure(getattr(error, "reason", None), code)
@@ -87,7 +75,7 @@ class Trust:
     """Inspects the certificates that the handshakes of one context receive."""
 
     def __init__(
-        self, usual: ssl.SSLContext, trusted: bytes, blank: Callable[[], ssl.SSLContext]
+        self, usual: Context, trusted: bytes, blank: Callable[[], Context], settings: TlsSettings
     ) -> None:
         """Prepare to verify.
 
@@ -95,12 +83,15 @@ class Trust:
             usual: the context that verifies standard chains.
             trusted: the certificates that it trusts, PEM.
             blank: makes a context with the same settings that trusts nothing.
+            settings: has the names that are allowed.
         """
         self._usual = usual
-        self._blank = blank
+        usual.trust = self
+        self._make_blank = blank
+        self._settings = settings
         self._trusting = lru_cache(maxsize=256)(self._make_trusting)
         self._anchors: dict[bytes, list[Certificate]] = {}
-        for anchor in der.read_pem(trusted):
+        for anchor in {each.der: each for each in der.read_pem(trusted)}.values():
             self._anchors.setdefault(anchor.subject, []).append(anchor)
 
     def context(self, own: bytes) -> ssl.SSLContext:
@@ -116,6 +107,35 @@ class Trust:
             context.options |= _NO_COMPRESSED_CERTIFICATES
         if _CALLBACK:
             _CALLBACK.__set__(context, self._on_message)
+        return context
+
+    def check(self, chain: Sequence[bytes], host: str | None) -> list[Certificate]:
+        """Return the valid path from the other end's certificate to an anchor. Raises Refused.
+
+        Args:
+            chain: the certificates that it has sent.
+            host: the name that was dialed; None if the other end is the client.
+        """
+        if not chain:
+            raise Refused(reasons.UNKNOWN_AUTHORITY)
+        try:
+            shown = [der.parse(each) for each in chain]
+        except ValueError as error:
+            raise Refused(reasons.MALFORMED + str(error)) from None
+        if host is None:
+            return verify_chain(shown, self._anchors, der.CLIENT_AUTH, datetime.now(UTC))
+        identity, settings = identify(chain[0]), self._settings
+        check_host(identity, host)
+        path = verify_chain(shown, self._anchors, der.SERVER_AUTH, datetime.now(UTC))
+        if settings.cert_file:  # without one, etcd ignores the allowed names
+            check_names(
+                identity, common_names=settings.allowed_cns, hostnames=settings.allowed_hostnames
+            )
+        return path
+
+    def _blank(self) -> Context:
+        context = self._make_blank()
+        context.trust = self
         return context
 
     def _must_omit_root(self, own: Sequence[Certificate]) -> bool:
@@ -139,10 +159,10 @@ class Trust:
         if kind == _CERTIFICATE and len(data) <= MAX_CHAIN_BYTES:
             try:
                 chosen = self._choose(session, _certificates(data, version)) or chosen
-            except (Refused, OSError) as error:
+            except OSError as error:
                 session.problem = str(error)
             except ValueError as error:
-                session.problem = f"x509: malformed certificate: {error}"
+                session.problem = reasons.MALFORMED + str(error)
         # The callback would run for every record. A session drops it when it is assigned a context
         # that has none.
         _CALLBACK.__set__(first, None)
@@ -153,17 +173,18 @@ class Trust:
         """Return the context in which OpenSSL should verify a chain; None for the usual one."""
         if not 0 < len(chain) <= MAX_CHAIN_LENGTH:
             return None
-        if not session.server_side:
-            try:
-                check_host(identify(chain[0]), session.server_hostname or "")
-            except Refused as error:  # fail now, so that the server gets an alert
-                session.problem = str(error)
-                return self._trusting(b"", "")
-        shown = [der.parse(each) for each in chain]
-        if _is_standard(shown, self._anchors):
+        try:
+            path = self.check(chain, session.dialed)
+        except Refused as error:
+            session.problem = str(error)
+            return None if session.problem in _OWN_ALERT else self._trusting(b"", "")
+        if _is_standard([der.parse(each) for each in chain], self._anchors):
+            return None
+        if problem := left_to_openssl(path):
+            session.problem = problem
             return None
         usage = der.CLIENT_AUTH if session.server_side else der.SERVER_AUTH
-        leaf, *issuers = verify_chain(shown, self._anchors, usage, datetime.now(UTC))
+        leaf, *issuers = path
         session.problem = reasons.NONSTANDARD  # in case OpenSSL refuses it even so
         # Prefer the issuer: above a trusted leaf, OpenSSL still checks the CAs that were sent.
         if issuers and _is_standard_leaf(leaf) and _points_to(leaf, issuers[0]):

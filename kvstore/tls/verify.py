@@ -1,7 +1,7 @@
 """Decide about a certificate after the handshake, as etcd does, and say why in its words.
 
-OpenSSL has checked the chain by then. What is left are revoked serial numbers, and the names in the
-client's own certificate. Nothing here looks up names: callers do that if they must.
+The chain has been verified by then. What is left are revoked serial numbers, and the names in the
+other end's own certificate. Nothing here looks up names: callers do that if they must.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def identify(certificate: bytes) -> Identity:
     """
     try:
         found = der.parse(certificate)
-        names = found.extension(der.ALT_NAMES)
+        names = found.names
         return Identity(
             found.serial,
             found.common_name,
@@ -78,7 +78,7 @@ def check_revoked(shown: Sequence[bytes], revoked: frozenset[int]) -> None:
     """Raise `Refused` if a certificate, or that of an authority shown with it, has been revoked."""
     for certificate in shown if revoked else ():
         number = identify(certificate).serial
-        if number in revoked:
+        if number in revoked or -number in revoked:  # etcd ignores the sign
             serial = abs(number).to_bytes(max(1, (number.bit_length() + 7) // 8), "big").hex()
             raise Refused(f"transport: certificate serial {serial} revoked")
 

@@ -55,7 +55,7 @@ class Kind:
         return chain
 
     def nonstandard(self) -> Kind:
-        """The same without ``digitalSignature``, so that `tls.chain` verifies it."""
+        """The same without ``digitalSignature``, so that OpenSSL must be told to trust it."""
         leaf = replace(self.leaf, extensions=NO_SIGNING + self.leaf.extensions, key=RSA)
         return replace(self, leaf=leaf if self.leaf.key == EC else replace(leaf, key=self.leaf.key))
 
@@ -184,6 +184,9 @@ ACCEPTED = {
     "subject of its CA": leaf(NO_IDS, subject=ROOT.subject, key=OTHER_KEY),
     "any usage in the CA": leaf("", ca("any", ANY)),
     "any usage in an intermediate": leaf("", ca("any middle", ANY, ROOT)),
+    "policy constraints": leaf(
+        ANY, ca("policy", "policyConstraints=requireExplicitPolicy:9", ROOT)
+    ),
     "netscape mail CA": leaf("", ca("mail", "nsCertType=emailCA")),
 }
 """etcd accepts these."""
@@ -252,10 +255,6 @@ STRICTER = {
     "excluded name under a wildcard": (
         leaf(ANY, ca("c8", "nameConstraints=excluded;DNS:no.a.test"), names=",DNS:*.a.test"),
         NAME,
-    ),
-    "policy constraints": (
-        leaf(ANY, ca("policy", "policyConstraints=requireExplicitPolicy:9", ROOT)),
-        "cannot check the policy .* reissue",
     ),
     "any usage in a leaf and its intermediate": (
         leaf(ANY, ca("any middle", ANY, ROOT)),

@@ -142,7 +142,7 @@ def test_members_call_with_one_certificate_and_are_called_with_another(
     certificates: Certificates, tmp_path: Path
 ) -> None:
     """The called one would be refused if it called, so the members' connection shows both."""
-    certificates.issue("called", HERE, CALLED)
+    certificates.issue("called", HERE, CALLED, common_name="member")
     for owner in ("calls", "lost"):
         certificates.issue(owner, HERE, CALLS, common_name="member")
     certificates.issue("elsewhere", ["10.1.2.3"], CALLS, common_name="member")

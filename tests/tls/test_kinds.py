@@ -22,12 +22,13 @@ from hypothesis import strategies as st
 from kvstore.testing.processes import START_S, free_ports, wait_until
 from kvstore.tls import der
 from kvstore.tls.chain import verify_chain
-from kvstore.tls.contexts import ClientTls, ServerTls, TlsError, shown_by
+from kvstore.tls.contexts import ClientTls, ServerTls, TlsError
 from kvstore.tls.settings import TlsSettings
-from kvstore.tls.trust import MAX_CHAIN_BYTES, MAX_CHAIN_LENGTH, describe
+from kvstore.tls.trust import MAX_CHAIN_BYTES, MAX_CHAIN_LENGTH
 from kvstore.tls.verify import Refused, check_revoked, identify
 from tests.e2e.etcdctl import distro_binary
 from tests.tls import kinds
+from tests.tls.handshakes import connect, showing, verdict, verdicts_on
 from tests.tls.kinds import ACCEPTED, PLAIN, RECIPE, REFUSED, STRICTER, Kind, Maker, ca, leaf
 
 pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="there is no openssl")
@@ -43,46 +44,8 @@ def trusting(maker: Maker, *trusted: Kind, own: Kind = PLAIN) -> TlsSettings:
     return TlsSettings(cert_file=cert, key_file=key, trusted_ca_file=maker.trusted(*trusted))
 
 
-def showing(pair: tuple[str, str], *, server: bool = False) -> ssl.SSLContext:
-    """Return the context of another program, which checks nothing."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    context.set_ciphers("DEFAULT@SECLEVEL=0")
-    context.load_cert_chain(*pair)
-    return context
-
-
-def connect(
-    server: ssl.SSLContext, client: ssl.SSLContext, host: str = "127.0.0.1"
-) -> tuple[ssl.SSLObject, ssl.SSLObject]:
-    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    ends = server.wrap_bio(up, down, True), client.wrap_bio(down, up, server_hostname=host)
-    for end in ends * 4:
-        with contextlib.suppress(ssl.SSLWantReadError):
-            end.do_handshake()
-    return ends
-
-
-def verdict(server: ssl.SSLContext, client: ssl.SSLContext, host: str = "127.0.0.1") -> str:
-    """Return the logged reason of a refusal; "" if data gets through."""
-    try:
-        accepted, dialed = connect(server, client, host)
-    except ssl.SSLError as error:
-        return describe(error)
-    dialed.write(b"hello")
-    assert accepted.read() == b"hello"
-    assert all(identify(each).common_name for each in shown_by(accepted))
-    return ""
-
-
 def verdicts(maker: Maker, kind: Kind, *, with_root: bool = False) -> list[str]:
-    """Return the verdicts on a client and on a server, with TLS 1.3 and then with 1.2."""
-    ours, pair = trusting(maker, kind), maker.pair(kind, with_root=with_root)
-    accepting, dialing = ServerTls(ours).context(), ClientTls(ours).context()
-    client, server = showing(pair), showing(pair, server=True)
-    found = [verdict(accepting, client), verdict(server, dialing)]
-    client.maximum_version = server.maximum_version = ssl.TLSVersion.TLSv1_2
-    return [*found, verdict(accepting, client), verdict(server, dialing)]
+    return verdicts_on(maker.pair(kind, with_root=with_root), trusting(maker, kind))
 
 
 def encoded(maker: Maker, kind: Kind) -> list[bytes]:
@@ -174,7 +137,7 @@ def test_a_server_must_have_the_dialed_name(
         assert found == "" if valid else found.endswith(f", not {host}")
 
 
-def test_a_chain_too_large_to_inspect_is_still_verified(maker: Maker) -> None:
+def test_a_chain_too_large_to_inspect_early_is_still_verified(maker: Maker) -> None:
     """MAX_CHAIN_BYTES. A joining member uses a blocking socket."""
     large = leaf(f"1.2.3=DER:{'00' * MAX_CHAIN_BYTES}\n")
     assert verdicts(maker, large) == [""] * 4
