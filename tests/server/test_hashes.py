@@ -39,6 +39,8 @@ def test_a_hash_covers_whole_entries_and_names_their_revision(
         before = await hashes()
         monkeypatch.setattr(scheduler, "BUDGET_S", 0.0)  # one step in each iteration
         parts.scheduler.renew()
+        # As for calls that had caught up just before the delete was committed.
+        monkeypatch.setattr(type(parts.core), "try_to_catch_up", lambda _: asyncio.sleep(0))
         parts.store.slice_keys = 1
         request = rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l").SerializeToString()
         deleting = asyncio.ensure_future(parts.core.propose(Kind.DELETE_RANGE, request))
