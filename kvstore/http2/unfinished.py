@@ -3,7 +3,7 @@
 A stream's first window is small. A longer request waits until it is *admitted*, and then gets a
 window for all of its bytes. So every admitted request can complete, however its client interleaves
 them. Connections take turns, and nothing is admitted while the application has a backlog. A
-connection that does not send what was admitted stops counting against the others.
+connection that does not send what was admitted stops counting against the others, and comes last.
 
 First windows add up too, so they shrink while memory is `crowded`. Clients that exceed the budget
 all the same are refused: the connection that holds most gives up its newest request. The client
@@ -82,6 +82,8 @@ class Unfinished:
         self._shares: dict[Connection, _Share] = {}
         self._turns: OrderedDict[Connection, None] = OrderedDict()
         """Connections with a request that waits for others, the next one first."""
+        self._stalled_turns: OrderedDict[Connection, None] = OrderedDict()
+        """Those of them that are stalled. They come last."""
         self._admitted = 0
         """Bytes admitted on the connections that are not stalled."""
         self._looks = 0
@@ -133,17 +135,22 @@ class Unfinished:
             self.held -= share.held
             self._admitted -= 0 if share.stalled else share.admitted
             self._turns.pop(connection, None)
+            self._stalled_turns.pop(connection, None)
 
     def _line_up(self, connection: Connection) -> None:
         share = self._shares[connection]
-        if share.waiting and share.admitted < ADMITTED_BYTES_OF_A_CONNECTION:
-            self._turns[connection] = None
-        else:
-            self._turns.pop(connection, None)
+        waits = share.waiting and share.admitted < ADMITTED_BYTES_OF_A_CONNECTION
+        for turns, stalled in ((self._turns, False), (self._stalled_turns, True)):
+            if waits and share.stalled == stalled:
+                turns[connection] = None
+            else:
+                turns.pop(connection, None)
 
     def _admit(self) -> None:
-        while self._turns and self._admitted + self.backlog() < ADMITTED_BYTES:
-            connection, _ = self._turns.popitem(last=False)
+        while turns := self._turns or self._stalled_turns:
+            if self._admitted + self.backlog() >= ADMITTED_BYTES:
+                break
+            connection, _ = turns.popitem(last=False)
             share = self._shares[connection]
             number, size = share.waiting.popitem(last=False)
             self._admitted += size + (share.admitted if share.stalled else 0)
@@ -152,7 +159,7 @@ class Unfinished:
             share.arrived += STALL_BYTES  # it has not had time to send yet
             connection.admit(number)
             self._line_up(connection)
-        if self._turns and not self._looking:
+        if turns and not self._looking:
             self._looking = True
             self._later(LOOK_S, self._look)
 
@@ -160,8 +167,10 @@ class Unfinished:
         self._looking = False
         self._looks += 1
         if self._looks % STALL_LOOKS == 0:
-            shares = self._shares.values()
-            for share in shares:
-                share.stalled, share.arrived = share.arrived < STALL_BYTES, 0
-            self._admitted = sum(share.admitted for share in shares if not share.stalled)
+            self._admitted = 0
+            for connection, share in self._shares.items():
+                share.stalled = share.admitted > 0 and share.arrived < STALL_BYTES
+                share.arrived = 0
+                self._admitted += 0 if share.stalled else share.admitted
+                self._line_up(connection)
         self._admit()

@@ -148,6 +148,21 @@ def test_clients_that_stop_in_the_middle_hold_up_others_only_briefly() -> None:
     assert [link.served for link in frozen] == [[BODY] * 5] * 3
 
 
+def test_stalled_connections_wait_behind_all_others() -> None:
+    port = Port()
+    frozen, other = [Link(port) for _ in range(16)], Link(port)
+    for link in frozen:
+        link.ask(1)
+        link.carry()
+    for link in frozen:
+        link.ask(1)
+        link.carry()
+    port.run(looks=8 * STALL_LOOKS)
+    other.ask(1)
+    port.run(other, looks=2 * STALL_LOOKS + 1)
+    assert other.served == [BODY]
+
+
 def test_cancelled_requests_and_lost_connections_give_their_room_back() -> None:
     port = Port()
     cancelling, lost, other = Link(port), Link(port), Link(port)
