@@ -6,6 +6,9 @@ sets their options::
 
     @pytest.mark.etcd(size=5, flags=["--quota-backend-bytes=1000000"])
 
+During the test, etcdctl's variables lead to its cluster, unless the marker has
+``environment=False``.
+
 Every pytest run in the environment loads this module. So it imports the rest of the package only
 inside fixtures, and uses nothing newer than pytest 7.0.
 """
@@ -13,6 +16,7 @@ inside fixtures, and uses nothing newer than pytest 7.0.
 from __future__ import annotations
 
 import contextlib
+import subprocess
 import tempfile
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
@@ -34,12 +38,14 @@ OPTIONS: Final = (
     "call_faults",
     "tls",
     "users",
+    "environment",
 )
-"""Options of the marker; see `Cluster`."""
+"""Options of the marker. All but the last are those of `Cluster`."""
 
 _REPORTS: Final = pytest.StashKey[dict[str, Callable[[], str]]]()
 """The reports of a test's clusters, by fixture name."""
 _FAILED: Final = pytest.StashKey[bool]()
+_CLUSTERS: Final = pytest.StashKey[list["Cluster"]]()
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -78,6 +84,7 @@ def etcd_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Clu
 def shared_etcd(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Iterator[Cluster]:
     """Like ``etcd``, but started once, then healed and emptied for each test."""
     with _etcd_pool.borrow(_options(request, 1), partial(_reporting, request)) as cluster:
+        _export(request, cluster)
         yield cluster
 
 
@@ -85,6 +92,7 @@ def shared_etcd(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Iterator[Cl
 def shared_etcd_cluster(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Iterator[Cluster]:
     """Like ``etcd_cluster``, but started once, then healed and emptied for each test."""
     with _etcd_pool.borrow(_options(request, 3), partial(_reporting, request)) as cluster:
+        _export(request, cluster)
         yield cluster
 
 
@@ -106,7 +114,31 @@ def _serving(request: pytest.FixtureRequest, tmp_path: Path, size: int) -> Itera
     failed = partial(request.node.stash.get, _FAILED, False)
     with temporary(directory, options, keep_data=failed) as cluster, _reporting(request, cluster):
         cluster.start()
+        _export(request, cluster)
         yield cluster
+
+
+def _export(request: pytest.FixtureRequest, cluster: Cluster) -> None:
+    """Point etcdctl's variables at the test's cluster, and away from the developer's own."""
+    from kvstore.testing.variables import OF_A_CLUSTER, variables_of, yielding_to_flags
+
+    marker = request.node.get_closest_marker("etcd")
+    if marker is not None and not marker.kwargs.get("environment", True):
+        return
+    clusters = request.node.stash.setdefault(_CLUSTERS, [])
+    clusters.append(cluster)
+    request.addfinalizer(partial(clusters.remove, cluster))
+    # The test's own instance: with two, the order of undoing could leave a variable behind.
+    patch: pytest.MonkeyPatch = request.getfixturevalue("monkeypatch")
+    variables = variables_of(clusters)
+    for name in OF_A_CLUSTER:
+        if name in variables:
+            patch.setenv(name, variables[name])
+        else:
+            patch.delenv(name, raising=False)
+    popen = subprocess.Popen
+    if isinstance(popen, type):  # or the test has replaced it with a mock
+        patch.setattr(popen, "__init__", yielding_to_flags(popen.__init__, variables))
 
 
 @contextlib.contextmanager
@@ -132,4 +164,4 @@ def _options(request: pytest.FixtureRequest, size: int) -> dict[str, Any]:
     for name in marker.kwargs:
         if name not in OPTIONS:
             raise pytest.UsageError(f"@pytest.mark.etcd: there is no option {name!r}; {known}")
-    return {"size": size, **marker.kwargs}
+    return {"size": size} | {k: v for k, v in marker.kwargs.items() if k != "environment"}

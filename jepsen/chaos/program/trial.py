@@ -34,16 +34,12 @@ from jepsen.verdict import Validity
 from kvstore.testing import Cluster
 from kvstore.testing.calls.call import Record
 from kvstore.testing.security import ROOT
+from kvstore.testing.variables import OF_A_CLUSTER
 
 CHECK: Final = "check"
 CHECK_AGAIN_S: Final = 1.0
 EARLY_S: Final = 2.0
 """An exit this long before the end of the faults is worth a note."""
-_NOT_INHERITED: Final = (
-    *("ENDPOINTS", "DISCOVERY_SRV", "USER", "PASSWORD"),
-    *("CACERT", "CERT", "KEY", "INSECURE_TRANSPORT"),
-)
-"""ETCDCTL_ variables that describe another cluster."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,10 +112,9 @@ class _Trial:
             variables["CACERT"] = os.path.abspath(cluster.tls.cacert)
         if re.search(r"\betcdctl\b.*--endpoints", " ".join(command)):
             del variables["ENDPOINTS"]  # etcdctl refuses a flag together with its variable
-        foreign = {f"ETCDCTL_{variable}" for variable in _NOT_INHERITED}
         environment = {
             "PYTHONUNBUFFERED": "1",  # or output would reach the timeline late
-            **{key: value for key, value in os.environ.items() if key not in foreign},
+            **{key: value for key, value in os.environ.items() if key not in OF_A_CLUSTER},
             **{f"ETCDCTL_{key}": value for key, value in variables.items() if value},
             "KVSTORE_COPY": values["copy"],
         }

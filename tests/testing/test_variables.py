@@ -1,0 +1,59 @@
+"""A test that holds a fixture cluster cannot reach the developer's own cluster by accident."""
+
+from tests.e2e.etcdctl import distro_binary
+
+SUITE = """
+import os, subprocess, pytest
+from kvstore.client import Client, Unreachable
+
+def etcdctl(*words):
+    command = [{etcdctl!r}, "--dial-timeout=60s", *words]
+    return subprocess.run(command, capture_output=True, text=True)
+
+def test_the_default_client_and_child_processes_reach_the_fixture(shared_etcd):
+    with Client() as client:
+        client.put("a")
+    assert etcdctl("put", "b", "1").stdout == "OK\\n"
+    assert [entry.key for entry in shared_etcd.client().scan("")] == ["a", "b"]
+
+def test_etcdctl_may_still_be_given_the_flag(shared_etcd):
+    flag = "--endpoints=" + shared_etcd.endpoints[0]
+    assert etcdctl(flag, "put", "a", "1").stdout == "OK\\n"
+    subprocess.run({etcdctl!r} + f" {{flag}} get a | grep a", shell=True, check=True)
+    subprocess.run([{etcdctl!r}, *flag.split("="), "get", "a"], env=dict(os.environ), check=True)
+
+@pytest.mark.etcd(tls="mutual", users={{"app": "pw"}}, links=False)
+def test_certificates_and_the_login_are_the_fixtures_too(etcd):
+    with Client() as client:
+        client.put("a")
+    assert etcdctl("get", "a").stdout == etcdctl("--user=app:pw", "get", "a").stdout == "a\\n\\n"
+
+def test_with_two_clusters_neither_is_guessed(etcd, shared_etcd):
+    with Client(dial_timeout_s=0) as client, pytest.raises(Unreachable, match="several-clusters"):
+        client.put("a")
+
+def test_a_test_may_set_the_variable_itself(monkeypatch, shared_etcd):
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", "127.0.0.1:1")
+
+@pytest.mark.etcd(environment=False)
+def test_the_marker_turns_it_off(shared_etcd):
+    assert os.environ["ETCDCTL_ENDPOINTS"] == {own!r}
+
+def test_afterwards_the_variables_are_back():
+    ours = {{k: v for k, v in os.environ.items() if k.startswith("ETCDCTL_")}}
+    assert (ours["ETCDCTL_ENDPOINTS"], ours["ETCDCTL_USER"]) == ({own!r}, "developer:secret")
+    assert "ETCDCTL_CACERT" not in ours
+"""
+
+
+def test_the_variables_lead_to_the_fixture_while_a_test_holds_it(
+    pytester, monkeypatch, shared_etcd
+):
+    monkeypatch.setenv("ETCDCTL_USER", "developer:secret")
+    monkeypatch.setenv("ETCDCTL_COMMAND_TIMEOUT", "60s")
+    pytester.makepyfile(
+        SUITE.format(etcdctl=str(distro_binary("etcdctl")), own=shared_etcd.endpoints[0])
+    )
+    done = pytester.runpytest_subprocess("-p", "no:cacheprovider")
+    done.assert_outcomes(passed=7)
+    assert shared_etcd.client().get("", prefix=True).count == 0
