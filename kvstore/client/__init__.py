@@ -23,7 +23,7 @@ from kvstore.client.blocking import (
     Watcher,
 )
 from kvstore.client.channels import OPTIONS, Rpcs, Tls, open_channel
-from kvstore.client.connection import PAUSE_S
+from kvstore.client.dialer import PAUSE_S
 from kvstore.client.election import AsyncElection, AsyncLeadership
 from kvstore.client.endpoints import Endpoint, parse_endpoints
 from kvstore.client.errors import (

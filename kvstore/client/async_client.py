@@ -12,9 +12,11 @@ from typing import Any, AnyStr, ClassVar
 from google.protobuf.message import Message
 
 from kvstore.client.channels import Options, Tls
-from kvstore.client.connection import Connection, Member, log
+from kvstore.client.connection import Connection, log
+from kvstore.client.dialer import Member
 from kvstore.client.election import AsyncElection
 from kvstore.client.errors import Compacted, cancellation
+from kvstore.client.green import require_streams
 from kvstore.client.history import read_history
 from kvstore.client.kv import AsyncKV
 from kvstore.client.lease import TTL_S, AsyncLease, Leases
@@ -75,7 +77,11 @@ class AsyncClient(AsyncKV, Resource):
             options,
         )
         super().__init__(Connection(settings, type(self)._runtime()))
-        self._leases = Leases(self._connection)
+        self._first_leases = Leases(self._connection)
+
+    @property
+    def _leases(self) -> Leases:
+        return self._first_leases.in_this_process()
 
     async def call(self, name: str, request: Any, timeout_s: float | None = None) -> Any:
         """Call a unary RPC such as ``Auth/UserAdd``, or ``Lease/LeaseKeepAlive`` once.
@@ -93,14 +99,19 @@ class AsyncClient(AsyncKV, Resource):
         elif rpc.server_streaming:
 
             async def attempt(member: Member, metadata: Metadata, limit_s: float) -> Any:
-                return connection.stub(member, name)(request, timeout=limit_s, metadata=metadata)
+                require_streams()
+                call = member.stub(name)(request, timeout=limit_s, metadata=metadata)
+                member.hold()
+                call.add_done_callback(lambda _: member.release())
+                return call
 
-            return await connection.fail_over(attempt, OTHER, timeout_s)
+            return await connection.fail_over(attempt, OTHER, timeout_s, stream=True)
         elif isinstance(request, Message):
             send = partial(connection.unary, name, request)
         else:
             raise TypeError(f"{name} takes a {rpc.request.__name__}, not {type(request).__name__}")
-        return await connection.fail_over(send, policy_of(name, request), timeout_s)
+        policy = policy_of(name, request)
+        return await connection.fail_over(send, policy, timeout_s, stream=rpc.server_streaming)
 
     @opening
     async def events(

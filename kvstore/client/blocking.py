@@ -6,7 +6,6 @@ The wrapped objects run on the `Threads` runtime, in the caller's thread.
 from __future__ import annotations
 
 import functools
-import os
 import sys
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Sequence
@@ -19,6 +18,7 @@ from kvstore.client.kv import AsyncKV
 from kvstore.client.lease import TTL_S, AsyncLease, AsyncLoss
 from kvstore.client.lock import AsyncLock
 from kvstore.client.mirror import MirrorBase
+from kvstore.client.replica import Replica
 from kvstore.client.resource import Resource
 from kvstore.client.runtime import Threads, run
 from kvstore.client.settings import UNSET
@@ -67,7 +67,6 @@ def _iterate(items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
 
 class _Resource:
     _async: Resource
-    _pid: int | None = None
 
     def close(self) -> None:
         """Release what this holds, as the end of a ``with`` block does."""
@@ -75,12 +74,10 @@ class _Resource:
 
     def __enter__(self) -> Self:
         run(self._async.__aenter__())
-        self._pid = os.getpid()
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self._pid in (None, os.getpid()):  # a forked child must not release its parent's locks
-            self.close()
+        self.close()
 
 
 class KV:
@@ -198,6 +195,9 @@ class Mirror(MirrorBase[AnyStr]):
     def wait_for(self, predicate: Callable[[], object], timeout_s: float | None = None) -> bool:
         """Wait until ``predicate()`` is true, checking after each change; False on timeout."""
         return run(self._wait_for(predicate, timeout_s))
+
+    def _resume(self, inherited: Replica[AnyStr]) -> Replica[AnyStr]:
+        return run(inherited.in_this_process())
 
     def close(self) -> None:
         """Stop following the cluster. The last state stays readable."""

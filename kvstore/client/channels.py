@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import grpc
 
+from kvstore.client.credentials import TlsFiles
 from kvstore.client.endpoints import Endpoint, parse_endpoint
-from kvstore.client.errors import InvalidSetting
 from kvstore.rpcs import find_rpc
 
 Options = Sequence[tuple[str, int | str]]
@@ -67,7 +67,8 @@ def open_channel(endpoint: str, tls: Tls | None = None, options: Options = OPTIO
         OSError: a file of `tls` cannot be read.
     """
     parsed = parse_endpoint(endpoint)
-    return dial(grpc, parsed.target, load_credentials(parsed, tls), options)
+    credentials = TlsFiles(tls or Tls()).credentials() if uses_tls(parsed, tls) else None
+    return dial(grpc, parsed.target, credentials, options)
 
 
 def dial(api: Any, target: str, credentials: Any, options: Options) -> Any:
@@ -79,24 +80,6 @@ def dial(api: Any, target: str, credentials: Any, options: Options) -> Any:
     return api.secure_channel(target, credentials, options=options)
 
 
-def load_credentials(endpoint: Endpoint, tls: Tls | None) -> grpc.ChannelCredentials | None:
-    """Return the TLS credentials for an endpoint, or None for plain text."""
-    if not (endpoint.secure or (tls and endpoint.secure is None)):
-        return None
-    files = tls or Tls()
-    if not hasattr(files, "cacert"):
-        raise TypeError(f"tls must be Tls(cacert, cert, key), not {tls!r}")
-    pem = [_read_pem(path) for path in (files.cacert, files.key, files.cert)]
-    if bool(files.cert) != bool(files.key):  # grpcio would abort the process
-        raise InvalidSetting("a client certificate needs both files: cert and key")
-    return grpc.ssl_channel_credentials(*pem)
-
-
-def _read_pem(path: str) -> bytes | None:
-    if not path:
-        return None
-    with open(path, "rb") as file:
-        pem = file.read()
-    if b"-----BEGIN " not in pem:
-        raise InvalidSetting(f"{path} is not a PEM file")
-    return pem
+def uses_tls(endpoint: Endpoint, tls: Tls | None) -> bool:
+    """Return whether an endpoint is reached over TLS."""
+    return bool(endpoint.secure or (tls and endpoint.secure is None))

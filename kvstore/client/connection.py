@@ -5,9 +5,9 @@ All calls use one member until it fails. A write moves on only if it certainly h
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import math
+import os
 import threading
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -17,10 +17,14 @@ from typing import Any, Final, TypeVar
 import grpc
 
 from kvstore.client import errors
-from kvstore.client.channels import Rpcs, dial, load_credentials
-from kvstore.client.endpoints import Endpoint, parse_endpoints
-from kvstore.client.errors import ClientError, Closed, OutcomeUnknown, Unavailable, Unreachable
+from kvstore.client.channels import Tls, uses_tls
+from kvstore.client.credentials import TlsFiles
+from kvstore.client.dialer import FRESH_S, MIN_AGE_S, Dialer, Member, NoAnswer
+from kvstore.client.endpoints import parse_endpoints
+from kvstore.client.errors import ClientError, Closed, OutcomeUnknown
+from kvstore.client.forks import INHERITED
 from kvstore.client.policy import Policy
+from kvstore.client.retries import MAX_ATTEMPT_S, MIN_ATTEMPT_S, Retries
 from kvstore.client.runtime import Metadata, Runtime
 from kvstore.client.settings import DIAL_TIMEOUT_S, Settings
 from kvstore.errors import AUTH_NOT_ENABLED, NOT_SUPPORTED_FOR_LEARNER
@@ -29,36 +33,11 @@ from kvstore.pb import health_pb2, rpc_pb2
 T = TypeVar("T")
 log: Final = logging.getLogger("kvstore.client")
 
-PAUSE_S: Final = 0.05
-"""Pause after all endpoints have failed, before they are tried again."""
-MAX_PAUSE_S: Final = 0.5
-FRESH_S: Final = 1.0
-"""A member that has not answered for this long is checked before it gets a request."""
-MIN_ATTEMPT_S: Final = 0.5
-"""A write that is sent with less time left would needlessly end with an unknown outcome."""
-MAX_ATTEMPT_S: Final = 1e8
-"""grpcio takes an infinite timeout for one that has passed."""
 MAX_LOGINS: Final = 4
 """For one call. Each change of users or roles outdates a JWT, so one login may not be enough."""
 _CHECK: Final = "grpc.health.v1.Health/Check"
 _CHECK_REQUEST: Final = health_pb2.HealthCheckRequest()
 _NEEDS_LEADER: Final = (("hasleader", "true"),)
-
-
-class Member:
-    """One endpoint, and what is known about the server behind it."""
-
-    def __init__(self, endpoint: Endpoint, settings: Settings) -> None:
-        self.target = endpoint.target
-        self.credentials = load_credentials(endpoint, settings.tls)
-        self.rpcs: dict[bool, Rpcs] = {}
-        """See `Connection.stub`."""
-        self.has_answered = self.disconnected = False
-        self.fresh_until = -math.inf
-        self.current_at = -math.inf
-        """When it last served a watch's linearizable read."""
-        self.orders_progress: bool | None = None
-        """See `watch.orders_progress`."""
 
 
 class _Token:
@@ -70,63 +49,61 @@ class _Token:
         self.needs_leader = runtime.metadata(*pairs, *_NEEDS_LEADER)
 
 
-class _Retries:
-    """The time budget of one call, and the error to report if it runs out."""
+class _Route:
+    """The two ways to one endpoint.
 
-    def __init__(
-        self, started: float, timeout_s: float, settings: Settings, members: list[Member]
-    ) -> None:
-        self._timeout_s, self._dial_timeout_s = timeout_s, settings.dial_timeout_s
-        self._started, self._members = started, members
-        self._deadline = self._started + timeout_s
-        self._answer: grpc.RpcError | None = None
-        self.failures = 0
+    An exception from a signal handler, such as Ctrl-C, can leave a grpcio channel locked for good.
+    So the main thread's unary calls have a channel of their own, which is then dropped.
+    """
 
-    def time_left(self) -> float:
-        left = max(self._deadline - monotonic(), MIN_ATTEMPT_S)
-        return min(left, self._timeout_s, MAX_ATTEMPT_S)
-
-    def failed(self, error: grpc.RpcError, member: Member, refund_s: float) -> float:
-        """Return how long to pause before the next attempt, or raise Unavailable.
-
-        Args:
-            refund_s: time spent on finding that a member is silent. Each member is refunded once.
-        """
-        now = monotonic()
-        self.failures += 1
-        if self.failures < len(self._members):
-            self._deadline += refund_s
-        if not member.disconnected:
-            self._answer = error
-        tried_all = self.failures % len(self._members) == 0
-        if self._answer is None:
-            over = tried_all and now >= self._started + self._dial_timeout_s
-        else:
-            over = now >= self._deadline
-        if over:
-            kind, cause = (Unavailable, self._answer) if self._answer else (Unreachable, error)
-            targets = ", ".join(member.target for member in self._members)
-            hint = f"endpoints: {targets}{errors.tls_hint(cause, bool(member.credentials))}"
-            raise kind(str(cause.details()), cause.code(), hint) from cause
-        return min(PAUSE_S + (now - self._started) / 20, MAX_PAUSE_S) if tried_all else 0
+    def __init__(self, new_dialer: Callable[..., Dialer], *, secure: bool) -> None:
+        self.shared, self.interruptible = new_dialer(shared=True), new_dialer(shared=False)
+        self.target, self.secure, self.has_answered = self.shared.target, secure, False
 
 
 class Connection:
-    """The channels and the login of one client."""
+    """The channels and the login of one client in one process."""
 
-    def __init__(self, settings: Settings, runtime: Runtime) -> None:
-        self.settings, self.runtime = settings, runtime
-        self._members = [Member(e, settings) for e in parse_endpoints(settings.endpoints)]
-        self._current = self._members[0]
-        self._several = len(self._members) > 1
+    def __init__(self, settings: Settings, runtime: Runtime, tls: TlsFiles | None = None) -> None:
+        self.settings, self.runtime, self._tls = settings, runtime, tls
+        endpoints = parse_endpoints(settings.endpoints)
+        self._several = len(endpoints) > 1
+        self._skips = self._several or settings.dial_timeout_s > 0
+        """Whether a silent member is given up before the call's time is over."""
+        self._routes: list[_Route] = []
+        for endpoint in endpoints:
+            if secure := uses_tls(endpoint, settings.tls):
+                self._tls = self._tls or TlsFiles(settings.tls or Tls())
+            files, parallel = self._tls if secure else None, self._skips and not self._several
+            dialer = partial(Dialer, endpoint.target, files, settings, runtime, parallel=parallel)
+            self._routes.append(_Route(dialer, secure=secure))
+        self._current = self._routes[0]
         self._check_s = min(settings.dial_timeout_s or DIAL_TIMEOUT_S, MAX_ATTEMPT_S)
-        self._channels: dict[tuple[Member, bool], Any] = {}
-        self._dialing, self._logging_in = threading.RLock(), threading.Lock()
+        self._logging_in = threading.Lock()
         self._token = None if settings.user else _Token(runtime)
         """None while a login is due."""
         self._changed = runtime.condition()
         self.closed = False
         self._closers: set[Callable[[], None]] = set()
+        self._pid = os.getpid()
+        self._in_children: dict[int, Connection] = {}
+
+    @property
+    def inherited(self) -> bool:
+        """Whether this process is a forked child of the one that may use this connection."""
+        return self._pid != os.getpid()
+
+    def in_this_process(self) -> Connection:
+        """Return this connection, or in a forked child the one that takes its place."""
+        pid = os.getpid()
+        if pid == self._pid:
+            return self
+        if pid not in self._in_children:
+            new = Connection(self.settings, type(self.runtime)(), self._tls)
+            if self.closed:
+                new.closed = True
+            self._in_children.setdefault(pid, new)
+        return self._in_children[pid]
 
     async def fail_over(
         self,
@@ -134,6 +111,8 @@ class Connection:
         policy: Policy,
         timeout_s: float | None = None,
         attempt_s: float = MAX_ATTEMPT_S,
+        *,
+        stream: bool = False,
     ) -> T:
         """Try one member after the other. Raises ClientError.
 
@@ -141,52 +120,82 @@ class Connection:
             attempt: sends the request to a member, with metadata and a timeout.
             attempt_s: time allowed for each attempt. It grows with every timeout, in case the whole
                 cluster is slow.
+            stream: the attempt opens a stream.
         """
-        # Every call passes here, so `_Retries` exists only after a failure.
-        several, retries, logins = self._several, None, 0
+        # Every call passes here, so `Retries` exists only after a failure.
+        retries, logins, owed_s = None, 0, 0.0
+        interruptible = not stream and self.runtime.interruptible()
         timeout_s = timeout_s or self.settings.timeout_s
         limit_s = timeout_s if timeout_s < attempt_s else attempt_s
         # A read does not wait long for the first member while others may be well.
-        read_s = self._check_s if several and self._check_s < limit_s else limit_s
+        read_s = self._check_s if self._skips and self._check_s < limit_s else limit_s
         while True:
-            member, token, sent, began = self._current, self._token, False, monotonic()
+            route, token, sent, began = self._current, self._token, False, monotonic()
+            dialer = route.interruptible if interruptible else route.shared
+            member = dialer.take()
             try:
-                if several and began > member.fresh_until:
-                    await self.check(member, min(self._check_s, attempt_s))
+                if member is None or began > member.fresh_until:
+                    wait_s = min(self._check_s, attempt_s) if self._several else limit_s
+                    if member is None:
+                        member = await self._connect(route, dialer, wait_s)
+                    elif dialer.has_old_credentials(member):
+                        dialer.replace(member)
+                        continue
+                    elif self._skips:
+                        await self.check(member, min(self._check_s, wait_s))
                 if token is None:
-                    token = await self._log_in(member, read_s)
+                    token = await self._log_in(member, read_s + owed_s)
                 metadata, sent = token.needs_leader if policy.needs_leader else token.plain, True
-                result = await attempt(member, metadata, read_s if policy.repeatable else limit_s)
+                send_s = read_s + owed_s if policy.repeatable else limit_s
+                result = await attempt(member, metadata, send_s)
             except grpc.RpcError as error:
                 if self.needs_login(error) and (logins := logins + 1) <= MAX_LOGINS:
                     self._forget(token)
                     continue
-                retries = retries or _Retries(began, timeout_s, self.settings, self._members)
+                retries = retries or self._retries(began, timeout_s)
                 if timed_out := error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
                     attempt_s *= 1.25
                     if sent and retries.time_left() <= MIN_ATTEMPT_S:
                         self._forget(token)  # a restored cluster waits for its index (AUT-13)
-                self._raise_if_final(error, member, wrote=sent and not policy.repeatable)
-                silent = timed_out and not sent and not member.has_answered
-                member.disconnected = silent or errors.never_sent(error)
+                if errors.is_transient(error):
+                    self._leave(route, member, error)
+                self._raise_if_final(error, route, wrote=sent and not policy.repeatable)
+                silent = isinstance(error, NoAnswer) or (self._several and timed_out and not sent)
+                reached = route.has_answered if silent else not errors.never_sent(error)
                 refund_s = 0 if sent and retries.failures else monotonic() - began
-                if pause_s := retries.failed(error, member, refund_s):
-                    await self._reconnect(pause_s)
-                limit_s = read_s = min(retries.time_left(), attempt_s)
+                if timed_out and read_s < limit_s and not self._several:
+                    owed_s = read_s  # if the endpoint answers again, the read was only slow
+                elif sent:
+                    owed_s = 0
+                pause_s = retries.failed(error, refund_s, reached=reached, secure=route.secure)
             except BaseException:
-                if self.runtime.interruptible():
-                    self._drop_interrupted_channels()
+                if interruptible and member is not None:
+                    dialer.forget(member)  # closing it could hang
                 raise
             else:
-                member.has_answered, member.fresh_until = True, monotonic() + FRESH_S
+                member.fresh_until = monotonic() + FRESH_S
                 return result
+            finally:
+                if member is not None:
+                    member.release()
+            await self.sleep(pause_s)
+            limit_s = read_s = min(retries.time_left(), attempt_s)
 
-    def _raise_if_final(self, error: grpc.RpcError, member: Member, *, wrote: bool) -> None:
+    def _retries(self, began: float, timeout_s: float) -> Retries:
+        targets = [route.target for route in self._routes]
+        return Retries(began, timeout_s, self.settings.dial_timeout_s, targets)
+
+    async def _connect(self, route: _Route, dialer: Dialer, timeout_s: float) -> Member:
+        self.require_open()
+        check = partial(self.check, timeout_s=max(timeout_s, self._check_s))
+        member = await dialer.connect(check, timeout_s)
+        route.has_answered = True
+        return member
+
+    def _raise_if_final(self, error: grpc.RpcError, route: _Route, *, wrote: bool) -> None:
         details, transient = str(error.details()), errors.is_transient(error)
-        if transient:
-            self.leave(member, error)
         if wrote and errors.may_have_applied(error):
-            hint = f"the write was sent to {member.target} and may have been applied"
+            hint = f"the write was sent to {route.target} and may have been applied"
             raise OutcomeUnknown(details, error.code(), hint) from error
         self.require_open()
         if isinstance(error, ClientError) and not transient:
@@ -196,66 +205,41 @@ class Connection:
             raise errors.refusal(error) from error
 
     def leave(self, member: Member, error: grpc.RpcError) -> None:
-        """Use the next member from now on, unless another call has moved on already."""
-        member.fresh_until = member.current_at = -math.inf
-        member.orders_progress = None
-        if self._current is member:
-            log.debug("%s failed: %s", member.target, error.details())
-            self._current = self._members[(self._members.index(member) + 1) % len(self._members)]
+        """Use another member from now on, after a stream to this one has failed."""
+        self._leave(next(r for r in self._routes if r.shared is member.dialer), member, error)
 
-    def stub(self, member: Member, name: str, interruptible: bool = False) -> Any:
-        """Return grpcio's callable for an RPC. Channels open late, as asyncio's need a loop.
-
-        An exception from a signal handler, such as Ctrl-C, can leave a grpcio channel locked for
-        good. So the main thread's unary calls have a channel of their own, which is then dropped.
-        """
-        rpcs = member.rpcs.get(interruptible)
-        if rpcs is not None and name in rpcs:
-            return rpcs[name]
-        with self._dialing:
-            self.require_open()
-            if interruptible not in member.rpcs:
-                options = self.settings.channel_options()
-                channel = dial(self.runtime.api, member.target, member.credentials, options)
-                self._channels[member, interruptible] = channel
-                member.rpcs[interruptible] = Rpcs(channel)
-            return member.rpcs[interruptible][name]
-
-    def _drop_interrupted_channels(self) -> None:
-        with self._dialing:
-            for member in self._members:
-                member.rpcs.pop(True, None)
-                self._channels.pop((member, True), None)  # closing it could hang
+    def _leave(self, route: _Route, member: Member | None, error: grpc.RpcError) -> None:
+        if self.inherited:
+            return
+        if member is not None:
+            member.fresh_until = member.current_at = -math.inf
+            member.orders_progress = None
+            if monotonic() >= member.opened_at + MIN_AGE_S:
+                member.dialer.replace(member)
+        if self._current is route:  # or another call has moved on already
+            log.debug("%s failed: %s", route.target, error.details())
+            self._current = self._routes[(self._routes.index(route) + 1) % len(self._routes)]
 
     def unary(
         self, name: str, request: Any, member: Member, metadata: Metadata, timeout_s: float
     ) -> Awaitable[Any]:
         """Call one member once. Raises grpc.RpcError."""
-        stub = self.stub(member, name, self.runtime.interruptible())
-        return self.runtime.unary(stub, request, metadata, timeout_s)
+        call = self.runtime.unary(member.stub(name), request, metadata, timeout_s)
+        return self.runtime.shield(call) if member.dialer.shared else call
 
     async def check(self, member: Member, timeout_s: float) -> None:
         """Raise grpc.RpcError unless the member answers. A frozen one keeps its connections."""
         try:
             await self.unary(_CHECK, _CHECK_REQUEST, member, (), timeout_s)
         except grpc.RpcError as error:
-            learner = error.details() == NOT_SUPPORTED_FOR_LEARNER.message
-            if errors.is_transient(error) and not learner:
+            if self._several:
+                learner = error.details() == NOT_SUPPORTED_FOR_LEARNER.message
+                failed = errors.is_transient(error) and not learner
+            else:  # the request itself gets the more telling error
+                timed_out = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+                failed = timed_out or errors.never_sent(error)
+            if failed:
                 raise
-        member.has_answered = True
-
-    async def _reconnect(self, pause_s: float) -> None:
-        """Pause. Before grpcio 1.80, a channel reconnects promptly only if a call waits on it."""
-        end = monotonic() + pause_s
-        kinds = {False, self.runtime.interruptible()}
-        down = [
-            (m, kind) for m in self._members for kind in kinds if m.disconnected and kind in m.rpcs
-        ]
-        for member, kind in down:
-            stub = partial(self.stub(member, _CHECK, kind), wait_for_ready=True)
-            with contextlib.suppress(grpc.RpcError):
-                await self.runtime.unary(stub, _CHECK_REQUEST, (), pause_s / len(down))
-        await self.sleep(end - monotonic())
 
     def needs_login(self, error: grpc.RpcError) -> bool:
         """Return whether a new token may cure the error."""
@@ -296,7 +280,9 @@ class Connection:
         self.require_open()
 
     def require_open(self) -> None:
-        """Raise Closed if the client is closed."""
+        """Raise Closed if the client is closed, or if this is a forked child's copy."""
+        if self.inherited:
+            raise Closed(f"this object cannot be used: {INHERITED}") from None
         if self.closed:
             raise Closed("the client is closed") from None
 
@@ -311,11 +297,9 @@ class Connection:
 
     async def close(self) -> None:
         """End all calls, streams and background tasks."""
-        with self._dialing:
-            self.closed = True
-            channels, self._channels = list(self._channels.values()), {}
-            for member in self._members:
-                member.rpcs.clear()
+        self.closed = True
+        dialers = [dialer for r in self._routes for dialer in (r.shared, r.interruptible)]
+        channels = [channel for dialer in dialers for channel in dialer.close()]
         self._changed.notify()
         for close in self._closers.copy():
             close()

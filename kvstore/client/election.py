@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from typing import AnyStr, Generic
 
-from kvstore.client.connection import MAX_PAUSE_S
 from kvstore.client.errors import Unavailable
 from kvstore.client.lease import Leases
 from kvstore.client.lock import AsyncLock, find_contender
 from kvstore.client.resource import opening
+from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.values import Data, decode, encode, with_range
 from kvstore.client.watch import Watch
 from kvstore.client.watcher import wait_for_event
@@ -37,7 +37,8 @@ class AsyncElection(Generic[AnyStr]):
     @opening
     async def campaign(self, value: Data, *, timeout_s: float | None = None) -> AsyncLeadership:
         """Wait until elected. Raises LockTimeout."""
-        return await AsyncLeadership._acquire(self._leases, self._name, value, self._ttl, timeout_s)
+        leases = self._leases.in_this_process()
+        return await AsyncLeadership._acquire(leases, self._name, value, self._ttl, timeout_s)
 
     async def leader(self) -> AnyStr | None:
         """Return the leader's value, or None if there is no leader."""
@@ -46,7 +47,7 @@ class AsyncElection(Generic[AnyStr]):
 
     async def observe(self) -> AsyncGenerator[AnyStr | None, None]:
         """Yield what `leader` returns, now and after each change. Outdated values are skipped."""
-        connection, shown = self._connection, None
+        connection, shown = self._connection.in_this_process(), None
         while True:
             try:
                 leader, revision = await find_contender(connection, self._name, "ASCEND")

@@ -200,6 +200,11 @@ _CLASSES: Final[dict[str, type[ClientError]]] = {
 }
 
 
+def deadline_exceeded() -> Unavailable:
+    """Return the error of a call that has reached its deadline."""
+    return Unavailable("Deadline Exceeded", StatusCode.DEADLINE_EXCEEDED)
+
+
 def never_sent(error: grpc.RpcError) -> bool:
     """Return whether a request failed before it had a connection, so that no server has seen it."""
     return isinstance(error, Unreachable) or str(error.details()).startswith(_NEVER_SENT)
@@ -219,7 +224,7 @@ def may_have_applied(error: grpc.RpcError) -> bool:
     """Return whether a write that failed in this way can have taken effect."""
     details = str(error.details())
     if error.code() in _SHARED_CODES:
-        return not details.startswith(_REFUSALS)
+        return details == etcd.ANSWER_TOO_LARGE.message or not details.startswith(_REFUSALS)
     return is_transient(error) and details not in NOT_PROPOSED and not never_sent(error)
 
 

@@ -41,11 +41,16 @@ class AsyncKV:
     """The methods for keys. `fields` are further fields of the request, by their protobuf names."""
 
     def __init__(self, connection: Connection) -> None:
-        self._connection = connection
+        self._origin = connection
+
+    @property
+    def _connection(self) -> Connection:
+        return self._origin.in_this_process()
 
     def _send(self, name: str, request: Any) -> Awaitable[Any]:
-        attempt = partial(self._connection.unary, name, request)
-        return self._connection.fail_over(attempt, policy_of(name, request))
+        connection = self._origin.in_this_process()
+        attempt = partial(connection.unary, name, request)
+        return connection.fail_over(attempt, policy_of(name, request))
 
     async def put(
         self, /, key: Data, value: Data = b"", *, lease: SupportsIndex | None = None, **fields: Any

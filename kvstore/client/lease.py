@@ -14,10 +14,14 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
-from kvstore.client.connection import MAX_PAUSE_S, PAUSE_S, Connection, Member, log
+from kvstore.client.connection import Connection, log
+from kvstore.client.dialer import PAUSE_S, Member
 from kvstore.client.errors import ClientError, Closed, LeaseLost, PermissionDenied, Unavailable
+from kvstore.client.forks import INHERITED
+from kvstore.client.green import require_streams
 from kvstore.client.policy import READ
 from kvstore.client.resource import Resource
+from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.runtime import Metadata
 from kvstore.client.settings import DIAL_TIMEOUT_S
 from kvstore.client.stream import Stream, first_response, time_out
@@ -45,10 +49,14 @@ class AsyncLoss:
         self._deadline = deadline
         self._lock, self._changed = threading.RLock(), connection.runtime.condition()
         self._reason = ""
+        self._renewer: Connection | None = None
+        """Renews the lease in the background, but not in a forked child."""
 
     @property
     def reason(self) -> str:
         """Why it is set, or an empty string."""
+        if self._renewer is not None and self._renewer.inherited:
+            return self._reason or INHERITED
         with self._lock:
             if not self._reason and uptime() >= self._deadline:
                 self._reason = "the lease was not renewed in time"
@@ -96,18 +104,20 @@ class AsyncLease(Resource):
     async def renew(self) -> None:
         """Renew the lease once. Raises LeaseLost."""
         if not self.lost:
-            await self._leases.renew(deque([self]))
+            await self._leases.in_this_process().renew(deque([self]))
         if self.lost:
             raise LeaseLost(self.lost.reason)
 
     async def revoke(self) -> None:
         """End the lease and delete its keys. After Unavailable, the client keeps trying."""
         if not self._revoked:
-            await self._leases.revoke(self)
+            await self._leases.in_this_process().revoke(self)
             self._revoked = True
 
     async def close(self) -> None:
         """Like `revoke`, but a failure is only logged: at worst, the lease expires."""
+        if self._leases.connection.inherited:  # a forked child must not release its parent's locks
+            return
         try:
             await self.revoke()
         except ClientError as error:
@@ -126,19 +136,31 @@ class Leases:
         self._renewing: dict[int, list[AsyncLease]] = {}
         self._revoking: set[AsyncLease] = set()
         self._closed = False
+        self._in_children: dict[Connection, Leases] = {}
+
+    def in_this_process(self) -> Leases:
+        """Return this object, or in a forked child the one that takes its place."""
+        connection = self.connection.in_this_process()
+        if connection is self.connection:
+            return self
+        return self._in_children.setdefault(connection, Leases(connection))
 
     async def grant(self, ttl: float, *, renew: bool = True) -> AsyncLease:
         """Return a new lease. If an answer is lost, it asks for another: the first has no keys."""
         if not 0 < ttl < math.inf:
             raise ValueError(f"ttl must be a positive number of seconds, not {ttl!r}")
+        if renew:
+            require_streams()
         connection, request = self.connection, rpc_pb2.LeaseGrantRequest(TTL=math.ceil(ttl))
         sent_at, granted = await self._timed(partial(connection.unary, "Lease/LeaseGrant", request))
         if uptime() > sent_at + RENEW_AFTER * granted.TTL:  # it waited, perhaps for an election
             again = rpc_pb2.LeaseKeepAliveRequest(ID=granted.ID)
-            sent_at, renewal = await self._timed(partial(first_response, connection, _RENEW, again))
+            attempt = partial(first_response, connection, _RENEW, again)
+            sent_at, renewal = await self._timed(attempt, stream=True)
             sent_at = sent_at if renewal.TTL > 0 else -math.inf
         lease = AsyncLease(self, granted.ID, granted.TTL, sent_at)
         if renew:
+            lease.lost._renewer = connection
             with self._lock:
                 if self._closed:
                     raise Closed("the client is closed")
@@ -149,14 +171,14 @@ class Leases:
         return lease
 
     async def _timed(
-        self, attempt: Callable[[Member, Metadata, float], Awaitable[Any]]
+        self, attempt: Callable[[Member, Metadata, float], Awaitable[Any]], *, stream: bool = False
     ) -> tuple[float, Any]:
         """Return when the successful attempt was sent, and its response."""
 
         async def timed(member: Member, metadata: Metadata, timeout_s: float) -> tuple[float, Any]:
             return uptime(), await attempt(member, metadata, timeout_s)
 
-        return await self.connection.fail_over(timed, READ)
+        return await self.connection.fail_over(timed, READ, stream=stream)
 
     async def renew(self, pending: deque[AsyncLease]) -> None:
         """Renew leases of one TTL. Each leaves `pending` when it is answered (LSE-05)."""
@@ -179,7 +201,7 @@ class Leases:
             raise Unavailable("the server ended the stream")
 
         await self.connection.fail_over(
-            attempt, READ, attempt_s=min(ATTEMPT * pending[0].ttl, DIAL_TIMEOUT_S)
+            attempt, READ, attempt_s=min(ATTEMPT * pending[0].ttl, DIAL_TIMEOUT_S), stream=True
         )
 
     async def _keep_alive(self, ttl: int, renewed_at: float) -> None:

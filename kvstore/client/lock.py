@@ -12,7 +12,7 @@ import threading
 from time import monotonic
 from typing import Any, Final, Self
 
-from kvstore.client.connection import MAX_PAUSE_S, Connection, log
+from kvstore.client.connection import Connection, log
 from kvstore.client.errors import (
     ClientError,
     Closed,
@@ -26,6 +26,7 @@ from kvstore.client.kv import AsyncKV
 from kvstore.client.lease import AsyncLease, Leases
 from kvstore.client.policy import policy_of
 from kvstore.client.resource import Resource
+from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.txn import Delete, Key
 from kvstore.client.values import Data, encode
 from kvstore.client.watch import Watch

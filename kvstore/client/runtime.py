@@ -11,12 +11,15 @@ import contextlib
 import math
 import queue
 import threading
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from concurrent.futures import Future
 from typing import Any, Final, Protocol, TypeVar
 
 import grpc
 
+from kvstore.client import green
 from kvstore.client.errors import Closed, Unavailable
+from kvstore.client.forks import FORKS
 
 T = TypeVar("T")
 Metadata = Iterable[tuple[str, str]]
@@ -48,10 +51,22 @@ class Runtime(Protocol):
     def interruptible(self) -> bool:
         """Return whether a signal handler can raise an exception in the middle of a call."""
 
+    def prepare(self) -> None:
+        """Get ready to open a channel. Raises RuntimeError where grpcio cannot work."""
+
+    def shield(self, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
+        """Run a call where no signal handler can interrupt it."""
+
+    def call(self, function: Callable[[], None]) -> None:
+        """Call a function from any thread: at once, or else soon in the thread that may."""
+
     def condition(self) -> Condition: ...
 
     def spawn(self, task: Coroutine[Any, Any, None]) -> None:
         """Run a task in the background. It must end once the client is closed."""
+
+    def start(self, task: Coroutine[Any, Any, None]) -> None:
+        """Like `spawn`, for a short task. If no thread can be started, it is run at once."""
 
     def requests(self) -> tuple[Callable[[Any], None], Any]:
         """Return a function that sends a request (None ends), and the iterator for grpcio."""
@@ -60,6 +75,9 @@ class Runtime(Protocol):
 
     async def read(self, call: Any) -> Any:
         """Return a stream's next response, or None at its end."""
+
+    def discard(self, channel: Any, then: Callable[[], None]) -> None:
+        """Close a channel without waiting, and call `then` once it is closed."""
 
     async def close(self, channels: list[Any]) -> None:
         """Close the channels and wait for the background tasks."""
@@ -77,16 +95,17 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
 
 class _ThreadCondition:
     def __init__(self) -> None:
-        self._condition = threading.Condition()
+        self._lock = threading.RLock()  # entered directly, it is safe from Ctrl-C
+        self._condition = threading.Condition(self._lock)
 
     def notify(self) -> None:
-        with self._condition:
+        with self._lock:
             self._condition.notify_all()
 
     async def wait_for(self, predicate: Callable[[], object], timeout_s: float | None) -> bool:
         if timeout_s is not None and timeout_s > threading.TIMEOUT_MAX:
             timeout_s = None
-        with self._condition:
+        with self._lock:
             return bool(self._condition.wait_for(predicate, timeout_s))
 
 
@@ -96,7 +115,7 @@ class Threads:
     api: Any = grpc
 
     def __init__(self) -> None:
-        self._threads: set[threading.Thread] = set()
+        self._threads: set[green.Joinable] = set()
         self._main = threading.main_thread().ident
 
     def condition(self) -> Condition:
@@ -108,16 +127,50 @@ class Threads:
     def interruptible(self) -> bool:
         return threading.get_ident() == self._main
 
+    def prepare(self) -> None:
+        green.cooperate()
+        FORKS.require_usable()
+
+    def shield(self, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
+        return self._in_thread(call) if self.interruptible() else call
+
+    def call(self, function: Callable[[], None]) -> None:
+        function()
+
+    async def _in_thread(self, call: Coroutine[Any, Any, T]) -> T:
+        future: Future[T] = Future()
+
+        async def finish() -> None:
+            try:
+                future.set_result(await call)
+            except Exception as error:
+                future.set_exception(error)
+
+        self.start(finish())
+        return future.result()
+
+    def start(self, task: Coroutine[Any, Any, None]) -> None:
+        try:
+            self.spawn(task)
+        except RuntimeError:  # as in an atexit handler of Python 3.12
+            run(task)
+
+    def discard(self, channel: Any, then: Callable[[], None]) -> None:
+        async def close() -> None:
+            channel.close()
+            then()
+
+        self.start(close())  # it waits for grpcio's thread, which may be the caller
+
     def spawn(self, task: Coroutine[Any, Any, None]) -> None:
         def main() -> None:
-            self._threads.add(thread)
+            self._threads.add(thread := green.current())
             try:
                 run(task)
             finally:
                 self._threads.discard(thread)
 
-        thread = threading.Thread(target=main, name="kvstore.client", daemon=True)
-        thread.start()
+        green.spawn(main)
 
     def requests(self) -> tuple[Callable[[Any], None], Any]:
         pending: queue.SimpleQueue[Any] = queue.SimpleQueue()
@@ -125,6 +178,8 @@ class Threads:
 
     async def unary(self, stub: Any, request: Any, metadata: Metadata, timeout_s: float) -> Any:
         try:
+            if green.under_gevent():  # futures share one thread of its pool, and may be abandoned
+                return _usable(stub.future(request, timeout=timeout_s, metadata=metadata).result())
             return _usable(stub(request, timeout=timeout_s, metadata=metadata))
         except ValueError as error:
             if "closed" not in str(error):
@@ -137,7 +192,7 @@ class Threads:
     async def close(self, channels: list[Any]) -> None:
         for channel in channels:
             channel.close()
-        for thread in self._threads.copy() - {threading.current_thread()}:
+        for thread in self._threads.copy() - {green.current()}:
             thread.join(1)  # in a signal handler, this thread may hold a lock that the other needs
 
 
@@ -177,10 +232,40 @@ class Tasks:
     def interruptible(self) -> bool:
         return False
 
+    def prepare(self) -> None:
+        green.require_real_threads()
+        FORKS.require_usable()
+        self._require_own_loop()
+
+    def _require_own_loop(self) -> None:
+        loop = asyncio.get_running_loop()
+        if loop is not self._loop:
+            if self._loop is not None:
+                raise RuntimeError("an AsyncClient belongs to the event loop of its first call")
+            self._loop = loop
+
+    def shield(self, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
+        return call
+
+    def call(self, function: Callable[[], None]) -> None:
+        loop = self._loop
+        if loop is not None and loop.is_running() and loop is not asyncio._get_running_loop():
+            loop.call_soon_threadsafe(function)
+        else:
+            with contextlib.suppress(RuntimeError):  # the loop has ended
+                function()
+
+    def discard(self, channel: Any, then: Callable[[], None]) -> None:
+        with contextlib.suppress(RuntimeError):  # the loop has ended
+            run(channel.close())  # without a grace period, it never suspends
+        then()
+
     def spawn(self, task: Coroutine[Any, Any, None]) -> None:
         started = asyncio.create_task(task, name="kvstore.client")
         self._tasks.add(started)
         started.add_done_callback(self._tasks.discard)
+
+    start = spawn
 
     def requests(self) -> tuple[Callable[[Any], None], Any]:
         pending: asyncio.Queue[Any] = asyncio.Queue()
@@ -192,28 +277,21 @@ class Tasks:
         return pending.put_nowait, drain()
 
     async def unary(self, stub: Any, request: Any, metadata: Metadata, timeout_s: float) -> Any:
-        loop = asyncio.get_running_loop()
-        if loop is not self._loop:
-            if self._loop is not None:
-                raise RuntimeError("an AsyncClient belongs to the event loop of its first call")
-            self._loop = loop
+        self._require_own_loop()
         try:
             return _usable(await stub(request, timeout=timeout_s, metadata=metadata))
-        except asyncio.CancelledError:
-            task = asyncio.current_task()
-            if task is None or task.cancelling():
-                raise
-            raise _call_cancelled() from None
+        except (asyncio.CancelledError, grpc.RpcError) as error:
+            failure = _detached(error)
+        raise failure
 
     async def read(self, call: Any) -> Any:
         try:
             response = await call.read()
-        except asyncio.CancelledError:
-            task = asyncio.current_task()
-            if task is None or task.cancelling():
-                raise
-            raise _call_cancelled() from None
-        return None if response is grpc.aio.EOF else response
+            return None if response is grpc.aio.EOF else response
+        except (asyncio.CancelledError, grpc.RpcError) as error:
+            failure = _detached(error)
+        del call
+        raise failure
 
     async def close(self, channels: list[Any]) -> None:
         for channel in channels:
@@ -231,6 +309,13 @@ def _usable(response: T | None) -> T:
     return response
 
 
-def _call_cancelled() -> Unavailable:
-    """Replace the CancelledError that grpc.aio raises when only the call was cancelled."""
-    return Unavailable("the call was cancelled", grpc.StatusCode.CANCELLED)
+def _detached(error: BaseException) -> BaseException:
+    """Return the error of a grpc.aio call without its traceback.
+
+    That refers to the call, which would keep the connection open after its channel is closed.
+    """
+    task = asyncio.current_task()
+    if isinstance(error, asyncio.CancelledError) and task is not None and not task.cancelling():
+        return Unavailable("the call was cancelled", grpc.StatusCode.CANCELLED)  # not the task
+    error.__context__ = None
+    return error.with_traceback(None)

@@ -20,6 +20,8 @@ UNSET: Final[Any] = ...
 
 _KEEPALIVE: Final = (("grpc.keepalive_time_ms", 30_000), ("grpc.http2.max_pings_without_data", 0))
 """Replaces a connection that the network has dropped without a reset."""
+_SHUFFLE: Final = '{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}'
+"""Otherwise each new channel to a name returns to its first address, even if that is cut off."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +40,7 @@ class Settings:
         """Return each option once, because grpcio ignores all but the first of equal names."""
         merged: dict[str, int | str] = dict((*OPTIONS, *_KEEPALIVE))
         merged["grpc.enable_channelz"] = 0  # statistics that slow every call
+        merged["grpc.service_config"] = _SHUFFLE
         if self.dial_timeout_s:  # despite its name, this limits one connection attempt
             merged["grpc.min_reconnect_backoff_ms"] = round(min(self.dial_timeout_s, 1e6) * 1000)
         return tuple((merged | dict(self.options)).items())

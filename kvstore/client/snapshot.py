@@ -7,9 +7,11 @@ from typing import Any, Final
 
 import grpc
 
-from kvstore.client.connection import MAX_ATTEMPT_S, Connection, Member
+from kvstore.client.connection import Connection
+from kvstore.client.dialer import Member
 from kvstore.client.errors import Unavailable, is_transient, refusal
 from kvstore.client.policy import LOCAL_READ
+from kvstore.client.retries import MAX_ATTEMPT_S
 from kvstore.client.runtime import Metadata
 from kvstore.client.stream import Stream
 from kvstore.pb import rpc_pb2
@@ -28,7 +30,7 @@ async def read_snapshot(connection: Connection) -> AsyncGenerator[rpc_pb2.Snapsh
         stream = Stream(connection, "Maintenance/Snapshot", request, member, metadata)
         return stream, await stream.start(None, check, IDLE_S)
 
-    stream, part = await connection.fail_over(begin, LOCAL_READ)
+    stream, part = await connection.fail_over(begin, LOCAL_READ, stream=True)
     try:
         while part is not None:
             yield part

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 import grpc
 
-from kvstore.client.connection import Connection, Member
-from kvstore.client.errors import Unavailable
+from kvstore.client.connection import Connection
+from kvstore.client.dialer import Member
+from kvstore.client.errors import Unavailable, deadline_exceeded
+from kvstore.client.green import require_streams
 from kvstore.client.runtime import Metadata
 from kvstore.rpcs import find_rpc
 
@@ -22,19 +25,22 @@ class Stream:
         self._connection, self.member, self.metadata = connection, member, metadata
         self._changed = connection.runtime.condition()
         self._received = 0
-        self._closed = False
+        self._closed = self.interrupted = self.reading = False
         self._error: grpc.RpcError | None = None
         self.send: Callable[[Any], None] = lambda _: None
-        stub = connection.stub(member, name)
+        require_streams()
+        stub = member.stub(name)
         if find_rpc(name).client_streaming:
             self.send, requests = connection.runtime.requests()
             self.send(request)
             request = requests
         try:
-            self._call = stub(request, metadata=metadata)
+            self._call: Any = stub(request, metadata=metadata)
         except ValueError:
             connection.require_open()
             raise
+        member.hold()
+        self._holding = [member]
         connection.add_closer(self.close)
 
     async def start(
@@ -59,23 +65,44 @@ class Stream:
     async def read(self) -> Any:
         """Return the next response, or None at the end. The end or an error closes the stream."""
         response = None
+        if self._connection.inherited:
+            self._connection.require_open()
         try:
-            response = await self._connection.runtime.read(self._call)
+            self.reading = True
+            response = await self._connection.runtime.read(self._open_call())
         except grpc.RpcError as error:
             raise self._error or error from None
         finally:
+            self.reading = False
             if response is None:
                 self.close()
         self._received += 1
         return response
 
+    def _open_call(self) -> Any:
+        if (call := self._call) is None:
+            raise Unavailable("the call was cancelled", grpc.StatusCode.CANCELLED)
+        return call
+
+    def interrupt(self) -> None:
+        """End the call so that its channel can close. The member is not to blame."""
+        self.interrupted = True
+        self.close()
+
     def close(self) -> None:
         """Cancel the call."""
+        if self._connection.inherited:  # the parent is still using it
+            return
         self._closed = True
         self._connection.remove_closer(self.close)
-        self._call.cancel()
+        self.member.watches.pop(self, None)
+        call, self._call = self._call, None  # or it would keep its connection open
+        if call is not None:
+            call.cancel()
         self.send(None)
         self._changed.notify()
+        with contextlib.suppress(IndexError):  # closed before, perhaps by another thread
+            self._holding.pop().release()
 
     async def _supervise(
         self,
@@ -93,7 +120,13 @@ class Stream:
                 periods = periods + 1 if seen == self._received else 0
                 seen = self._received
                 if periods:
-                    await on_idle(self, periods)
+                    self._connection.require_open()
+                    self.member.hold()
+                    try:
+                        if not self._closed:
+                            await on_idle(self, periods)
+                    finally:
+                        self.member.release()
         except grpc.RpcError as error:
             self._error = error
             self.close()
@@ -101,7 +134,7 @@ class Stream:
 
 async def time_out(*_: object) -> None:
     """Fail as a call does at its deadline."""
-    raise Unavailable("Deadline Exceeded", grpc.StatusCode.DEADLINE_EXCEEDED)
+    raise deadline_exceeded()
 
 
 async def first_response(

@@ -15,7 +15,8 @@ from typing import Any, Final
 
 import grpc
 
-from kvstore.client.connection import MAX_PAUSE_S, PAUSE_S, Connection, Member, log
+from kvstore.client.connection import Connection, log
+from kvstore.client.dialer import PAUSE_S, Member
 from kvstore.client.errors import (
     Closed,
     RolledBack,
@@ -25,16 +26,19 @@ from kvstore.client.errors import (
     refusal,
 )
 from kvstore.client.policy import READ
+from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.runtime import Metadata
 from kvstore.client.stream import Stream
 from kvstore.pb import rpc_pb2
 
-IDLE_S: Final = 2.0
+IDLE_S: Final = 1.0
 """A member is checked after one or two such periods of silence."""
-CHECK_S: Final = 3.0
+CHECK_S: Final = 2.0
 """Time allowed for the check."""
 RESUME_S: Final = 60.0
 """Time after which the search for a member starts over with short attempts."""
+CATCH_UP_S: Final = 0.3
+"""Time for missed events to arrive: etcd looks for them every 0.1 s."""
 ORDERED_PROGRESS_SINCE: Final = (3, 5, 13)
 _PROGRESS: Final = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())
 
@@ -66,6 +70,7 @@ class Watch:
         self._stream: Stream | None = None
         self._fragments: deque[rpc_pb2.WatchResponse] = deque()
         self._cluster_id = self._newest_revision = 0
+        self._caught_up_at = monotonic()
         self.closed = False
 
     @property
@@ -75,11 +80,13 @@ class Watch:
 
     @property
     def connected(self) -> bool:
-        return self._stream is not None and not self.closed
+        return self._stream is not None and not self.closed and not self._connection.inherited
 
     async def open(self, timeout_s: float | None = None) -> rpc_pb2.WatchResponse:
         """Register at a member, and return its ``created`` response. Raises ClientError."""
-        return await self._connection.fail_over(self._register, READ, timeout_s, CHECK_S)
+        return await self._connection.fail_over(
+            self._register, READ, timeout_s, CHECK_S, stream=True
+        )
 
     async def read(self) -> rpc_pb2.WatchResponse:
         """Return the next response, however long the cluster is away. Raises ClientError."""
@@ -115,6 +122,8 @@ class Watch:
         except grpc.RpcError as error:
             self._stream = None
             self._require_open()
+            if stream.interrupted:
+                return
             if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED and "larger" in error.details():
                 raise refusal(error) from error
             # For any other cause, registering again shows whether it is final.
@@ -144,8 +153,17 @@ class Watch:
             return created
         self._create.start_revision = self._create.start_revision or created.header.revision + 1
         self._stream = stream
+        member.watches[stream] = partial(self._yield_to_fork, stream, monotonic())
         self._require_open()
         return created
+
+    def _yield_to_fork(self, stream: Stream, since: float) -> None:
+        """End the stream, unless a series of forks has left this watch no time to catch up."""
+        now = monotonic()
+        if now >= since + CATCH_UP_S:
+            self._caught_up_at = now
+        if now < self._caught_up_at + IDLE_S or stream.member.asynchronous:
+            stream.interrupt()
 
     async def _verify(self, member: Member, metadata: Metadata, timeout_s: float) -> None:
         """Raise unless the member is current, accepts the token, and continues the same history."""
@@ -175,6 +193,9 @@ class Watch:
 
     async def _check(self, stream: Stream, periods: int) -> None:
         member = stream.member
+        if member is not member.dialer.member and stream.reading:
+            stream.interrupt()  # its channel was replaced, and can close once the watch has moved
+            return
         if monotonic() > member.current_at + IDLE_S:
             try:
                 await self._read_header(member, stream.metadata, CHECK_S)

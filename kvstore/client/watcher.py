@@ -44,6 +44,8 @@ class _Buffer:
         return not self.events or self.watch.closed or self._connection.closed
 
     def close(self) -> None:
+        if self._connection.inherited:
+            return
         self.watch.close()
         self.filled.notify()
         self.drained.notify()
@@ -53,6 +55,7 @@ class AsyncWatcher(Resource, Generic[AnyStr]):
     """An iterator of events. It ends only after `close`; anything else raises a ClientError."""
 
     def __init__(self, connection: Connection, watch: Watch, like: AnyStr) -> None:
+        self._connection = connection
         self._like: AnyStr = like
         self._buffer = _Buffer(connection, watch)
         self._close: Any = weakref.finalize(self, self._buffer.close)
@@ -68,6 +71,8 @@ class AsyncWatcher(Resource, Generic[AnyStr]):
     async def poll(self, timeout_s: float | None = None) -> Event[AnyStr] | None:
         """Return the next event, or None if there is none in time."""
         buffer = self._buffer
+        if self._connection.inherited and not self._closed:
+            self._connection.require_open()
         while not self._closed:
             ended = buffer.watch.closed
             try:

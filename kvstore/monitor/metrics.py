@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import re
 import ssl
 from collections import defaultdict
+from dataclasses import astuple
 from typing import Final
 
 import aiohttp
@@ -52,6 +55,7 @@ class Scraper:
         else:
             connector = aiohttp.TCPConnector()
         self._url = f"{'https' if secure else 'http'}://{address}/metrics"
+        self._tls = tls if secure else None
         self._context = _context(tls or Tls()) if secure else True
         self._session = aiohttp.ClientSession(
             connector=connector,
@@ -67,7 +71,14 @@ class Scraper:
             ) as response:
                 return Metrics((await response.read()).decode(errors="replace"))
         except (aiohttp.ClientError, OSError, ValueError):
+            self._reload()
             return Metrics()
+
+    def _reload(self) -> None:
+        """Read the TLS files again, which may have been renewed. A pipe can be read only once."""
+        if self._tls and all(os.path.isfile(path) for path in astuple(self._tls) if path):
+            with contextlib.suppress(OSError):
+                self._context = _context(self._tls)
 
     async def close(self) -> None:
         await self._session.close()

@@ -1,0 +1,105 @@
+"""The state behind a mirror: it lists a prefix, and then follows its changes."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import AnyStr, Generic
+
+from kvstore.client.connection import Connection, log
+from kvstore.client.errors import Closed, Compacted, RolledBack, Unavailable
+from kvstore.client.kv import MAX_PAGE_KEYS, AsyncKV, Pages
+from kvstore.client.retries import MAX_PAUSE_S
+from kvstore.client.values import decode, event_of, with_range
+from kvstore.client.watch import Watch, checked
+
+
+class Replica(Generic[AnyStr]):
+    """The keys under a prefix, in one process. Readers of `values` hold `lock`."""
+
+    def __init__(self, connection: Connection, prefix: AnyStr) -> None:
+        self.connection = connection
+        self._prefix: AnyStr = prefix
+        self._range = with_range(prefix, True, {})
+        self.values: dict[AnyStr, AnyStr] = {}
+        self.lock, self._changed = threading.RLock(), connection.runtime.condition()
+        self.watch = Watch(connection)
+        self.error: Exception | None = None
+        self._started = self.closed = False
+        self.revision = 0
+        self._in_children: dict[Connection, Replica[AnyStr]] = {}
+
+    async def in_this_process(self) -> Replica[AnyStr]:
+        """Return the replica that takes this one's place in a forked child. Raises ClientError."""
+        connection = self.connection.in_this_process()
+        own = self._in_children.setdefault(connection, Replica(connection, self._prefix))
+        with own.lock:
+            if not own._started:
+                await own.start()
+        return own
+
+    async def start(self) -> None:
+        await self._list()
+        checked(await self.watch.open())
+        self.connection.runtime.spawn(self._run())
+        self._started = True
+
+    async def _list(self) -> None:
+        like, page_size = self._prefix, 0
+        while True:
+            pages, values = Pages(AsyncKV(self.connection), page_size, **self._range), {}
+            try:
+                while pages.more:
+                    for kv in (await pages.read()).kvs:
+                        values[decode(kv.key, like)] = decode(kv.value, like)
+                break
+            except Compacted:  # fewer pages are harder to overtake
+                page_size = 4 * page_size or MAX_PAGE_KEYS
+        with self.lock:
+            self.values, self.revision = values, pages.revision
+        self.watch = Watch(
+            self.connection, start_revision=pages.revision + 1, progress_notify=True, **self._range
+        )
+        self._changed.notify()
+
+    async def _run(self) -> None:
+        try:
+            while not self.closed:
+                try:
+                    await (self._list() if self.watch.closed else self._apply_next())
+                except (Compacted, RolledBack) as error:
+                    log.info("the mirror of %r lists its keys again: %s", self._prefix, error)
+                    self.watch.close()
+                except Unavailable:
+                    await self.connection.sleep(MAX_PAUSE_S)
+        except Exception as error:
+            self.error = None if self.closed or self.connection.inherited else error
+        finally:
+            self.stop()
+
+    async def _apply_next(self) -> None:
+        events = [event_of(e, self._prefix) for e in checked(await self.watch.read()).events]
+        with self.lock:
+            for event in events:
+                if event.value is None:
+                    self.values.pop(event.key, None)
+                else:
+                    self.values[event.key] = event.value
+            self.revision = self.watch.revision
+        self._changed.notify()
+
+    async def wait_for(self, predicate: Callable[[], object], timeout_s: float | None) -> bool:
+        def holds() -> object:
+            result = predicate()
+            if not result and (self.closed or self.connection.inherited):
+                raise self.error or Closed("the mirror is closed")
+            return result
+
+        return await self._changed.wait_for(holds, timeout_s)
+
+    def stop(self) -> None:
+        if self.connection.inherited:
+            return
+        self.closed = True
+        self.watch.close()
+        self._changed.notify()
