@@ -81,8 +81,7 @@ class PeerTls:
     def check_dialed(self, transport: asyncio.Transport) -> None:
         """Apply the rules for callers to a dialed member that wants to send. Raises Refused.
 
-        Dialing ignores the CRL, as in etcd. Without this, a revoked certificate would get in by
-        asking to be dialed back.
+        Otherwise a peer that may not call would get in by asking to be dialed back.
         """
         session = transport.get_extra_info("ssl_object")
         if session is not None and self._settings.cert_file:

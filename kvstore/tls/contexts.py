@@ -144,7 +144,7 @@ class ServerTls:
         self._alpn = list(alpn)
         files = (settings.cert_file, settings.key_file, settings.trusted_ca_file)
         self._context = _Latest(files, self._make)
-        self._revoked = _Latest((settings.crl_file,), self._read_revoked)
+        self._revoked = _revocations(settings)
         if not settings.peer or settings.max_version == "TLS1.2":
             _warn_of_key_usage(settings)
 
@@ -202,14 +202,17 @@ class ServerTls:
             context.verify_mode = ssl.CERT_REQUIRED
         return context
 
-    def _read_revoked(self) -> frozenset[int]:
-        path = self._settings.crl_file
-        if not path:
+
+def _revocations(settings: TlsSettings) -> _Latest[frozenset[int]]:
+    def read() -> frozenset[int]:
+        if not settings.crl_file:
             return frozenset()
         try:
-            return read_revoked(Path(path).read_bytes())
+            return read_revoked(Path(settings.crl_file).read_bytes())
         except (OSError, ValueError) as error:
-            raise _unusable(self._settings, "crl_file", error) from None
+            raise _unusable(settings, "crl_file", error) from None
+
+    return _Latest((settings.crl_file,), read)
 
 
 class ClientTls:
@@ -222,16 +225,18 @@ class ClientTls:
         if settings.client_cert_file:
             self._pair = ("client_cert_file", "client_key_file")
         files = [getattr(settings, field) for field in (*self._pair, "trusted_ca_file")]
+        self._revoked = _revocations(settings)
         self._context = _Latest(files, self._make)
 
     def context(self) -> ssl.SSLContext:
-        """Return the context for the next handshake. It checks the dialed and allowed names."""
+        """Return the context for the next handshake. It checks the names and the CRL."""
         return self._context.get()
 
     def _make(self) -> ssl.SSLContext:
         if self._settings.auto:
             return self._blank()
-        return _trusting(self._blank, self._settings, getattr(self._settings, self._pair[0]))
+        cert_file = getattr(self._settings, self._pair[0])
+        return _trusting(self._blank, self._settings, cert_file, self._revoked.get)
 
     def _blank(self) -> Context:
         settings = self._settings
@@ -328,7 +333,10 @@ def _load_pair(context: ssl.SSLContext, settings: TlsSettings, cert: str, key: s
 
 
 def _trusting(
-    blank: Callable[[], Context], settings: TlsSettings, cert_file: str
+    blank: Callable[[], Context],
+    settings: TlsSettings,
+    cert_file: str,
+    revoked: Callable[[], frozenset[int]] = frozenset,
 ) -> ssl.SSLContext:
     """Return a context that trusts the given authorities, or else those of the machine."""
     context = blank()
@@ -340,7 +348,7 @@ def _trusting(
     else:
         context.load_default_certs()
     trusted = _read(settings.trusted_ca_file) if settings.trusted_ca_file else _machine_roots()
-    return Trust(context, trusted, blank, settings).context(_read(cert_file))
+    return Trust(context, trusted, blank, settings, revoked).context(_read(cert_file))
 
 
 def _machine_roots() -> bytes:

@@ -28,7 +28,7 @@ from kvstore.tls import der, reasons
 from kvstore.tls.chain import Anchors, issuers_of, left_to_openssl, verify_chain
 from kvstore.tls.der import Certificate
 from kvstore.tls.settings import TlsSettings
-from kvstore.tls.verify import Refused, check_host, check_names, failure, identify
+from kvstore.tls.verify import Refused, check_host, check_names, check_revoked, failure, identify
 
 MAX_CHAIN_BYTES: Final = 32 * 1024
 MAX_CHAIN_LENGTH: Final = 16
@@ -75,7 +75,12 @@ class Trust:
     """Inspects the certificates that the handshakes of one context receive."""
 
     def __init__(
-        self, usual: Context, trusted: bytes, blank: Callable[[], Context], settings: TlsSettings
+        self,
+        usual: Context,
+        trusted: bytes,
+        blank: Callable[[], Context],
+        settings: TlsSettings,
+        revoked: Callable[[], frozenset[int]],
     ) -> None:
         """Prepare to verify.
 
@@ -84,11 +89,12 @@ class Trust:
             trusted: the certificates that it trusts, PEM.
             blank: makes a context with the same settings that trusts nothing.
             settings: has the names that are allowed.
+            revoked: returns the serial numbers that a dialed peer must not show.
         """
         self._usual = usual
         usual.trust = self
         self._make_blank = blank
-        self._settings = settings
+        self._settings, self._revoked = settings, revoked
         self._trusting = lru_cache(maxsize=256)(self._make_trusting)
         self._anchors: dict[bytes, list[Certificate]] = {}
         for anchor in {each.der: each for each in der.read_pem(trusted)}.values():
@@ -131,6 +137,7 @@ class Trust:
             check_names(
                 identity, common_names=settings.allowed_cns, hostnames=settings.allowed_hostnames
             )
+        check_revoked(chain, self._revoked())
         return path
 
     def _blank(self) -> Context:

@@ -11,14 +11,17 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from kvstore.bootstrap import join
 from kvstore.peer.transport import PeerTransport
 from kvstore.testing.processes import START_S
+from kvstore.tls.certificates import BOTH, Authority
 from kvstore.tls.contexts import with_own_certificate
 from kvstore.tls.settings import TlsSettings
+from tests.tls.conftest import Certificates
 from tests.tls.forge import Cert, bundle
 from tests.tls.handshakes import showing
 from tests.tls.oddities import LARGE, NO_POLICY, ROOT, leaf, nonstandard
@@ -97,6 +100,17 @@ def test_a_dialed_peer_needs_an_allowed_name(
 def test_a_dialed_peer_needs_a_valid_chain(tls: TlsSettings, tmp_path: Path, dial: Dial) -> None:
     for peer in (NO_POLICY, leaf(until=datetime.now(UTC) - timedelta(minutes=1))):
         assert not talks(dial, tls, peer, tmp_path)
+
+
+@pytest.mark.parametrize("dial", [stream, joining])
+def test_a_revoked_peer_is_not_dialed(tmp_path: Path, dial: Dial) -> None:
+    made = Certificates(tmp_path, Authority.create("ca", datetime.now(UTC)))
+    made.authority.pair.write(*map(Path, made.pair("ca")))
+    pairs = {name: made.issue(name, ["127.0.0.1"], BOTH) for name in ("server", "good", "revoked")}
+    tls = made.settings(trusted_ca_file=made.ca, crl_file=made.revoke("revoked"), peer=True)
+    for name in ("good", "revoked"):
+        peer = SimpleNamespace(pair=lambda _, name=name: pairs[name])
+        assert talks(dial, tls, peer, tmp_path) is (name == "good")
 
 
 @pytest.mark.parametrize("dial", [stream, joining])

@@ -275,11 +275,8 @@ def test_a_refused_member_learns_why_and_is_not_dialed_back(
             member.set_peers(urls)
         await until(lambda: has_logged("rejected connection on peer endpoint", reason))
         await until(lambda: has_logged("cannot reach peer", "remote error: tls: bad certificate"))
-        if problem == "revoked":  # as in etcd, it is still dialed
-            await until(lambda: has_logged("cannot dial peer back", reason))
-        else:
-            await until(lambda: has_logged("cannot reach peer", reason))
-            await until(lambda: has_logged("rejected conn", "remote error: tls: bad certificate"))
+        await until(lambda: has_logged("cannot reach peer", reason))
+        await until(lambda: has_logged("rejected conn", "remote error: tls: bad certificate"))
         assert not second.reaches(1)
         await first.close()
         await second.close()
