@@ -1,11 +1,15 @@
 """The Python client beside raw grpcio and aetcd: ``python -m tests.bench.client``.
 
 All use one member, in short alternating rounds. A ratio is the median of the rounds' ratios.
-``--faults`` measures instead how long a watch and a read stall when their member fails.
+``--faults`` measures instead how long calls, a watch and a lease stall when their member fails,
+with all endpoints listed and behind a balancer that picks members at random.
 """
 
 import argparse
 import asyncio
+import contextlib
+import itertools
+import random
 import statistics
 import tempfile
 import time
@@ -16,10 +20,11 @@ from pathlib import Path
 import aetcd
 import grpc
 
-from kvstore.client import AsyncClient, Client, Rpcs
+from kvstore.client import AsyncClient, Client, ClientError, Rpcs
 from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest
 from kvstore.testing import Cluster
 from kvstore.testing.processes import PROGRAM
+from tests.client.balancer import Balancer
 from tests.client.peers import starting_at
 
 KEY, VALUE = b"key", bytes(256)
@@ -105,20 +110,41 @@ def stalls(cluster, rounds):
         "pause": (cluster.pause, cluster.resume),
         "partition": (lambda number: cluster.partition([number]), lambda _: cluster.heal()),
     }
-    for name, (inject, undo) in faults.items():
-        reads, watches = [], []
+    for balanced, (name, (inject, undo)) in itertools.product((False, True), faults.items()):
+        times = {"read": [], "write": [], "watch": [], "renewal": []}
         for number in range(rounds):
             cluster.wait_ready()
             victim = cluster.followers()[0] if number % 2 else cluster.leader()
-            with Client(starting_at(cluster, victim)) as client, ThreadPoolExecutor() as threads:
-                events = client.events(KEY)
+            with (
+                Balancer(cluster.endpoints[victim]) as balancer,
+                Client(balancer.endpoint if balanced else starting_at(cluster, victim)) as client,
+                Client(cluster.endpoints[:victim] + cluster.endpoints[victim + 1 :]) as other,
+                ThreadPoolExecutor(4) as threads,
+            ):
+                events, lock = client.events(KEY), client.lock(f"job{number}")
+                balancer.send_to(*random.choices(cluster.endpoints, k=100))
                 inject(victim)
-                watch = threads.submit(timed, partial(events.poll, 60))
-                reads.append(timed(partial(client.get, KEY)))
-                client.put(KEY)
-                watches.append(watch.result())
+                calls = {
+                    "read": partial(client.get, KEY),
+                    "write": partial(write, client, b"other"),
+                    "watch": partial(events.poll, 60),
+                    "renewal": lambda lease=lock.lease: not lease.renew(),
+                }
+                running = {kind: threads.submit(timed, call) for kind, call in calls.items()}
+                write(other, KEY)
+                for kind, future in running.items():
+                    times[kind].append(future.result())
+                assert not lock.lost
             undo(victim)
-        print(f"{name}: longest read {max(reads):.1f} s, longest watch {max(watches):.1f} s")
+        longest = ", ".join(f"{kind} {max(found):.1f} s" for kind, found in times.items())
+        print(f"{'balanced' if balanced else 'listed'}, {name}: longest {longest}")
+
+
+def write(client, key):
+    for _ in range(10):
+        with contextlib.suppress(ClientError):
+            return client.put(key)
+    return None
 
 
 def main():
