@@ -1,7 +1,8 @@
 """Keep grpcio usable in a forked child, or say that it is not.
 
-A child hangs or crashes if a thread was inside grpcio at the fork. So a fork first closes all
-channels, each after its last call. Afterwards both processes open new ones, and watches resume.
+A child hangs or crashes if a thread was inside grpcio at the fork, or if it closes grpcio's file
+descriptors, as daemons and `subprocess` do. So a fork first closes all channels, each after its
+last call, and lets grpcio shut down. Then both processes open new channels, and watches resume.
 """
 
 from __future__ import annotations
@@ -19,21 +20,23 @@ from typing import Any, Final, Protocol
 import grpc
 
 from kvstore.client import green
+from kvstore.system import procfs
 
 INHERITED: Final = "it belongs to the process that forked this one; create it after the fork"
 DRAIN_S: Final = 3.0
 """The longest time that a fork waits for calls."""
-DRAIN_ASYNC_S: Final = 0.02
-"""The calls of grpc.aio cannot end while their loop forks, and the child cannot use grpcio anyway.
-Its channels are closed because an open stream can crash even a child that does not use them."""
-POLL_S: Final = 0.001
 ENDING_S: Final = 1.0
-"""grpcio's threads notice within this time that their channel is closed."""
+"""The longest time that it then waits for grpcio's threads."""
+BRIEF_S: Final = 0.02
+"""Replaces either where the wait is likely to be in vain."""
+POLL_S: Final = 0.001
 _ASYNC: Final = "was using AsyncClient or grpc.aio: fork before its first call or after closing it"
 _BUSY: Final = "had a gRPC call or stream under way: fork before it starts or after it ends"
-_DISABLED: Final = "had GRPC_ENABLE_FORK_SUPPORT turned off: unset that variable"
+_DISABLED: Final = "had a gRPC channel open with GRPC_ENABLE_FORK_SUPPORT off: unset that variable"
 _POLLERS: Final = {"(_poll_wrapper)": _ASYNC, "(channel_spin)": _BUSY, "(_serve)": _BUSY}
 """How the names of grpcio's threads end. They reveal the program's own use of it."""
+_CORE_THREADS: Final = ("event_engine", "lifeguard", "grpc_", "default-executo", "resolver-execut")
+"""How the names of the threads of grpcio's C core begin."""
 
 
 class Channel(Protocol):
@@ -60,19 +63,20 @@ class Forks:
         """The threads that are forking, and those that are opening a channel."""
         self._pid = os.getpid()
         self._channels: weakref.WeakValueDictionary[int, Channel] = weakref.WeakValueDictionary()
-        self._overdue: weakref.WeakSet[object] = weakref.WeakSet()
-        """The channels and threads for which a fork has waited in vain."""
+        self._overdue: weakref.WeakSet[Channel] = weakref.WeakSet()
+        """The channels for which a fork has waited in vain."""
         self._inherited: list[Channel] = []
         """Keeps the parent's channels from the garbage collector, which would close them."""
         self.async_clients: weakref.WeakSet[object] = weakref.WeakSet()
         """Each user of grpc.aio that is not closed yet."""
-        self._used = False
-        """Whether a channel was opened since the last check for grpcio's threads."""
+        self._spare: list[Any] = []
+        """A channel that never connects. It keeps grpcio from shutting down except for a fork."""
+        self._used_elsewhere = False
+        """Whether grpcio kept running at the last fork, because the program uses it too."""
         self._obstacle = self._parents_obstacle = ""
 
     def add(self, channel: Channel) -> None:
         self._channels[id(channel)] = channel
-        self._used = True
 
     @contextlib.contextmanager
     def opening(self) -> Iterator[bool]:
@@ -97,7 +101,9 @@ class Forks:
                 "grpcio cannot work in this forked process, because its parent"
                 f" {self._parents_obstacle}, or use multiprocessing's start method 'spawn'"
             )
-        _keep_grpcio_running()
+        if not self._spare:
+            self._spare.append(grpc.insecure_channel("unix:unused"))
+            _register_after_grpcio()
 
     def before(self) -> None:
         if threading.get_ident() in self._forking:  # the hook is registered twice
@@ -124,8 +130,12 @@ class Forks:
         return [channel for channel in channels if channel is not None and channel.active]
 
     def _drain(self) -> None:
-        """Wait until no channel is active. An endless call delays only the first fork."""
-        deadline = time.monotonic() + (DRAIN_ASYNC_S if self.async_clients else DRAIN_S)
+        """Wait until no channel is active. An endless call delays only the first fork.
+
+        The calls of grpc.aio cannot end while their loop forks. Its idle channels are closed all
+        the same, because an open stream can crash even a child that does not use grpcio.
+        """
+        deadline = time.monotonic() + (BRIEF_S if self.async_clients else DRAIN_S)
         while self._opening or self._active():
             channels = self._active()
             for channel in channels:
@@ -134,44 +144,48 @@ class Forks:
             if time.monotonic() > deadline or any(c in self._overdue for c in channels):
                 self._overdue.update(self._active())
                 return
-        green.wait_for_helper()
 
     def _find_obstacle(self) -> str:
         if self.async_clients:
             return _ASYNC
-        support = os.environ.get("GRPC_ENABLE_FORK_SUPPORT", "").lower()
-        if support in ("0", "false", "no") and _keep_grpcio_running.cache_info().currsize:
-            return _DISABLED
         if self._active():
             return _BUSY
-        if self._used and (
-            pollers := _pollers().keys() - self._overdue
-        ):  # perhaps ours, and ending
+        if self._spare:
+            self._shut_down_grpcio()
+        support = os.environ.get("GRPC_ENABLE_FORK_SUPPORT", "").lower()
+        if self._used_elsewhere and support in ("0", "false", "no"):
+            return _DISABLED
+        return next(iter(_pollers()), "")
+
+    def _shut_down_grpcio(self) -> None:
+        """Wait for its threads to end: a child that is forked meanwhile inherits a locked mutex."""
+        while self._spare:
+            self._spare.pop().close()
+        green.wait_for_helper()
+        if _pollers() and not self._used_elsewhere:
             gc.collect()  # grpc.aio's runs until the last of its objects is freed
-            for thread in pollers:
-                with contextlib.suppress(RuntimeError):  # it is this thread, or is only starting
-                    thread.join(ENDING_S)
-            self._overdue.update(pollers)
-        self._used = False
-        return next(iter(_pollers().values()), "")
+        deadline = time.monotonic() + (BRIEF_S if self._used_elsewhere else ENDING_S)
+        while (running := bool(_pollers()) or _core_is_running()) and time.monotonic() < deadline:
+            time.sleep(POLL_S)
+        self._used_elsewhere = running
+        if not procfs.mounted():
+            time.sleep(BRIEF_S)
 
 
-def _pollers() -> dict[threading.Thread, str]:
-    """Return grpcio's threads, each with the obstacle that it is."""
-    kinds = {thread: thread.name.rpartition(" ")[2] for thread in threading.enumerate()}
-    return {thread: _POLLERS[kind] for thread, kind in kinds.items() if kind in _POLLERS}
+def _core_is_running() -> bool:
+    return any(name.startswith(_CORE_THREADS) for name in procfs.thread_names())
+
+
+def _pollers() -> list[str]:
+    """Return the obstacle that each of grpcio's Python threads is."""
+    kinds = (thread.name.rpartition(" ")[2] for thread in threading.enumerate())
+    return [_POLLERS[kind] for kind in kinds if kind in _POLLERS]
 
 
 @functools.cache
-def _keep_grpcio_running() -> Any:
-    """Hold a channel that never connects, or under gevent a server, which needs no helper thread.
-
-    grpcio shuts down in the background after its last channel. A child that is forked meanwhile
-    inherits a locked mutex, and hangs.
-    """
-    held = grpc.server(None) if green.under_gevent() else grpc.insecure_channel("unix:unused")
-    _register()  # again: the last hook runs first, and grpcio's new one would freeze the calls
-    return held
+def _register_after_grpcio() -> None:
+    """Register again: the last hook runs first, and grpcio's own would freeze the calls."""
+    _register()
 
 
 def _register() -> None:

@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 import functools
+import math
 import os
+import queue
 import sys
 import threading
 from collections.abc import Callable
-from typing import Final, Protocol
+from concurrent.futures import Future
+from time import monotonic
+from typing import Any, Final, Protocol, TypeVar
+
+T = TypeVar("T")
 
 POOL_THREADS: Final = 1024
 """Each busy channel takes a thread from gevent's pool, which by default has only ten."""
+POLL_S: Final = 0.005
+_NAME: Final = "kvstore.client"
 
 
 class Joinable(Protocol):
@@ -31,9 +39,59 @@ def under_eventlet() -> bool:
     return patcher is not None and bool(patcher.is_monkey_patched("thread"))
 
 
+def in_greenlet() -> bool:
+    """Return whether gevent has replaced threads, and this is not a real one, as in its pool."""
+    return under_gevent() and bool(sys.modules["gevent"].get_hub().main_hub)
+
+
+def blocks_greenlets() -> bool:
+    """Return whether a thread's wait would stop others, as after ``patch_all(thread=False)``."""
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is None or under_gevent() or not monkey.is_module_patched("socket"):
+        return False
+    return threading.current_thread() is threading.main_thread()
+
+
+def in_pool(function: Callable[..., T], *args: object) -> T:
+    """Call a blocking function in a real thread, while other greenlets go on."""
+    future: Future[T] = Future()
+
+    def call() -> None:  # the pool would print an exception
+        try:
+            future.set_result(function(*args))
+        except Exception as error:
+            future.set_exception(error)
+
+    _pool().apply(call)
+    return future.result()
+
+
+def new_queue() -> queue.SimpleQueue[Any]:
+    """Return a queue for `spawn`'s kind of thread. gevent may have patched only the queue."""
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is None or under_gevent():
+        return queue.SimpleQueue()
+    made: queue.SimpleQueue[Any] = monkey.get_original("queue", "SimpleQueue")()
+    return made
+
+
+def poll(predicate: Callable[[], object], timeout_s: float | None) -> bool:
+    """Wait until the predicate holds, while other greenlets go on. Return False on timeout."""
+    deadline = math.inf if timeout_s is None else monotonic() + timeout_s
+    while not (holds := bool(predicate())) and monotonic() < deadline:
+        sys.modules["gevent"].sleep(POLL_S)
+    return holds
+
+
+def _pool() -> Any:
+    pool = sys.modules["gevent"].get_hub().threadpool
+    pool.maxsize = max(pool.maxsize, POOL_THREADS)
+    return pool
+
+
 def cooperate() -> None:
-    """Make grpcio's waits yield to other greenlets, if gevent is in use."""
-    if under_gevent():
+    """Make grpcio's waits yield to other greenlets, if gevent is in use. Raises RuntimeError."""
+    if in_greenlet():
         _init_gevent(os.getpid())
 
 
@@ -41,8 +99,12 @@ def cooperate() -> None:
 def _init_gevent(pid: int) -> None:
     from grpc.experimental.gevent import init_gevent
 
-    pool = sys.modules["gevent"].get_hub().threadpool
-    pool.maxsize = max(pool.maxsize, POOL_THREADS)
+    if not poll(lambda: all(thread.name != _NAME for thread in threading.enumerate()), 1):
+        raise RuntimeError(
+            "gevent has patched threads while a watch, lease or lock was using them: call"
+            " monkey.patch_all() first"
+        )
+    _pool()
     init_gevent()
 
 
@@ -51,7 +113,7 @@ def spawn(function: Callable[[], None]) -> Joinable:
     if under_gevent():  # a patched Thread prints a traceback when it ends in a forked child
         greenlet: Joinable = sys.modules["gevent"].spawn(function)
         return greenlet
-    thread = threading.Thread(target=function, name="kvstore.client", daemon=True)
+    thread = threading.Thread(target=function, name=_NAME, daemon=True)
     thread.start()
     return thread
 
@@ -77,6 +139,11 @@ def require_streams() -> None:
         raise RuntimeError(
             "watches, leases and locks cannot work under eventlet, which grpcio does not support:"
             " use gevent or real threads"
+        )
+    if under_gevent() and not in_greenlet():
+        raise RuntimeError(
+            "under gevent, watches, leases and locks cannot work in a real thread: call"
+            " monkey.patch_all() first, and use them in greenlets"
         )
     cooperate()
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import queue
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import Future
@@ -105,6 +104,8 @@ class _ThreadCondition:
     async def wait_for(self, predicate: Callable[[], object], timeout_s: float | None) -> bool:
         if timeout_s is not None and timeout_s > threading.TIMEOUT_MAX:
             timeout_s = None
+        if green.blocks_greenlets():
+            return green.poll(predicate, timeout_s)
         with self._lock:
             return bool(self._condition.wait_for(predicate, timeout_s))
 
@@ -125,7 +126,7 @@ class Threads:
         return pairs
 
     def interruptible(self) -> bool:
-        return threading.get_ident() == self._main
+        return threading.get_ident() == self._main and not green.under_gevent()
 
     def prepare(self) -> None:
         green.cooperate()
@@ -150,6 +151,8 @@ class Threads:
         return future.result()
 
     def start(self, task: Coroutine[Any, Any, None]) -> None:
+        if green.under_gevent() and not green.in_greenlet():  # its greenlets may never run
+            return run(task)
         try:
             self.spawn(task)
         except RuntimeError:  # as in an atexit handler of Python 3.12
@@ -173,12 +176,12 @@ class Threads:
         green.spawn(main)
 
     def requests(self) -> tuple[Callable[[Any], None], Any]:
-        pending: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        pending = green.new_queue()
         return pending.put, iter(pending.get, None)
 
     async def unary(self, stub: Any, request: Any, metadata: Metadata, timeout_s: float) -> Any:
         try:
-            if green.under_gevent():  # futures share one thread of its pool, and may be abandoned
+            if green.in_greenlet():  # futures share one thread of its pool, and may be abandoned
                 return _usable(stub.future(request, timeout=timeout_s, metadata=metadata).result())
             return _usable(stub(request, timeout=timeout_s, metadata=metadata))
         except ValueError as error:
@@ -187,7 +190,7 @@ class Threads:
             raise Closed("the client is closed") from None
 
     async def read(self, call: Any) -> Any:
-        return next(call, None)
+        return green.in_pool(next, call, None) if green.blocks_greenlets() else next(call, None)
 
     async def close(self, channels: list[Any]) -> None:
         for channel in channels:

@@ -41,6 +41,11 @@ def usage() -> Usage | None:
     )
 
 
+def thread_names() -> list[str]:
+    """Return the names of this process's threads, including those that Python does not know."""
+    return [_read(f"self/task/{task}/comm").strip() for task in _list("self/task")]
+
+
 def network_bytes() -> tuple[int, int]:
     """Return the bytes received and sent in this network namespace, by all its processes."""
     lines = _read("self/net/netstat").splitlines()

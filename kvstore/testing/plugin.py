@@ -96,6 +96,18 @@ def shared_etcd_cluster(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Ite
         yield cluster
 
 
+@pytest.fixture(autouse=True)
+def _etcd_variables(request: pytest.FixtureRequest) -> None:
+    """Also protect the fixtures that are set up before a test's cluster, or torn down after it."""
+    # Another plugin or the project may have a fixture of the same name.
+    definitions = getattr(getattr(request.node, "_fixtureinfo", None), "name2fixturedefs", {})
+    for name in ("etcd", "etcd_cluster", "shared_etcd", "shared_etcd_cluster"):
+        for used in definitions.get(name, ())[-1:]:
+            if used.func.__module__ == __name__ or name in used.argnames:
+                return _export(request, None)
+    return None
+
+
 @pytest.fixture(scope="session")
 def _etcd_pool(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pool]:
     from kvstore.testing.lifetimes import Pool
@@ -118,16 +130,17 @@ def _serving(request: pytest.FixtureRequest, tmp_path: Path, size: int) -> Itera
         yield cluster
 
 
-def _export(request: pytest.FixtureRequest, cluster: Cluster) -> None:
+def _export(request: pytest.FixtureRequest, cluster: Cluster | None) -> None:
     """Point etcdctl's variables at the test's cluster, and away from the developer's own."""
     from kvstore.testing.variables import OF_A_CLUSTER, variables_of, yielding_to_flags
 
+    clusters = request.node.stash.setdefault(_CLUSTERS, [])
+    if cluster is not None:
+        clusters.append(cluster)
+        request.addfinalizer(partial(clusters.remove, cluster))
     marker = request.node.get_closest_marker("etcd")
     if marker is not None and not marker.kwargs.get("environment", True):
         return
-    clusters = request.node.stash.setdefault(_CLUSTERS, [])
-    clusters.append(cluster)
-    request.addfinalizer(partial(clusters.remove, cluster))
     # The test's own instance: with two, the order of undoing could leave a variable behind.
     patch: pytest.MonkeyPatch = request.getfixturevalue("monkeypatch")
     variables = variables_of(clusters)

@@ -24,15 +24,16 @@ OF_A_CLUSTER: Final = tuple(
 )
 """The variables that say which cluster to use, and as whom."""
 AMBIGUOUS: Final = "unix:///this-test-has-several-clusters/so-name-the-endpoints"
-"""An endpoint that explains its own failure. Without any, clients would use the default port."""
+TOO_EARLY: Final = "unix:///the-cluster-has-not-started/so-depend-on-its-fixture"
+"""Endpoints that explain their own failure. Without any, clients would use the default port."""
 _COMMAND: Final = re.compile(r"""(?:^|[\s/;|&(`"'])(?:etcdctl[\d.-]*|kvstore)["']?\s""")
 _POPEN: Final = inspect.signature(subprocess.Popen.__init__)
 
 
 def variables_of(clusters: Sequence[Cluster]) -> dict[str, str]:
     """Return the variables for a test that holds these clusters."""
-    if len(clusters) > 1:
-        return {"ETCDCTL_ENDPOINTS": AMBIGUOUS}
+    if len(clusters) != 1:
+        return {"ETCDCTL_ENDPOINTS": AMBIGUOUS if clusters else TOO_EARLY}
     (cluster,) = clusters
     values = {"ENDPOINTS": ",".join(cluster.client_urls if cluster.tls else cluster.endpoints)}
     if tls := cluster.tls:

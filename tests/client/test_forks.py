@@ -12,9 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.client.peers import WAIT_S, eventually
+from tests.clients.install import EVENTLET
 
 GEVENT = "from gevent import monkey; monkey.patch_all()\n"
-EVENTLET = "import eventlet; eventlet.monkey_patch()\n"
 START = """
 import asyncio, multiprocessing, os, sys, threading, time
 from kvstore.client import *
@@ -240,13 +240,78 @@ def test_a_stream_that_cannot_be_paused_goes_on_and_the_child_is_told(run):
     assert parent == "b'seen'"
 
 
-def test_fork_support_that_is_turned_off_is_named(run):
+def test_without_fork_support_only_the_programs_own_channels_are_an_obstacle(run):
     script = """
-        etcd.put("k")
-        in_child(lambda: etcd.get("k"))
+        etcd.put("k", "stored")
+        in_child(lambda: etcd.value("k"))
+        own = open_channel(os.environ["ETCDCTL_ENDPOINTS"])
+        etcd.get("k")
+        sys.exit = lambda: sys.stdout.flush() or os._exit(0)
+        in_child(lambda: etcd.value("k"))
     """
-    (child,) = run(script, GRPC_ENABLE_FORK_SUPPORT="0")
-    assert "GRPC_ENABLE_FORK_SUPPORT" in child
+    first, second = run(script, GRPC_ENABLE_FORK_SUPPORT="0")
+    assert first == "stored" and "GRPC_ENABLE_FORK_SUPPORT" in second
+
+
+@pytest.mark.parametrize("patch", ["", GEVENT], ids=["threads", "gevent"])
+def test_a_child_may_close_all_descriptors(run, patch):
+    script = """
+        import subprocess
+        mirror = etcd.mirror("k")
+        for _ in range(20):
+            etcd.put("k", "stored")
+            subprocess.run(["true"], preexec_fn=os.setsid, check=True)
+        if "gevent" not in sys.modules:  # it has descriptors of its own
+            in_child(lambda: os.closerange(3, 1024) or mirror["k"] + etcd.value("k"))
+    """
+    assert run(script, patch) == ([] if patch else ["storedstored"])
+
+
+def test_under_gevent_an_interrupted_call_and_a_real_thread_do_no_harm(run):
+    script = """
+        import gevent
+        with gevent.Timeout(0.05, False):
+            for _ in range(100_000):
+                etcd.put("k", "stored")
+        etcd.put("k", "stored")
+        in_child(lambda: etcd.value("k"))
+        def job():
+            try:
+                print(etcd.value("k"))
+                etcd.events("k")
+            except RuntimeError as error:
+                print(error)
+        gevent.get_hub().threadpool.apply(job)
+    """
+    child, call, stream = run(script, GEVENT)
+    assert child == call == "stored" and "in a real thread" in stream
+
+
+def test_patching_while_a_lease_is_renewed_is_named(run):
+    script = f"""
+        etcd.lease(600)
+        {GEVENT}
+        try:
+            etcd.events("k")
+        except RuntimeError as error:
+            print(error)
+    """
+    (refusal,) = run(script)
+    assert "patch_all() first" in refusal
+
+
+def test_greenlets_take_turns_although_threads_are_not_patched(run):
+    script = """
+        import gevent
+        def hold():
+            with etcd.lock("job", ttl=60) as lock:
+                gevent.sleep(0.01)
+                lock.update("n", lambda n: str(int(n or 0) + 1))
+        events = etcd.events("n")
+        jobs = [gevent.spawn(hold) for _ in range(3)]
+        print(*(events.poll(60).value for _ in jobs))
+    """
+    assert run(script, GEVENT.replace("()", "(thread=False)")) == ["1 2 3"]
 
 
 @pytest.mark.parametrize("when", ["first", "after the first call"])
@@ -272,6 +337,8 @@ def test_many_greenlets_watch_and_take_turns(run, when):
     assert counted == "13 1" and "gevent" in refusal
 
 
+@pytest.mark.long
+@pytest.mark.skipif(not EVENTLET.exists(), reason="eventlet is not installed: run `make tools`")
 def test_under_eventlet_calls_work_and_streams_are_refused(run):
     script = """
         etcd.put("k", "stored")
@@ -282,7 +349,9 @@ def test_under_eventlet_calls_work_and_streams_are_refused(run):
                 print(error)
         print(*(entry.value for entry in etcd.scan("")))
     """
-    *refusals, stored = run(script, EVENTLET)
+    *refusals, stored = run(
+        script, "import eventlet; eventlet.monkey_patch()\n", PYTHONPATH=str(EVENTLET)
+    )
     assert len(refusals) == 4 and all("eventlet" in line and "gevent" in line for line in refusals)
     assert stored == "stored"
 

@@ -32,6 +32,23 @@ def test_with_two_clusters_neither_is_guessed(etcd, shared_etcd):
     with Client(dial_timeout_s=0) as client, pytest.raises(Unreachable, match="several-clusters"):
         client.put("a")
 
+@pytest.fixture
+def early():
+    yield Client(dial_timeout_s=0)
+    assert os.environ["ETCDCTL_ENDPOINTS"] != {own!r}
+
+def test_a_fixture_that_comes_first_reaches_nothing(early, shared_etcd):
+    with early, pytest.raises(Unreachable, match="depend-on-its-fixture"):
+        early.put("a")
+
+class TestAnotherFixtureOfTheSameName:
+    @pytest.fixture
+    def etcd(self):
+        return "the project's own"
+
+    def test_it_is_left_alone(self, etcd):
+        assert os.environ["ETCDCTL_ENDPOINTS"] == {own!r}
+
 def test_a_test_may_set_the_variable_itself(monkeypatch, shared_etcd):
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", "127.0.0.1:1")
 
@@ -55,5 +72,5 @@ def test_the_variables_lead_to_the_fixture_while_a_test_holds_it(
         SUITE.format(etcdctl=str(distro_binary("etcdctl")), own=shared_etcd.endpoints[0])
     )
     done = pytester.runpytest_subprocess("-p", "no:cacheprovider")
-    done.assert_outcomes(passed=7)
+    done.assert_outcomes(passed=9)
     assert shared_etcd.client().get("", prefix=True).count == 0
