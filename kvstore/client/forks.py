@@ -30,6 +30,8 @@ ENDING_S: Final = 1.0
 BRIEF_S: Final = 0.02
 """Replaces either where the wait is likely to be in vain."""
 POLL_S: Final = 0.001
+_RESTARTS: Final = tuple(map(int, grpc.__version__.split(".")[:2])) >= (1, 56)
+"""An older grpcio can crash after it has shut down and started again, so it is kept running."""
 _ASYNC: Final = "was using AsyncClient or grpc.aio: fork before its first call or after closing it"
 _BUSY: Final = "had a gRPC call or stream under way: fork before it starts or after it ends"
 _DISABLED: Final = "had a gRPC channel open with GRPC_ENABLE_FORK_SUPPORT off: unset that variable"
@@ -102,7 +104,9 @@ class Forks:
                 f" {self._parents_obstacle}, or use multiprocessing's start method 'spawn'"
             )
         if not self._spare:
-            self._spare.append(grpc.insecure_channel("unix:unused"))
+            # Under gevent, a channel that outlasts a fork makes the child hang when it exits.
+            lasting = not _RESTARTS and green.under_gevent()
+            self._spare.append(grpc.server(None) if lasting else grpc.insecure_channel("unix:-"))
             _register_after_grpcio()
 
     def before(self) -> None:
@@ -159,12 +163,13 @@ class Forks:
 
     def _shut_down_grpcio(self) -> None:
         """Wait for its threads to end: a child that is forked meanwhile inherits a locked mutex."""
-        while self._spare:
+        while self._spare and _RESTARTS:
             self._spare.pop().close()
         green.wait_for_helper()
         if _pollers() and not self._used_elsewhere:
             gc.collect()  # grpc.aio's runs until the last of its objects is freed
-        deadline = time.monotonic() + (BRIEF_S if self._used_elsewhere else ENDING_S)
+        in_vain = self._used_elsewhere or not _RESTARTS
+        deadline = time.monotonic() + (BRIEF_S if in_vain else ENDING_S)
         while (running := bool(_pollers()) or _core_is_running()) and time.monotonic() < deadline:
             time.sleep(POLL_S)
         self._used_elsewhere = running
