@@ -42,7 +42,7 @@ _CORE_THREADS: Final = ("event_engine", "lifeguard", "grpc_", "default-executo",
 
 
 class Channel(Protocol):
-    """What a fork needs of a channel."""
+    """A channel, as a fork sees it."""
 
     @property
     def active(self) -> bool:

@@ -1,4 +1,4 @@
-"""Green threads: grpcio cooperates with gevent once it is told to, and never with eventlet."""
+"""Green threads: grpcio has optional support for gevent, and none for eventlet."""
 
 from __future__ import annotations
 

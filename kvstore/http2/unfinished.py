@@ -45,7 +45,7 @@ STALL_BYTES: Final = 16_384
 
 @dataclass(slots=True)
 class _Share:
-    """What one connection holds and waits for, in bytes."""
+    """The bytes that one connection holds and waits for."""
 
     held: int = 0
     admitted: int = 0
