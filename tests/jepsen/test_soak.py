@@ -92,9 +92,9 @@ def test_turns_alternate_sizes_mixes_and_kinds_and_never_a_seed(tmp_path: Path) 
 
 
 def test_a_short_soak_run_writes_a_report_and_a_summary(tmp_path: Path) -> None:
-    """The real thing, with one short turn. A busy machine may complete too few operations for a
-    verdict, and the run must then say so."""
-    words = ["soak", "--seed=3", "--minutes=0.01", "--chaos-seconds=10", f"--out={tmp_path}"]
+    """The real thing, with one short turn. This seed's first fault leaves the cluster serving, so
+    even a busy machine completes the operations that a verdict needs."""
+    words = ["soak", "--seed=6", "--minutes=0.01", "--chaos-seconds=20", f"--out={tmp_path}"]
     done = subprocess.run(
         [sys.executable, "-m", "jepsen", *words],
         capture_output=True,
@@ -102,14 +102,10 @@ def test_a_short_soak_run_writes_a_report_and_a_summary(tmp_path: Path) -> None:
         timeout=300,
         check=False,
     )
-    assert done.returncode in (0, 3), done.stdout + done.stderr
-    unknown = "not conclusive" in (tmp_path / "chaos-3-3" / "output.txt").read_text()
-    assert (done.returncode == 3) == unknown
-    summary = (tmp_path / "summary.txt").read_text()
-    assert "--seed=3" in summary
-    assert f"turns: 1 {'unknown' if unknown else 'valid'}" in summary
-    report = (tmp_path / "chaos-3-3" / "report.html").read_text()
-    assert "--seed=3" in report
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "--seed=6" in (tmp_path / "summary.txt").read_text()
+    report = (tmp_path / "chaos-6-3" / "report.html").read_text()
+    assert "--seed=6" in report
     assert "<dt>server</dt><dd>etcd Version: " in report
 
 

@@ -19,7 +19,7 @@ def mounted_tmpfs(path: Path, options: str) -> Iterator[Path]:
     if os.geteuid() != 0:
         pytest.skip("mounting a small tmpfs needs root")
     if shutil.which("mount") is None:
-        pytest.skip("there is no mount command")
+        pytest.skip("mount is not installed")
     mount = ["mount", "-t", "tmpfs", "-o", options, "tmpfs", str(path)]
     done = subprocess.run(mount, capture_output=True, text=True)
     if done.returncode:
