@@ -13,7 +13,7 @@ from kvstore.apply.txn import is_read_only_txn, is_serializable_txn
 from kvstore.errors import EtcdError, Status
 from kvstore.mvcc.index import KeyIndex
 from kvstore.pb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
-from tests.apply.test_duplicates import naive
+from tests.apply.naive_duplicates import naive
 
 KEYS = [bytes([letter]) for letter in b"abcdefgh"]
 ENDS = [b"", b"", b"", b"\0", b"c", b"f", b"z"]

@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from kvstore.apply.duplicates import Writes, Written, written
 from kvstore.errors import DUPLICATE_KEY, EtcdError
 from kvstore.pb.rpc_pb2 import RequestOp, TxnRequest
-from tests.mvcc.kv_member import delete_op, put_op
+from tests.apply.naive_duplicates import Interval, meets, naive, one_key
+from tests.harness.kv_member import delete_op, put_op
 
 keys = st.sampled_from([b"\0", b"a", b"a\0", b"b", b"c", b"d", b"\xff"])
 ends = st.sampled_from([b"", b"", b"\0", b"a", b"b", b"c", b"\xff"])
@@ -24,40 +25,6 @@ def branches(depth: int) -> st.SearchStrategy[list[RequestOp]]:
         txns = st.builds(TxnRequest, success=branches(depth - 1), failure=branches(depth - 1))
         ops |= st.builds(RequestOp, request_txn=txns)
     return st.lists(ops, max_size=4)
-
-
-Interval = tuple[bytes, bytes]
-
-
-def meets(puts: Sequence[bytes], deletes: Sequence[Interval]) -> bool:
-    return any(start <= key < end for key in puts for start, end in deletes)
-
-
-def naive(branch: Sequence[RequestOp]) -> tuple[list[bytes], list[Interval]]:
-    """What `written` finds out, with plain lists: (puts, deletes). Raises DUPLICATE_KEY."""
-    deletes = [
-        (op.request_delete_range.key, op.request_delete_range.range_end or one_key(op))
-        for op in branch
-        if op.HasField("request_delete_range")
-    ]
-    puts: list[bytes] = []
-    for txn in (op.request_txn for op in branch if op.HasField("request_txn")):
-        sides = [naive(txn.success), naive(txn.failure)]
-        for side_puts, _ in sides:
-            if set(side_puts) & set(puts) or meets(side_puts, deletes):
-                raise EtcdError(DUPLICATE_KEY)
-        for side_puts, side_deletes in sides:
-            puts += side_puts
-            deletes += side_deletes
-    for key in (op.request_put.key for op in branch if op.HasField("request_put")):
-        if key in puts or meets([key], deletes):
-            raise EtcdError(DUPLICATE_KEY)
-        puts.append(key)
-    return puts, deletes
-
-
-def one_key(op: RequestOp) -> bytes:
-    return op.request_delete_range.key + b"\0"
 
 
 def writes_of(branch: Sequence[RequestOp]) -> Writes:

@@ -15,7 +15,7 @@ from kvstore.errors import EtcdError
 from kvstore.membership.cluster import Cluster
 from kvstore.pb.rpc_pb2 import Compare, RequestOp, TxnRequest
 from kvstore.storage.backend.memory import MemoryBackend
-from tests.mvcc.kv_member import ALL, KvMember, memory_member
+from tests.harness.kv_member import ALL, KvMember, memory_member
 
 HEAD = b"head of the entry"
 

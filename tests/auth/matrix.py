@@ -33,7 +33,7 @@ from kvstore.gateway.routes import ROUTES
 from kvstore.rpcs import Rpc
 from tests.auth.matrix_questions import BEFORE, QUESTIONS, STREAMED, TOKENS, Question, questions
 from tests.auth.matrix_world import ASK_S, FLAGS, OFF, ON, QUICK_LOGIN, Value, World, plain
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 TABLE: Final = Path(__file__).with_name("matrix.tsv")
 HANGS: Final = "hangs"

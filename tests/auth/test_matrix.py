@@ -14,7 +14,7 @@ from tests.auth import matrix
 from tests.auth.matrix import TABLE
 from tests.auth.matrix_questions import Question, questions
 from tests.auth.matrix_world import FLAGS, OFF, ON, PASSWORD, QUICK_LOGIN, World
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 PATIENCE_S = 10.0
 """Longer than for etcd: nothing may hang here, but the machine may be busy."""

@@ -21,7 +21,7 @@ from kvstore.rpcs import find_rpc
 from tests.auth.matrix import QUICK_LOGIN, plain
 from tests.differential.comparison import scrubbed
 from tests.differential.sides import reference_program
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 SEEDS = (1, 2, 3)
 STEPS = 400

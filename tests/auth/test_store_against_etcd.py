@@ -30,7 +30,7 @@ from kvstore.storage.backend.contract import AUTH
 from kvstore.storage.backend.memory import MemoryBackend
 from tests.auth.stores import READ, READWRITE, WRITE
 from tests.differential.sides import reference_program
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 SEEDS: Final = range(4)
 STEPS: Final = 300

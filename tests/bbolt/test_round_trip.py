@@ -19,7 +19,7 @@ from kvstore.bbolt.page import Page
 from kvstore.bbolt.reader import Database
 from kvstore.bbolt.writer import BoltWriter
 from tests.bbolt.databases import inline_bucket, read, write
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.etcdctl import distro_binary
 
 names = st.binary(min_size=1, max_size=12)
 keys = st.binary(min_size=1, max_size=40)

@@ -27,7 +27,7 @@ from tests.bench import etcd_loads, tls, workloads
 from tests.bench.page import page
 from tests.bench.servers import BUILD, etcd_version, in_turn, machine, programs
 from tests.bench.workloads import COST, P99, BenchFailed, Figure
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 ROUNDS = 3
 SECONDS = 3.0

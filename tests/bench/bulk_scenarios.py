@@ -24,8 +24,8 @@ from kvstore.testing.processes import wait_until
 from tests.bench.frames import Load, message, open_connections, run_load
 from tests.bench.vitals import PATIENCE_S, SETTLE_S, Vitals, observe, term
 from tests.bench.workloads import BenchFailed, fill
-from tests.e2e.client import Client, prefix_end
-from tests.e2e.cluster import Cluster
+from tests.harness.client import Client, prefix_end
+from tests.harness.cluster import Cluster
 
 PREFIX = b"bulk/"
 END = prefix_end(PREFIX)

@@ -9,8 +9,8 @@ from typing import Final
 from jepsen.checkers import linearizable, revisions
 from jepsen.history import Op, Outcome
 from tests.jepsen.broken import BROKEN
+from tests.jepsen.checks import CHECKS
 from tests.jepsen.served import serve_registers
-from tests.jepsen.test_broken import CHECKS
 
 OPERATIONS: Final = 50_000
 SHAPES: Final = ((5, 8), (10, 25), (10, 8), (20, 25), (20, 8), (20, 4), (20, 2))

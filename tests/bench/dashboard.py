@@ -20,7 +20,7 @@ from playwright.sync_api import Browser
 from kvstore.client import Client, OutcomeUnknown
 from tests.bench.servers import fresh_cluster, machine, programs
 from tests.bench.workloads import fill
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 from tests.ui.dashboards import Dashboard, chromium, dashboard_of
 
 FOLDERS = 20

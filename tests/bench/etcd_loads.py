@@ -36,8 +36,8 @@ from tests.bench.frames import message, run_load
 from tests.bench.options import add_selection, positive
 from tests.bench.servers import BUILD, etcd_version, fresh_cluster, in_turn, machine, programs
 from tests.bench.workloads import KEYS, VALUE, BenchFailed, Meter, fill
-from tests.e2e.client import AsyncClient, prefix_end, put_op
-from tests.e2e.cluster import Cluster
+from tests.harness.client import AsyncClient, prefix_end, put_op
+from tests.harness.cluster import Cluster
 
 ROUNDS = 5
 PATIENCE_S = 300.0

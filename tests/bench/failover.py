@@ -26,9 +26,9 @@ import grpc
 
 from kvstore.testing.processes import PROGRAM
 from tests.bench.servers import BUILD, etcd_version, machine
-from tests.e2e.client import AsyncClient
-from tests.e2e.cluster import Cluster
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.client import AsyncClient
+from tests.harness.cluster import Cluster
+from tests.harness.etcdctl import distro_binary
 
 PUTS = 20
 KILLS = 50

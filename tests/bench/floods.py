@@ -42,7 +42,7 @@ from tests.bench.frames import (
 from tests.bench.options import positive
 from tests.bench.servers import machine, programs
 from tests.bench.workloads import fill
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 PATH = "/etcdserverpb.KV/Range"
 GREETING = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + struct.pack(">IBI", SETTINGS, 0, 0)

@@ -21,7 +21,7 @@ from tests.bench.bench import number
 from tests.bench.frames import message
 from tests.bench.servers import machine, programs
 from tests.bench.workloads import COST, Figure
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 SIZES: Final = ((3, 1_000), (3, 100_000), (3, 1_000_000), (1, 1_000), (5, 1_000))
 """(members, keys)."""

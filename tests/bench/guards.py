@@ -32,7 +32,7 @@ from tests.bench.guard_loads import KEY, LARGE_KEY, LARGE_VALUE, LEASE, LOADS, P
 from tests.bench.servers import programs
 from tests.bench.tls import TlsCluster
 from tests.clients.install import NODE_MODULES
-from tests.e2e.prometheus import increase, scrape
+from tests.harness.prometheus import increase, scrape
 
 GUARD_METRICS = (
     "kvstore_http2_errors_total",

@@ -29,8 +29,8 @@ from tests.bench.failover import Writer
 from tests.bench.memory import MemoryGroup, private_bytes
 from tests.bench.servers import BUILD, etcd_version, machine, programs
 from tests.bench.workloads import BenchFailed, Figure, fill
-from tests.e2e.client import AsyncClient, Client, prefix_end
-from tests.e2e.cluster import Cluster
+from tests.harness.client import AsyncClient, Client, prefix_end
+from tests.harness.cluster import Cluster
 
 KEYS = 1_000_000
 MEMORY_MIB = 1024

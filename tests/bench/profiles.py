@@ -12,7 +12,7 @@ from pathlib import Path
 
 from tests.bench.servers import BUILD
 from tests.bench.workloads import BenchFailed
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 SAMPLES_PER_S = 250
 SHOWN_FUNCTIONS = 40

@@ -1,7 +1,7 @@
 """`make rolling`: restart the members of a cluster one by one, and count the calls that fail.
 
 The same load runs on this project and on real etcd, one after the other. What the clients do lives
-in `tests.e2e.rolling`. The exit code is 1 if a call to this project's server failed.
+in `tests.harness.rolling`. The exit code is 1 if a call to this project's server failed.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from collections import Counter
 from collections.abc import Sequence
 
 from tests.bench.servers import BUILD, programs
-from tests.e2e.cluster import Cluster
-from tests.e2e.rolling import Load, roll
+from tests.harness.cluster import Cluster
+from tests.harness.rolling import Load, roll
 
 RESTARTS = 20
 

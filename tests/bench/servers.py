@@ -12,8 +12,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from kvstore.testing.processes import PROGRAM
-from tests.e2e.cluster import Cluster
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.cluster import Cluster
+from tests.harness.etcdctl import distro_binary
 
 BUILD = Path("build")
 """Holds the members' data. /tmp may be memory, which would make every fsync free."""

@@ -10,7 +10,7 @@ from tests.bench.bulk_scenarios import Outcome
 from tests.bench.etcd_loads import Sample, Work, parse_report
 from tests.bench.vitals import ITERATIONS, Vitals, buckets, highest_grown, observe
 from tests.bench.workloads import BenchFailed
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 
 def report(seconds, *counts):

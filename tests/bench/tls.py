@@ -12,7 +12,7 @@ from pathlib import Path
 from kvstore.cli.certs import Folder, make_certificates
 from kvstore.testing.processes import free_ports
 from tests.bench.workloads import Figure, calls, gets, put_bodies, txn_bodies
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 _ASK_FOR_CERTIFICATES = ("--client-cert-auth", "--trusted-ca-file")
 

@@ -24,8 +24,8 @@ import grpc
 
 from kvstore.testing.processes import START_S, wait_until
 from tests.bench.workloads import BenchFailed
-from tests.e2e.client import Client
-from tests.e2e.cluster import Cluster
+from tests.harness.client import Client
+from tests.harness.cluster import Cluster
 
 PATIENCE_S = 180.0
 """Time allowed for any one step of a scenario, seconds."""

@@ -30,8 +30,8 @@ import grpc
 
 from kvstore.pb import rpc_pb2
 from tests.bench.frames import Load, OnData, message, open_connections, run_load
-from tests.e2e.client import Client, prefix_end
-from tests.e2e.cluster import Cluster
+from tests.harness.client import Client, prefix_end
+from tests.harness.cluster import Cluster
 
 KEYS = 10_000
 VALUE = b"v" * 256

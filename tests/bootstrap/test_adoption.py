@@ -20,12 +20,12 @@ from kvstore.mvcc.store import Store
 from kvstore.pb import rpc_pb2
 from kvstore.storage.errors import StorageError
 from kvstore.testing.processes import PROGRAM, free_ports
-from tests.bootstrap.test_datadir import config_for, opened
+from tests.bootstrap.directories import config_for, opened
 from tests.clients.install import ETCD_34, ETCDCTL_34
-from tests.e2e.client import Client, delete_op, put_op
-from tests.e2e.cluster import Cluster
-from tests.e2e.etcdctl import ok
-from tests.e2e.snapshots import ETCD, ETCDUTL, TTL_S, View, fill, restore, run, save, view
+from tests.harness.client import Client, delete_op, put_op
+from tests.harness.cluster import Cluster
+from tests.harness.etcdctl import ok
+from tests.harness.snapshots import ETCD, ETCDUTL, TTL_S, View, fill, restore, run, save, view
 from tests.storage.disks import mounted_tmpfs
 
 OLD = [

@@ -13,7 +13,6 @@ import lmdb
 import pytest
 
 from kvstore.bootstrap import datadir, reader
-from kvstore.config.config import Config
 from kvstore.formats import DATABASE, LEVEL
 from kvstore.membership.cluster import Cluster, MemberInfo
 from kvstore.mvcc.store import Store
@@ -25,25 +24,8 @@ from kvstore.storage.backend.readonly import LmdbFile
 from kvstore.storage.errors import CorruptBackend, StorageError, WrongFormat
 from kvstore.storage.wal.log import Batch, Wal
 from raft import HardState, SnapshotMeta
-from tests.mvcc.test_contents import described, write
-
-
-def config_for(folder: Path) -> Config:
-    return Config(
-        name="m1", data_dir=str(folder), initial_cluster=(("m1", ("http://localhost:2380",)),)
-    )
-
-
-def opened(config: Config) -> datadir.State:
-    """Open the state of a member; its log is closed again."""
-    state, wal = datadir.open_state(config)
-    wal.close()
-    return state
-
-
-def started(config: Config) -> None:
-    """Leave behind what a first start makes."""
-    opened(config).backend.close()
+from tests.bootstrap.directories import config_for, opened, started
+from tests.mvcc.contents import described, write
 
 
 def test_a_second_start_finds_the_member_that_the_first_made(tmp_path: Path) -> None:

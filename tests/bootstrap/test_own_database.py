@@ -12,11 +12,11 @@ import pytest
 
 from kvstore.cli.main import main
 from kvstore.testing.processes import PROGRAM
-from tests.bootstrap.test_datadir import config_for, started
-from tests.e2e.client import Client
-from tests.e2e.cluster import Cluster
-from tests.e2e.snapshots import OURS, View, fill, restore, view
-from tests.e2e.test_data_directory import set_format
+from tests.bootstrap.directories import config_for, started
+from tests.harness.client import Client
+from tests.harness.cluster import Cluster
+from tests.harness.data_directory import set_format
+from tests.harness.snapshots import OURS, View, fill, restore, view
 from tests.upgrade.versions import unpack
 
 

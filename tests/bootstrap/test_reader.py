@@ -15,7 +15,7 @@ from kvstore.mvcc.contents import Contents
 from kvstore.mvcc.store import Store
 from kvstore.storage.backend.lmdb import LmdbBackend
 from kvstore.storage.errors import CorruptBackend
-from tests.mvcc.test_contents import described, write
+from tests.mvcc.contents import described, write
 
 
 @pytest.fixture

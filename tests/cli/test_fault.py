@@ -26,7 +26,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.testing.faults.catalogue import CATALOGUE
 from kvstore.testing.processes import free_ports, wait_until
 from kvstore.testing.security import User, enable_auth
-from tests.cli.test_local import ROOT, Local, local
+from tests.cli.local_process import ROOT, Local, local
 
 HANG_S = 60
 LEADS = r"^(infra\d) \(pid (\d+)\) leads now\.$"

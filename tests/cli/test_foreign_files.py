@@ -11,8 +11,8 @@ import pytest
 from kvstore.cli.local import SHAPE_FILE, LocalError, claim_data_dir
 from kvstore.cli.main import main
 from kvstore.testing.processes import PROGRAM
-from tests.e2e.cluster import Cluster
-from tests.e2e.snapshots import run
+from tests.harness.cluster import Cluster
+from tests.harness.snapshots import run
 
 
 def test_saving_replaces_only_the_file_that_was_named(

@@ -15,7 +15,7 @@ from kvstore.client import Client, Event
 from kvstore.testing.cluster import PROGRAM, Cluster
 from kvstore.testing.processes import free_ports
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment, on_terminal
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.etcdctl import distro_binary
 
 pytestmark = pytest.mark.long
 

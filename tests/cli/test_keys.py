@@ -19,7 +19,7 @@ import pytest
 from kvstore.cli.keys import main
 from kvstore.client import Client
 from kvstore.testing.cluster import Cluster
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.etcdctl import distro_binary
 
 ROOT = Path(__file__).parents[2]
 KVSTORE = (sys.executable, "-m", "kvstore")

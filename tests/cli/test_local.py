@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import io
 import os
-import re
 import shutil
 import signal
 import socket
@@ -13,7 +11,6 @@ import ssl
 import subprocess
 import sys
 import urllib.request
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -32,20 +29,9 @@ from kvstore.cli.local_cluster import LocalCluster
 from kvstore.cli.local_output import Printer
 from kvstore.client import Client
 from kvstore.pb import rpc_pb2
-from kvstore.testing.processes import free_ports, wait_until
-from tests.e2e.http_client import ask
-
-ROOT = Path(__file__).parents[2]
-COMMAND = (sys.executable, "-m", "kvstore", "local")
-
-
-def free_base_port() -> int:
-    """A free port with a free one behind it."""
-    for port in free_ports(50):
-        with contextlib.suppress(LocalError):
-            check_ports([port])
-            return port
-    raise OSError("no two free ports side by side on 127.0.0.1")
+from kvstore.testing.processes import wait_until
+from tests.cli.local_process import ROOT, free_base_port, local
+from tests.harness.http_client import ask
 
 
 def test_up_to_three_members_have_the_ports_of_etcds_example() -> None:
@@ -161,49 +147,6 @@ def test_lines_are_coloured_only_where_that_is_wanted(
     out = io.StringIO()
     Printer(out, 2, environment).line("m1", "hello")
     assert out.getvalue() == line
-
-
-class Local:
-    """A running ``kvstore local`` of one member or more, and what it printed."""
-
-    def __init__(self, cwd: Path, *options: str, port: int = 0) -> None:
-        self.port = port or free_base_port()
-        self.printed = ""
-        self.process = subprocess.Popen(
-            [*COMMAND, f"--base-port={self.port}", *options],
-            cwd=cwd,
-            env={**os.environ, "PYTHONPATH": str(ROOT), "TMPDIR": str(cwd)},
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-        )
-
-    def read_until(self, pattern: str) -> re.Match[str]:
-        """Read lines until one matches."""
-        assert self.process.stdout is not None
-        for line in self.process.stdout:
-            self.printed += line
-            if found := re.search(pattern, line):
-                return found
-        raise AssertionError(f"no line like {pattern!r} in:\n{self.printed}")
-
-    def end(self) -> int:
-        """Read the rest; return the exit code."""
-        assert self.process.stdout is not None
-        self.printed += self.process.stdout.read()
-        self.process.stdout.close()
-        return self.process.wait(30)
-
-
-@contextlib.contextmanager
-def local(cwd: Path, *options: str, port: int = 0) -> Iterator[Local]:
-    started = Local(cwd, *options, port=port)
-    try:
-        yield started
-    finally:
-        started.process.terminate()
-        if started.process.stdout is not None and not started.process.stdout.closed:
-            started.end()
 
 
 def test_the_lines_shown_work_when_pasted_and_no_log_stands_between_them(tmp_path: Path) -> None:

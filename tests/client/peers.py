@@ -5,7 +5,7 @@ import os
 import subprocess
 
 from kvstore.testing.processes import wait_until
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.etcdctl import distro_binary
 
 WAIT_S = 60
 

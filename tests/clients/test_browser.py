@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.clients.browser import Browser
-from tests.e2e.cluster import Cluster, reference_under_test
+from tests.harness.cluster import Cluster, reference_under_test
 
 pytestmark = pytest.mark.skipif(
     reference_under_test(), reason="Chromium refuses etcd's certificate"

@@ -18,9 +18,9 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
-from tests.e2e.client import Client, prefix_end
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.etcdctl import ok
+from tests.harness.client import Client, prefix_end
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.etcdctl import ok
 
 ANSWER_S = 20.0
 COPY_S = 120.0

@@ -11,7 +11,7 @@ from etcd3gw.client import Etcd3Client
 from etcd3gw.exceptions import WatchTimedOut
 from etcd3gw.lock import Lock
 
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 ANSWER_S = 20
 

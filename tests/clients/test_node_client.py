@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from tests.clients.install import NODE_MODULES
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 PROGRAM = Path(__file__).with_name("etcd3.js")
 TIME_LIMIT_S = 60

@@ -25,7 +25,7 @@ import pytest
 import yaml
 
 from kvstore.testing.processes import free_ports, wait_until
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 DEADLINE_S = 120.0
 TTL_S = 20

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.clients.install import ETCD_34, ETCDCTL_34
-from tests.e2e.cluster import Cluster
-from tests.e2e.snapshots import OURS, fill, restore, run, save, view
+from tests.harness.cluster import Cluster
+from tests.harness.snapshots import OURS, fill, restore, run, save, view
 
 ETCDCTL_SNAPSHOT = (str(ETCDCTL_34), "snapshot")
 

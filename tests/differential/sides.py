@@ -20,8 +20,8 @@ import grpc
 from kvstore.pb import rpc_pb2
 from kvstore.rpcs import find_rpc
 from kvstore.testing.processes import PROGRAM
-from tests.e2e.cluster import Cluster
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.cluster import Cluster
+from tests.harness.etcdctl import distro_binary
 
 ANSWER_SECONDS = 60.0
 """How long any answer may take: generous, the machine may be busy."""

@@ -9,12 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.test_tutorials import Terminal, blocks
+from tests.docs.terminal import BUMP, READY, Terminal, blocks
 
 pytestmark = pytest.mark.long
 
-READY = "ready to serve client"
-BUMP = 1_000_000_000
 PORTS = {"m1": 2379, "m2": 22379, "m3": 32379}
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.test_tutorials import Terminal, blocks
+from tests.docs.terminal import Terminal, blocks
 
 
 @pytest.mark.long

@@ -1,4 +1,4 @@
-"""Fixtures of the end-to-end tests: a three-node cluster for each module that only talks to it."""
+"""Fixtures of the end-to-end tests."""
 
 from __future__ import annotations
 
@@ -6,22 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.e2e.cluster import Cluster, reference_under_test
-
-
-def progress_flag(interval: str) -> str:
-    """The flag for periodic watch progress; etcd 3.5, the reference, has it as experimental."""
-    prefix = "experimental-" if reference_under_test() else ""
-    return f"--{prefix}watch-progress-notify-interval={interval}"
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three members that stay up for a whole module; tests use keys of their own."""
-    folder = tmp_path_factory.mktemp("cluster")
-    with Cluster(3, folder, flags=[progress_flag("300ms")]) as running:
-        running.start()
-        yield running
+from tests.harness.cluster import Cluster
+from tests.harness.fixtures import cluster, etcdctl_version  # noqa: F401
 
 
 @pytest.hookimpl(tryfirst=True, hookwrapper=True)

@@ -20,8 +20,8 @@ import pytest
 from kvstore.cli.main import main
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.prometheus import Scrape, increase, quantile, scrape
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.prometheus import Scrape, increase, quantile, scrape
 
 PATIENCE_S = 60
 QUOTA_BYTES = 4 << 20

@@ -8,7 +8,7 @@ from pathlib import Path
 import grpc
 
 from kvstore.testing.processes import wait_until
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 DEADLINE_SECONDS = 60.0
 

@@ -30,8 +30,8 @@ from tests.bench.frames import (
     message,
     open_connections,
 )
-from tests.e2e.client import put_op, rpc_pb2
-from tests.e2e.cluster import Cluster
+from tests.harness.client import put_op, rpc_pb2
+from tests.harness.cluster import Cluster
 
 MAX_REQUEST_BYTES = 1_572_864
 TRANSPORT_LIMIT_BYTES = MAX_REQUEST_BYTES + 512 * 1024

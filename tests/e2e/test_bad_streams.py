@@ -20,9 +20,9 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
-from tests.e2e.client import Client
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.rpc.harness import RawClient, frame
+from tests.front.service import RawClient, frame
+from tests.harness.client import Client
+from tests.harness.cluster import Cluster, reference_under_test
 
 SECONDS = 60.0
 WATCH = "/etcdserverpb.Watch/Watch"

@@ -19,7 +19,7 @@ from kvstore.front.http1 import MAX_BODY_BYTES
 from kvstore.http2.connection import UNLIMITED
 from tests.auth.matrix_world import PASSWORD, World
 from tests.e2e.certificates import Authority
-from tests.e2e.cluster import Cluster, reference_under_test
+from tests.harness.cluster import Cluster, reference_under_test
 
 WAIT_S = 60
 

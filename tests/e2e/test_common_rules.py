@@ -18,9 +18,9 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
-from tests.e2e.client import Client, prefix_end, put_op
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.locks import Locks, status_of
+from tests.harness.client import Client, prefix_end, put_op
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.locks import Locks, status_of
 
 pb = rpc_pb2
 SECONDS = 60.0

@@ -8,10 +8,10 @@ import grpc
 import pytest
 
 from kvstore.testing.processes import wait_until
-from tests.e2e.client import Client
-from tests.e2e.cluster import Cluster
 from tests.e2e.damage import flip_bit, forge_value
-from tests.e2e.etcdctl import ok
+from tests.harness.client import Client
+from tests.harness.cluster import Cluster
+from tests.harness.etcdctl import ok
 
 CORRUPT = 2
 DEADLINE_SECONDS = 60.0

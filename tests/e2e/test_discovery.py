@@ -10,8 +10,8 @@ import pytest
 
 from kvstore.testing.processes import PROGRAM, wait_until
 from tests.e2e.certificates import Authority
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.etcdctl import distro_binary
 
 PATIENCE_S = 60
 TOKEN = "a-token-of-its-own"

@@ -13,9 +13,9 @@ import grpc
 import pytest
 
 from kvstore.pb import election_pb2
-from tests.e2e.client import Client
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.locks import WAIT_SECONDS, Locks, line, status_of, wait_for_line
+from tests.harness.client import Client
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.locks import WAIT_SECONDS, Locks, line, status_of, wait_for_line
 
 UNKNOWN = grpc.StatusCode.UNKNOWN
 NOT_LEADER = (UNKNOWN, "election: not leader")

@@ -1,4 +1,4 @@
-"""Keys and values with the real etcdctl 3.5.1 against three real members.
+"""Keys and values with the real etcdctl 3.5.1 and 3.4 against three real members.
 
 Each test uses keys under its own name, so they share one cluster and run in any order.
 """
@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from kvstore.pb import rpc_pb2
-from tests.e2e.cluster import Cluster
-from tests.e2e.etcdctl import error, ok
+from tests.harness.cluster import Cluster
+from tests.harness.etcdctl import error, ok
+from tests.harness.fixtures import BOTH_ETCDCTLS
 
 FUTURE = "Error: etcdserver: mvcc: required revision is a future revision"
 
@@ -31,23 +32,27 @@ def plain(text: str) -> str:
 # -- put and get -----------------------------------------------------------------------------------
 
 
+@BOTH_ETCDCTLS
 def test_put_then_get_through_every_member(cluster: Cluster) -> None:
     assert ok(cluster.etcdctl("put", "greet/a", "hello")) == "OK\n"
     for endpoint in cluster.endpoints:
         assert ok(cluster.etcdctl("get", "greet/a", endpoints=[endpoint])) == "greet/a\nhello\n"
 
 
+@BOTH_ETCDCTLS
 def test_put_takes_its_value_from_standard_input(cluster: Cluster) -> None:
     ok(cluster.etcdctl("put", "stdin/a", input="line one\nline two"))
     out = ok(cluster.etcdctl("get", "stdin/a", "--print-value-only"))
     assert out == "line one\nline two\n"
 
 
+@BOTH_ETCDCTLS
 def test_put_prev_kv_prints_what_was_there(cluster: Cluster) -> None:
     ok(cluster.etcdctl("put", "prev/a", "old"))
     assert ok(cluster.etcdctl("put", "prev/a", "new", "--prev-kv")) == "OK\nprev/a\nold\n"
 
 
+@BOTH_ETCDCTLS
 def test_put_ignore_value_and_ignore_lease(cluster: Cluster) -> None:
     ok(cluster.etcdctl("put", "ignore/a", "kept"))
     ok(cluster.etcdctl("put", "ignore/a", "--ignore-value"))
@@ -62,6 +67,7 @@ def test_put_ignore_value_and_ignore_lease(cluster: Cluster) -> None:
         assert error(done) == "Error: etcdserver: key not found"
 
 
+@BOTH_ETCDCTLS
 def test_keys_and_values_may_be_any_text(cluster: Cluster) -> None:
     ok(cluster.etcdctl("put", "unicode/ключ 鍵", "värde\tπ"))
     ok(cluster.etcdctl("put", "unicode/empty", ""))
@@ -102,6 +108,7 @@ def fruit(cluster: Cluster) -> Cluster:
         (["--consistency=s"], "abcd"),
     ],
 )
+@BOTH_ETCDCTLS
 def test_get_prefix_sorts_and_limits(fruit: Cluster, flags: list[str], keys: str) -> None:
     for endpoint in fruit.endpoints:  # a linearizable read brings every member up to date, so
         ok(fruit.etcdctl("get", "fruit/a", endpoints=[endpoint]))  # a serializable one has it all
@@ -109,6 +116,7 @@ def test_get_prefix_sorts_and_limits(fruit: Cluster, flags: list[str], keys: str
     assert out.split() == [f"fruit/{key}" for key in keys]
 
 
+@BOTH_ETCDCTLS
 def test_get_range_is_half_open_and_from_key_has_no_end(fruit: Cluster) -> None:
     out = ok(fruit.etcdctl("get", "fruit/b", "fruit/d", "--keys-only"))
     assert out.split() == ["fruit/b", "fruit/c"]
@@ -125,6 +133,7 @@ def test_get_prints_values_only_or_counts_only(fruit: Cluster) -> None:
     assert '"Key"' not in out
 
 
+@BOTH_ETCDCTLS
 def test_get_limit_says_there_is_more(fruit: Cluster) -> None:
     answer = json.loads(ok(fruit.etcdctl("get", "fruit/", "--prefix", "--limit=3", "-w", "json")))
     assert answer["more"] is True
@@ -134,6 +143,7 @@ def test_get_limit_says_there_is_more(fruit: Cluster) -> None:
     assert "more" not in answer
 
 
+@BOTH_ETCDCTLS
 def test_get_at_a_revision_shows_the_past(cluster: Cluster) -> None:
     ok(cluster.etcdctl("put", "past/a", "first"))
     first = cluster.revision("past/a")
@@ -146,6 +156,7 @@ def test_get_at_a_revision_shows_the_past(cluster: Cluster) -> None:
     assert error(cluster.etcdctl("get", "past/a", "--rev=1000000000")) == FUTURE
 
 
+@BOTH_ETCDCTLS
 def test_get_in_json_fields_and_protobuf_agree(cluster: Cluster) -> None:
     ok(cluster.etcdctl("put", "forms/a", "v"))
 
@@ -168,6 +179,7 @@ def test_get_in_json_fields_and_protobuf_agree(cluster: Cluster) -> None:
     assert message.header.member_id in {member["ID"] for member in members}
 
 
+@BOTH_ETCDCTLS
 def test_empty_key_is_refused_with_etcds_words(cluster: Cluster) -> None:
     for command in (["get", ""], ["put", "", "x"], ["del", ""]):
         assert error(cluster.etcdctl(*command)) == "Error: etcdserver: key is not provided"
@@ -176,6 +188,7 @@ def test_empty_key_is_refused_with_etcds_words(cluster: Cluster) -> None:
 # -- delete ----------------------------------------------------------------------------------------
 
 
+@BOTH_ETCDCTLS
 def test_del_counts_and_prints_what_it_removed(cluster: Cluster) -> None:
     for key in "abcdef":
         ok(cluster.etcdctl("put", f"gone/{key}", key.upper()))
@@ -213,6 +226,7 @@ def test_del_counts_and_prints_what_it_removed(cluster: Cluster) -> None:
         ('version("{k}") = "2"\nvalue("{k}") = "wrong"', "FAILURE"),
     ],
 )
+@BOTH_ETCDCTLS
 def test_txn_compares(cluster: Cluster, compare: str, outcome: str) -> None:
     if not ok(cluster.etcdctl("get", "txn/cmp")):
         ok(cluster.etcdctl("put", "txn/cmp", "v1"))
@@ -223,6 +237,7 @@ def test_txn_compares(cluster: Cluster, compare: str, outcome: str) -> None:
     assert out.splitlines()[-1] == "v2"
 
 
+@BOTH_ETCDCTLS
 def test_txn_runs_its_branch_in_order_at_one_revision(cluster: Cluster) -> None:
     ok(cluster.etcdctl("put", "txn/a", "1"))
     script = (
@@ -236,6 +251,7 @@ def test_txn_runs_its_branch_in_order_at_one_revision(cluster: Cluster) -> None:
     assert ok(cluster.etcdctl("get", "txn/a")) == ""
 
 
+@BOTH_ETCDCTLS
 def test_txn_failure_branch_and_duplicate_key(cluster: Cluster) -> None:
     script = 'value("txn/none") = "x"\n\nput txn/c yes\n\nput txn/c no\n\n'
     assert ok(cluster.etcdctl("txn", input=script)) == "FAILURE\n\nOK\n"

@@ -1,4 +1,4 @@
-"""Watches, leases, compaction and the cluster's state with the real etcdctl 3.5.1.
+"""Watches, leases, compaction and the cluster's state with the real etcdctl 3.5.1 and 3.4.
 
 Each test uses keys under its own name. A compaction ends the past of all keys, so every watch and
 read of the past stays within its own test.
@@ -10,8 +10,9 @@ import json
 import re
 from concurrent.futures import ThreadPoolExecutor
 
-from tests.e2e.cluster import Cluster
-from tests.e2e.etcdctl import error, ok
+from tests.harness.cluster import Cluster
+from tests.harness.etcdctl import error, ok
+from tests.harness.fixtures import BOTH_ETCDCTLS
 
 COMPACTED = "Error: etcdserver: mvcc: required revision has been compacted"
 FUTURE = "Error: etcdserver: mvcc: required revision is a future revision"
@@ -20,6 +21,7 @@ FUTURE = "Error: etcdserver: mvcc: required revision is a future revision"
 # -- watch -----------------------------------------------------------------------------------------
 
 
+@BOTH_ETCDCTLS
 def test_watch_from_a_past_revision_goes_on_live(cluster: Cluster) -> None:
     ok(cluster.etcdctl("put", "w/past", "one"))
     start = cluster.revision("w/past")
@@ -36,6 +38,7 @@ def test_watch_from_a_past_revision_goes_on_live(cluster: Cluster) -> None:
         assert watch.read(3) == ["PUT", "w/past", "three"]
 
 
+@BOTH_ETCDCTLS
 def test_watch_on_every_member_sees_writes_of_any_other(cluster: Cluster) -> None:
     """WCH-30, RFT-08."""
     ok(cluster.etcdctl("put", "w/all/0", "start"))
@@ -48,6 +51,7 @@ def test_watch_on_every_member_sees_writes_of_any_other(cluster: Cluster) -> Non
             assert watch.read(3) == ["PUT", f"w/all/{number}", "x"]
 
 
+@BOTH_ETCDCTLS
 def test_watch_prev_kv_prints_the_value_before(cluster: Cluster) -> None:
     ok(cluster.etcdctl("put", "w/prev", "one"))
     start = cluster.revision("w/prev")
@@ -60,6 +64,7 @@ def test_watch_prev_kv_prints_the_value_before(cluster: Cluster) -> None:
         assert watch.read(5) == ["DELETE", "w/prev", "two", "w/prev", ""]
 
 
+@BOTH_ETCDCTLS
 def test_watch_of_a_range(cluster: Cluster) -> None:
     ok(cluster.etcdctl("put", "w/r/a", "1"))
     start = cluster.revision("w/r/a")
@@ -79,6 +84,7 @@ def test_watch_progress_notify_reports_the_revision(cluster: Cluster) -> None:
         assert int(line.split(": ")[1]) >= written
 
 
+@BOTH_ETCDCTLS
 def test_interactive_watch_answers_progress(cluster: Cluster) -> None:
     """OTH-02, WCH-36."""
     ok(cluster.etcdctl("put", "w/i", "x"))
@@ -110,6 +116,7 @@ def grant(cluster: Cluster, ttl: int) -> str:
     return found[1]
 
 
+@BOTH_ETCDCTLS
 def test_lease_grant_list_timetolive_and_revoke(cluster: Cluster) -> None:
     lease = grant(cluster, 300)
     ok(cluster.etcdctl("put", "lease/a", "x", f"--lease={lease}"))
@@ -131,6 +138,7 @@ def test_lease_grant_list_timetolive_and_revoke(cluster: Cluster) -> None:
     assert out == f"lease {lease} already expired\n"
 
 
+@BOTH_ETCDCTLS
 def test_lease_keep_alive_once_through_every_member(cluster: Cluster) -> None:
     """LSE-08."""
     lease = grant(cluster, 60)
@@ -139,6 +147,7 @@ def test_lease_keep_alive_once_through_every_member(cluster: Cluster) -> None:
         assert out == f"lease {lease} keepalived with TTL(60)\n"
 
 
+@BOTH_ETCDCTLS
 def test_lease_keep_alive_holds_the_key_and_expiry_takes_it(cluster: Cluster) -> None:
     lease = grant(cluster, 2)
     ok(cluster.etcdctl("put", "expiry/a", "x", f"--lease={lease}"))
@@ -155,6 +164,7 @@ def test_lease_keep_alive_holds_the_key_and_expiry_takes_it(cluster: Cluster) ->
     assert ok(cluster.etcdctl("get", "expiry/a")) == ""
 
 
+@BOTH_ETCDCTLS
 def test_lease_that_does_not_exist(cluster: Cluster) -> None:
     done = cluster.etcdctl("put", "lease/none", "x", "--lease=1234")
     assert error(done) == "Error: etcdserver: requested lease not found"
@@ -169,6 +179,7 @@ def test_lease_that_does_not_exist(cluster: Cluster) -> None:
 # -- compaction ------------------------------------------------------------------------------------
 
 
+@BOTH_ETCDCTLS
 def test_compaction_ends_the_past(cluster: Cluster) -> None:
     """CMP-01, CMP-04, CMP-07, JEP-10."""
     for value in ("one", "two", "three"):
@@ -189,6 +200,7 @@ def test_compaction_ends_the_past(cluster: Cluster) -> None:
         assert error(done) == COMPACTED
 
 
+@BOTH_ETCDCTLS
 def test_watch_of_a_compacted_revision_is_canceled(cluster: Cluster) -> None:
     """WCH-14, WCH-15."""
     for value in ("one", "two"):
@@ -261,6 +273,7 @@ def test_endpoint_hashkv_agrees_on_all_members(cluster: Cluster) -> None:
     assert len({entry["HashKV"]["hash"] for entry in answer}) == 1
 
 
+@BOTH_ETCDCTLS
 def test_member_list(cluster: Cluster) -> None:
     """CLU-01, CLU-16."""
     lines = ok(cluster.etcdctl("member", "list")).splitlines()
@@ -273,6 +286,7 @@ def test_member_list(cluster: Cluster) -> None:
     assert seen == {m.name: (m.peer_url, f"http://{m.endpoint}") for m in cluster.members}
 
 
+@BOTH_ETCDCTLS
 def test_alarm_list_is_empty(cluster: Cluster) -> None:
     assert ok(cluster.etcdctl("alarm", "list")) == ""
 

@@ -11,8 +11,8 @@ import pytest
 
 from kvstore.testing.processes import PROGRAM, wait_until
 from tests.bench.floods import run_flood, write_keys
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.etcdctl import distro_binary
 from tests.http2.rules import RANGE_PATH, broken
 
 pytestmark = [

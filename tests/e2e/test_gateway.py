@@ -14,13 +14,10 @@ from typing import Any
 import pytest
 
 from kvstore.testing.processes import PROGRAM, free_ports, wait_until
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.http_client import Answer, LineStream, ask
-from tests.rpc.harness import RawClient
+from tests.front.service import RawClient
+from tests.harness.cluster import OURS_ONLY, Cluster, reference_under_test
+from tests.harness.http_client import Answer, LineStream, ask
 
-OURS_ONLY = pytest.mark.skipif(
-    reference_under_test(), reason="etcd 3.5.1 does not have this, or has another form of it"
-)
 CORS = "access-control-allow-origin"
 
 

@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 
 from kvstore.testing.processes import PROGRAM
-from tests.e2e.cluster import Cluster
-from tests.e2e.etcdctl import distro_binary
-from tests.e2e.http_client import Answer, ask
+from tests.harness.cluster import Cluster
+from tests.harness.etcdctl import distro_binary
+from tests.harness.http_client import Answer, ask
 
 SEEDS = (1, 2, 3)
 REQUESTS = 250

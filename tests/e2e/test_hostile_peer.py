@@ -20,7 +20,7 @@ from kvstore.peer.handshake import (
 )
 from kvstore.testing.processes import wait_until
 from raft import Message, MessageKind
-from tests.e2e.cluster import Cluster, reference_under_test
+from tests.harness.cluster import Cluster, reference_under_test
 
 pytestmark = pytest.mark.skipif(reference_under_test(), reason="speaks this project's protocol")
 

@@ -11,8 +11,8 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.pb.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
-from tests.e2e.client import put_op
-from tests.e2e.cluster import Cluster
+from tests.harness.client import put_op
+from tests.harness.cluster import Cluster
 
 TXNS = 50
 REVISIONS = 200

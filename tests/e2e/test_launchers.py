@@ -7,8 +7,8 @@ import grpc
 import pytest
 
 from kvstore.testing.processes import START_S, wait_until
-from tests.e2e.cluster import Cluster
-from tests.e2e.etcdctl import ok
+from tests.harness.cluster import Cluster
+from tests.harness.etcdctl import ok
 
 READY = "ready to serve client requests"
 

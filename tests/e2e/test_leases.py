@@ -10,8 +10,8 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
-from tests.e2e.client import Client, prefix_end, put_op
-from tests.e2e.cluster import Cluster
+from tests.harness.client import Client, prefix_end, put_op
+from tests.harness.cluster import Cluster
 
 PATIENCE_S = 60
 MIN_TTL_S = 2

@@ -20,10 +20,10 @@ import grpc
 import pytest
 
 from kvstore.testing.processes import wait_until
-from tests.e2e.client import Client
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.etcdctl import EtcdctlStream
-from tests.e2e.locks import WAIT_SECONDS, Locks, line, status_of, wait_for_line
+from tests.harness.client import Client
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.etcdctl import EtcdctlStream
+from tests.harness.locks import WAIT_SECONDS, Locks, line, status_of, wait_for_line
 
 pytestmark = pytest.mark.long
 

@@ -17,9 +17,9 @@ import grpc
 import pytest
 
 from kvstore.testing.processes import wait_until
-from tests.e2e.client import Client, put_op
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.locks import WAIT_SECONDS, Locks, line, status_of, wait_for_line
+from tests.harness.client import Client, put_op
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.locks import WAIT_SECONDS, Locks, line, status_of, wait_for_line
 
 UNKNOWN = grpc.StatusCode.UNKNOWN
 LONG_TTL = 600
@@ -202,8 +202,8 @@ def test_a_waiter_past_its_deadline_leaves_no_key(
 
 LOCK_IN_A_PROCESS = """
 import sys
-from tests.e2e.client import Client
-from tests.e2e.locks import Locks
+from tests.harness.client import Client
+from tests.harness.locks import Locks
 Locks(Client(sys.argv[1])).lock(sys.argv[2].encode(), int(sys.argv[3])).result()
 """
 

@@ -9,9 +9,9 @@ import contextlib
 import signal
 
 from kvstore.testing.processes import wait_until
-from tests.e2e.cluster import Cluster
-from tests.e2e.etcdctl import EtcdctlStream, error, ok
-from tests.e2e.locks import WAIT_SECONDS, Locks, line, wait_for_line
+from tests.harness.cluster import Cluster
+from tests.harness.etcdctl import EtcdctlStream, error, ok
+from tests.harness.locks import WAIT_SECONDS, Locks, line, wait_for_line
 
 GONE_SECONDS = 60.0
 

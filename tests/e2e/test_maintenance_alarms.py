@@ -11,9 +11,9 @@ import grpc
 import pytest
 
 from kvstore.pb import rpc_pb2
-from tests.e2e.client import Client, put_op
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.etcdctl import error, ok
+from tests.harness.client import Client, put_op
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.etcdctl import error, ok
 
 GET, ACTIVATE, DEACTIVATE = 0, 1, 2
 NONE, NOSPACE, CORRUPT = 0, 1, 2

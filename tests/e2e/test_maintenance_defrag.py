@@ -15,10 +15,10 @@ import pytest
 
 from kvstore.pb import health_pb2
 from kvstore.testing.processes import wait_until
-from tests.e2e.client import Client
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.etcdctl import ok
-from tests.e2e.test_faults import Load, assert_nothing_lost, reached, three_members
+from tests.harness.client import Client
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.etcdctl import ok
+from tests.harness.load import Load, assert_nothing_lost, reached, three_members
 
 KILLS = 6
 CALLS = 20

@@ -10,8 +10,8 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
-from tests.e2e.cluster import Cluster
-from tests.e2e.etcdctl import error, ok
+from tests.harness.cluster import Cluster
+from tests.harness.etcdctl import error, ok
 
 QUOTA = 4_000_000
 VALUE = 64_000

@@ -10,8 +10,8 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.etcdctl import error, ok
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.etcdctl import error, ok
 
 VALIDATE, ENABLE, CANCEL = 0, 1, 2
 REQUESTS = {

@@ -17,11 +17,11 @@ import grpc
 import pytest
 
 from kvstore.pb import health_pb2
-from tests.e2e.client import AsyncClient, Client, prefix_end, write_until
-from tests.e2e.cluster import reference_under_test
-from tests.e2e.etcdctl import distro_binary, ok
-from tests.e2e.growing import UNHEALTHY, GrowingCluster, rejected, until_true
-from tests.e2e.prometheus import scrape
+from tests.harness.client import AsyncClient, Client, prefix_end, write_until
+from tests.harness.cluster import reference_under_test
+from tests.harness.etcdctl import distro_binary, ok
+from tests.harness.growing import UNHEALTHY, GrowingCluster, rejected, until_true
+from tests.harness.prometheus import scrape
 
 Code = grpc.StatusCode
 NOT_FOR_LEARNERS = (

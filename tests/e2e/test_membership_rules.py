@@ -13,9 +13,9 @@ import grpc
 import pytest
 
 from kvstore.membership.rules import MAX_PEER_URLS_BYTES
-from tests.e2e.cluster import reference_under_test
-from tests.e2e.etcdctl import error, ok
-from tests.e2e.growing import UNHEALTHY, GrowingCluster, rejected, until_true
+from tests.harness.cluster import reference_under_test
+from tests.harness.etcdctl import error, ok
+from tests.harness.growing import UNHEALTHY, GrowingCluster, rejected, until_true
 
 Code = grpc.StatusCode
 PORTS = itertools.count(1)

@@ -16,10 +16,10 @@ import pytest
 from kvstore.pb import rpc_pb2
 from kvstore.server.metric_table import SPECS
 from kvstore.testing.processes import wait_until
-from tests.e2e.client import put_op
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.etcdctl import distro_binary, ok
-from tests.e2e.prometheus import Scrape, increase, scrape
+from tests.harness.client import put_op
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.etcdctl import distro_binary, ok
+from tests.harness.prometheus import Scrape, increase, scrape
 
 PATIENCE_S = 60
 SNAPSHOT_COUNT = 200

@@ -16,9 +16,9 @@ import pytest
 
 from kvstore.mvcc.keyvalue import length_delimited
 from kvstore.pb import rpc_pb2
-from tests.e2e.client import Client, put_op
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.locks import status_of
+from tests.harness.client import Client, put_op
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.locks import status_of
 
 pb = rpc_pb2
 CODE = grpc.StatusCode

@@ -11,8 +11,8 @@ import pytest
 
 from kvstore import errors
 from tests.auth.matrix_world import QUICK_LOGIN
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.test_strangers import Users
+from tests.e2e.users import Users
+from tests.harness.cluster import Cluster, reference_under_test
 
 pytestmark = pytest.mark.skipif(reference_under_test(), reason="etcd lets some of these in")
 

@@ -12,8 +12,8 @@ from typing import Any
 import aetcd
 import pytest
 
-from tests.e2e.client import put_op, rpc_pb2
-from tests.e2e.cluster import Cluster
+from tests.harness.client import put_op, rpc_pb2
+from tests.harness.cluster import Cluster
 
 ANSWER_SECONDS = 20.0
 

@@ -14,8 +14,8 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
-from tests.e2e.client import Client, prefix_end
-from tests.e2e.cluster import Cluster, reference_under_test
+from tests.harness.client import Client, prefix_end
+from tests.harness.cluster import Cluster, reference_under_test
 
 pytestmark = pytest.mark.skipif(reference_under_test(), reason="etcd 3.5 has no RangeStream")
 

@@ -17,8 +17,8 @@ import grpc
 import pytest
 
 from kvstore.pb import kv_pb2, rpc_pb2
-from tests.e2e.client import Client, delete_op, prefix_end, put_op
-from tests.e2e.cluster import Cluster
+from tests.harness.client import Client, delete_op, prefix_end, put_op
+from tests.harness.cluster import Cluster
 
 Compare, Range = rpc_pb2.Compare, rpc_pb2.RangeRequest
 SECONDS = 60.0

@@ -9,10 +9,10 @@ import grpc
 import pytest
 
 from kvstore.testing.processes import START_S, STOP_S, wait_until
-from tests.e2e.client import Client, rpc_pb2
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.prometheus import scrape
-from tests.e2e.rolling import roll
+from tests.harness.client import Client, rpc_pb2
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.prometheus import scrape
+from tests.harness.rolling import roll
 
 RESTARTS = 4
 """Each member once, and the first one again."""

@@ -13,7 +13,7 @@ import ssl
 import subprocess
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -27,86 +27,22 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from kvstore import errors
-from kvstore.cli.certs import PEER, SERVER, Folder, make_certificates
-from kvstore.client import Rpcs, Tls, open_channel
+from kvstore.cli.certs import PEER, SERVER, Folder
+from kvstore.client import Rpcs, open_channel
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import START_S, wait_until
 from kvstore.tls.certificates import BOTH, CALLS, YEAR, Authority, Pair
-from tests.e2e.client import Calls, Client
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.etcdctl import distro_binary, error, ok
-from tests.e2e.snapshots import ETCDUTL, OURS, restore, save
+from tests.harness.cluster import reference_under_test
+from tests.harness.etcdctl import distro_binary, error, ok
+from tests.harness.secure import HERE, PASSWORD, SecureCluster, make
+from tests.harness.snapshots import ETCDUTL, OURS, restore, save
 
 pytestmark = pytest.mark.skipif(reference_under_test(), reason="compares this project with etcd")
 
-HERE = ("localhost", "127.0.0.1")
 ETCD = (os.environ.get("ETCD_BIN") or distro_binary("etcd"),)
 CALL_S = 20.0
-PASSWORD = "secret"
 APP = f"--user=app:{PASSWORD}"
 ROOT = f"--user=root:{PASSWORD}"
-SET_UP = (
-    ["user", "add", f"root:{PASSWORD}"],
-    ["user", "add", f"app:{PASSWORD}"],
-    ["role", "add", "app"],
-    ["role", "grant-permission", "app", "readwrite", "--prefix", "app/"],
-    ["user", "grant-role", "app", "app"],
-    ["auth", "enable"],
-)
-
-
-class SecureClient(Client):
-    """The client of one endpoint, as a user known by a certificate."""
-
-    def __init__(self, endpoint: str, tls: Tls) -> None:
-        Calls.__init__(self, open_channel(f"https://{endpoint}", tls))
-
-
-class SecureCluster(Cluster):
-    """Members that know nothing but TLS. The cluster's own clients, etcdctl too, are root, known by
-    its certificate."""
-
-    def __init__(
-        self,
-        size: int,
-        directory: Path,
-        folder: Folder,
-        *flags: str,
-        program: Sequence[str] | None = None,
-    ) -> None:
-        super().__init__(size, directory, program, [*folder.server_flags(), *flags])
-        self.folder = folder
-
-    def command(self, number: int) -> list[str]:
-        url = f"https://{self.members[number].endpoint}"
-        urls = [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
-        return [*super().command(number), *urls]
-
-    def channel(self, number: int) -> grpc.Channel:
-        return self.client(number).channel
-
-    def client(self, number: int) -> Client:
-        if number not in self._clients:
-            tls = self.folder.of_user("root")
-            self._clients[number] = SecureClient(self.members[number].endpoint, tls)
-        return self._clients[number]
-
-    def etcdctl(self, *args: str, **how: Any) -> subprocess.CompletedProcess[str]:
-        """Run etcdctl as root, unless `args` have another certificate or user."""
-        return super().etcdctl(*self.folder.client_flags("root"), *args, **how)
-
-    def add_users(self) -> None:
-        """Add root, and app with a role for its keys, then enable authentication."""
-        for command in SET_UP:
-            ok(self.etcdctl(*command))
-
-
-def make(path: Path, *, force: bool = False) -> Folder:
-    """Certificates for members on this machine and for three users."""
-    folder = Folder(path)
-    now = datetime.now(UTC)
-    make_certificates(folder, HERE, ["root", "app", "nobody"], now, force=force)
-    return folder
 
 
 @pytest.fixture(scope="module")

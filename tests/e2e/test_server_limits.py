@@ -15,9 +15,9 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import PROGRAM, free_ports, wait_until
-from tests.e2e.client import put_op
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.prometheus import Scrape, increase, scrape
+from tests.harness.client import put_op
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.prometheus import Scrape, increase, scrape
 
 PATIENCE_S = 60
 COMMITS = "etcd_disk_backend_commit_duration_seconds_count"

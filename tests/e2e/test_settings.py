@@ -5,9 +5,8 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from tests.e2e.cluster import Cluster
-from tests.e2e.etcdctl import ok
-from tests.e2e.test_gateway import OURS_ONLY
+from tests.harness.cluster import OURS_ONLY, Cluster
+from tests.harness.etcdctl import ok
 
 
 @OURS_ONLY

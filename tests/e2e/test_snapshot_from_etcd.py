@@ -11,9 +11,9 @@ import grpc
 import pytest
 
 from kvstore.bbolt.reader import Database
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.etcdctl import ok
-from tests.e2e.snapshots import ETCD, OURS, View, fill, restore, run, save, view
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.etcdctl import ok
+from tests.harness.snapshots import ETCD, OURS, View, fill, restore, run, save, view
 
 if reference_under_test():
     pytest.skip("these move data from etcd to this project", allow_module_level=True)

@@ -16,9 +16,9 @@ import pytest
 
 from kvstore.pb.rpc_pb2 import HashRequest
 from kvstore.testing.processes import wait_until
-from tests.e2e.client import Client
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.snapshots import ETCD, ETCDUTL, fill, restore, run, save, view
+from tests.harness.client import Client
+from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.snapshots import ETCD, ETCDUTL, fill, restore, run, save, view
 
 if reference_under_test():
     pytest.skip("these move data from this project to etcd", allow_module_level=True)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.pb import rpc_pb2
-from tests.e2e.cluster import Cluster, reference_under_test
+from tests.harness.cluster import Cluster, reference_under_test
 
 KEYS, BATCH, LEASE = 20_000, 2000, 7
 ALL = {"key": b"k", "range_end": b"l"}

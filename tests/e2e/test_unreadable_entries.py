@@ -10,7 +10,7 @@ from kvstore.peer.codec import encode_message
 from kvstore.peer.handshake import PROTOCOL_VERSION, Handshake, Purpose, Verdict, take_answer
 from kvstore.testing.processes import Member, wait_until
 from raft import NORMAL, Message, MessageKind
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 PASSED_OVER = "passed over a log entry that cannot be read"
 WAIT_S = 20.0

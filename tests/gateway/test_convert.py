@@ -22,7 +22,7 @@ from kvstore.gateway.routes import ROUTES
 from kvstore.gateway.streams import TURN_BYTES, Requests
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.pb.rpc_pb2 import RangeResponse, TxnRequest
-from tests.rpc.harness import turns_during
+from tests.front.service import turns_during
 from tests.scheduling.processor import always_late
 
 PUT, TXN, WATCH = ROUTES["/v3/kv/put"], ROUTES["/v3/kv/txn"], ROUTES["/v3/watch"]

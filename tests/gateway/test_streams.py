@@ -12,8 +12,8 @@ import h2.events
 import pytest
 
 from kvstore.errors import Code
+from tests.front.service import RawClient
 from tests.gateway.server import MAX_RECV_BYTES, Running, raw
-from tests.rpc.harness import RawClient
 
 WATCH, KEEPALIVE = "/v3/watch", "/v3/lease/keepalive"
 

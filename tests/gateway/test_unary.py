@@ -15,8 +15,8 @@ from kvstore.errors import Code
 from kvstore.gateway.app import CALLS_OF_A_CONNECTION, JSON_PER_BYTE
 from kvstore.gateway.convert import THREAD_BYTES
 from kvstore.http2.unfinished import ADMITTED_BYTES
+from tests.front.service import RawClient
 from tests.gateway.server import MAX_RECV_BYTES, WAIT_S, Running, raw
-from tests.rpc.harness import RawClient
 
 HEADER = '{"cluster_id":"18446744073709551615","member_id":"1","revision":"2","raft_term":"3"}'
 

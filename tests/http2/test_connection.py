@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import Any
 
 import h2.config
@@ -18,66 +17,11 @@ from kvstore.errors import Code, Status
 from kvstore.front.connection import GrpcConnection
 from kvstore.front.messages import framed
 from kvstore.http2 import calm, sending
-from kvstore.http2.connection import IGNORED, SHARE_BYTES, Connection
-from kvstore.http2.frames import DATA, END_STREAM, PREFACE, Error, frame
-from kvstore.http2.frames import settings as settings_frame
-from kvstore.http2.head import Head, Heads
-from kvstore.http2.sending import Stream
+from kvstore.http2.connection import IGNORED, SHARE_BYTES
+from kvstore.http2.frames import DATA, END_STREAM, Error, frame
+from kvstore.http2.head import Heads
 from kvstore.http2.unfinished import Unfinished
-
-WHOLE, PIECEWISE = "/whole", "/piecewise"
-
-
-def fields(path: str = WHOLE, *more: tuple[str, str]) -> list[tuple[str, str]]:
-    return [
-        (":method", "POST"), (":scheme", "http"), (":path", path), (":authority", "a"), *more
-    ]  # fmt: skip
-
-
-def whole(head: Head) -> None:
-    """Serve requests as a whole, except those to /piecewise."""
-    head.streamed = head.path == b"/piecewise"
-
-
-@dataclass
-class Echo:
-    """A server that answers each request with its body, when it is told to."""
-
-    connection: GrpcConnection = field(default_factory=lambda: GrpcConnection(Heads(whole)))
-    streams: list[Stream] = field(default_factory=list)
-    rest: bytes = b""
-
-    def receive(self, data: bytes) -> None:
-        self.rest += data
-        while True:
-            self.rest = self.rest[self.connection.receive(self.rest, 0.0) :]
-            for number, (_, body) in self.connection.take_requests().items():
-                if isinstance(body, Stream):
-                    self.streams.append(body)
-                    body.respond(b"\x88")
-                else:
-                    self.connection.answer(number, body)
-            if not self.connection.busy:
-                break
-        streams = self.connection.streams.values()
-        queues = [stream.queue for stream in streams if isinstance(stream, Stream) and stream.queue]
-        assert self.connection.waiting_bytes == sum(len(part) for queue in queues for part in queue)
-        assert self.connection.kept_bytes == sum(s.kept for s in streams if isinstance(s, Stream))
-
-    def work(self) -> bool:
-        """Pass on what streams have brought; return whether that was anything."""
-        moved = False
-        for stream in list(self.streams):
-            if stream.gone:
-                self.streams.remove(stream)
-            elif stream.unread and not stream.queue:
-                stream.write(stream.read())
-                moved = True
-            elif stream.ended and not stream.unread:
-                stream.finish()
-                self.streams.remove(stream)
-                moved = True
-        return moved
+from tests.http2.echo import PIECEWISE, WHOLE, Echo, fields, greeted, whole
 
 
 class Client:
@@ -231,11 +175,6 @@ def test_no_bytes_make_it_fail_otherwise_than_with_goaway(data: st.DataObject) -
         assert len(out) >= end
         out = out[end:]
     assert (server.connection.failure is not None) == (7 in kinds)
-
-
-def greeted(connection: Connection) -> None:
-    connection.receive(PREFACE + settings_frame({}), 0.0)
-    connection.take()
 
 
 def test_a_turn_handles_only_its_share_of_small_frames() -> None:

@@ -15,7 +15,7 @@ from kvstore.http2 import calm, frames
 from kvstore.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, Error, frame
 from kvstore.http2.head import Heads
 from kvstore.http2.hpack import literal
-from tests.http2.test_connection import PIECEWISE, WHOLE, Echo, fields, greeted, whole
+from tests.http2.echo import PIECEWISE, WHOLE, Echo, fields, greeted, whole
 
 BUDGET = 50
 ROUNDS = 10 * BUDGET

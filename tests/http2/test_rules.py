@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.front.service import SERVICE, Running
 from tests.http2.rules import RULES, Rule
-from tests.rpc.harness import SERVICE, Running
 
 
 @pytest.fixture(scope="module")

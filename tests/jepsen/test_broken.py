@@ -5,29 +5,15 @@ What 50,000 operations take: ``python -m tests.bench.checkers``.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-
 import pytest
 
 from jepsen.chaos.judging import summary
-from jepsen.checkers import append, kube, leases, linearizable, once, revisions, sets, watch
-from jepsen.history import Op
-from jepsen.verdict import MAX_FINDINGS, Finding, Findings, Validity, Verdict
+from jepsen.checkers import append
+from jepsen.verdict import MAX_FINDINGS, Finding, Findings, Validity
 from tests.jepsen.broken import BROKEN
+from tests.jepsen.checks import CHECKS
 
 OPERATIONS = 4000
-
-CHECKS: dict[str, tuple[Callable[[Iterable[Op]], Verdict], ...]] = {
-    "registers": (linearizable.check, revisions.check),
-    "appends": (append.check,),
-    "sets": (sets.check_set,),
-    "bursts": (once.check,),
-    "banks": (sets.check_bank,),
-    "leases": (leases.check_leases,),
-    "locks": (leases.check_locks,),
-    "watches": (watch.check,),
-    "kube": (kube.check,),
-}
 
 
 @pytest.mark.parametrize("name", BROKEN)

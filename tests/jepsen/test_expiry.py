@@ -3,7 +3,7 @@
 import pytest
 
 from jepsen.checkers.expiry import check_expiry
-from tests.jepsen.test_sets_and_leases import made
+from tests.jepsen.histories import made
 
 op = made("expiry")
 

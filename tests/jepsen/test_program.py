@@ -16,7 +16,7 @@ from jepsen.chaos.faults import ALL_FAULTS, FAULTS, PROGRAM_MIX
 from jepsen.chaos.program import schedule, shrink
 from kvstore.testing import wait_until
 from kvstore.testing.faults.catalogue import CATALOGUE
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.etcdctl import distro_binary
 from tests.jepsen.programs import ENVIRONMENT, HANG_S, chaos, start
 
 SMALL = ("--seed=1", "--size=1", "--fault-seconds=0.3", "--pause-seconds=0.1")

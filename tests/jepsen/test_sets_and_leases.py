@@ -4,37 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
-from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from jepsen.checkers.bank import MAX_OPEN
-from jepsen.checkers.leases import NS_PER_S, check_leases, check_locks
+from jepsen.checkers.leases import check_leases, check_locks
 from jepsen.checkers.sets import check_bank, check_set
-from jepsen.history import Op, Outcome
+from jepsen.history import Op
 from jepsen.verdict import Validity, Verdict
-
-OK, INFO, FAIL = Outcome.OK, Outcome.INFO, Outcome.FAIL
-
-
-def made(workload: str) -> Callable[..., Op]:
-    def op(
-        f: str,
-        value: Any,
-        start: float,
-        end: float,
-        result: Any = None,
-        outcome: Outcome = OK,
-        client: int = 0,
-        revision: int = 0,
-    ) -> Op:
-        begin, stop = int(start * NS_PER_S), int(end * NS_PER_S)
-        return Op(client, workload, f, "k", value, begin, stop, outcome, result, revision)
-
-    return op
-
+from tests.jepsen.histories import FAIL, INFO, made
 
 element, bank, lease, lock = made("set"), made("bank"), made("lease"), made("lock")
 

@@ -6,8 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.e2e.cluster import Cluster
-from tests.e2e.conftest import progress_flag
+from tests.harness.cluster import Cluster, progress_flag
 
 
 @pytest.fixture(scope="module")

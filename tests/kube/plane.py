@@ -10,7 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 from tests.kube.control_plane import ControlPlane
 from tests.kube.rest import Object, Rest
 

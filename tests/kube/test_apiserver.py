@@ -20,8 +20,8 @@ from typing import Any
 import pytest
 
 from kvstore.testing.processes import wait_until
-from tests.e2e.cluster import reference_under_test
-from tests.e2e.test_secure_cluster import SecureCluster, make
+from tests.harness.cluster import reference_under_test
+from tests.harness.secure import SecureCluster, make
 from tests.kube.control_plane import ControlPlane, missing, version
 from tests.kube.nodes import FakeNodes
 from tests.kube.plane import CRD, Plane, config_map, deployment, everywhere

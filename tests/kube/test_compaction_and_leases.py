@@ -8,7 +8,7 @@ import time
 import grpc
 
 from kvstore.pb import kv_pb2
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 from tests.kube.client import Resource, get_op, put_op, version_is
 from tests.kube.stories import COMPACTED, LEASE_NOT_FOUND, fill, refused, tell
 

@@ -12,7 +12,7 @@ import h2.connection
 import h2.events
 import pytest
 
-from tests.e2e.cluster import Cluster, reference_under_test
+from tests.harness.cluster import Cluster, reference_under_test
 from tests.kube.client import FROM_CACHE, HEALTH_KEY, Resource
 from tests.kube.stories import tell
 from tests.kube.watching import Watch

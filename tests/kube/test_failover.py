@@ -13,8 +13,7 @@ import grpc
 import grpc.aio
 
 from kvstore.testing.processes import wait_until
-from tests.e2e.cluster import Cluster, reference_under_test
-from tests.e2e.conftest import progress_flag
+from tests.harness.cluster import Cluster, progress_flag, reference_under_test
 from tests.kube.client import Resource
 from tests.kube.watch_cache import WatchCache, as_objects
 

@@ -13,8 +13,8 @@ import grpc
 import pytest
 
 from kvstore.testing.processes import free_ports, wait_until
-from tests.e2e.client import rpc_pb2
-from tests.e2e.cluster import Cluster, reference_under_test
+from tests.harness.client import rpc_pb2
+from tests.harness.cluster import Cluster, reference_under_test
 
 START_SECONDS = 60.0
 CALL_SECONDS = 20.0

@@ -7,7 +7,7 @@ import asyncio
 import grpc
 import pytest
 
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 from tests.kube.client import Resource
 from tests.kube.stories import COMPACTED, FUTURE_REVISION, TOO_LARGE, fill, refused, tell
 

@@ -11,8 +11,8 @@ import pytest
 import yaml
 
 from kvstore.testing.processes import START_S, wait_until
-from tests.e2e.etcdctl import distro_binary, ok
-from tests.e2e.test_secure_cluster import SecureCluster, make
+from tests.harness.etcdctl import distro_binary, ok
+from tests.harness.secure import SecureCluster, make
 from tests.kube.control_plane import ControlPlane, missing
 from tests.package import environments
 from tests.package.environments import build_wheel, run

@@ -10,8 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.client import Tls
-from tests.docs.test_runbooks import BUMP, READY
-from tests.docs.test_tutorials import Terminal, blocks
+from tests.docs.terminal import BUMP, READY, Terminal, blocks
 from tests.kube.control_plane import ControlPlane, Program, missing
 
 if WHY_NOT := missing():

@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from kvstore.pb import kv_pb2
-from tests.e2e.cluster import Cluster, reference_under_test
+from tests.harness.cluster import Cluster, reference_under_test
 from tests.kube.client import FROM_CACHE, Resource
 from tests.kube.stories import fill, tell
 from tests.kube.watch_cache import WatchCache, as_objects

@@ -5,42 +5,12 @@ from __future__ import annotations
 import hypothesis.strategies as st
 from hypothesis import given
 
-from kvstore.mvcc.index import KeyIndex
 from kvstore.mvcc.store import Store
 from kvstore.storage.backend.memory import MemoryBackend
+from tests.mvcc.contents import Put, described, write
 
 KEYS = (b"a", b"\x18\x18 ", b"k" * 127, b"k" * 128, b"k" * 300)
 VALUES = (b"", b"*", b"0\x01", b"v" * 127, b"v" * 128, b"v" * 16_383, b"v" * 16_384)
-Put = tuple[bytes, bytes, int]
-"""(key, value, lease)"""
-
-
-def described(index: KeyIndex) -> dict[bytes, tuple[object, ...]]:
-    """Everything that an index knows, in a form that can be compared."""
-    assert {*index.live, *index.dead} == index.records.keys()
-    return {
-        key: (
-            key in index.live,
-            record.create,
-            record.version,
-            [(stored, record.sub(at)) for at, stored in enumerate(record.revisions)],
-        )
-        for key, record in index.records.items()
-    }
-
-
-def write(store: Store, changes: list[Put | bytes]) -> dict[bytes, int]:
-    """Put, or delete a key that is there, in one transaction. Return the leases written last."""
-    txn, leases = store.begin(), {}
-    for change in changes:
-        if isinstance(change, tuple):
-            txn.put(*change)
-            leases[change[0]] = change[2]
-        elif store.get(change) is not None:
-            txn.delete(change)
-            leases[change] = 0
-    txn.commit()
-    return leases
 
 
 puts = st.tuples(st.sampled_from(KEYS), st.sampled_from(VALUES), st.sampled_from((0, 0, 1, 2**62)))

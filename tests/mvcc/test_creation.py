@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from kvstore.mvcc.creation import created, first_created_steps, last_created_before_steps
 from kvstore.mvcc.steps import SLICE_KEYS, Steps, drain
-from tests.mvcc.kv_member import KvMember, memory_member
+from tests.harness.kv_member import KvMember, memory_member
 
 END = b"line0"
 Search = Steps[bytes | None]

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore import errors
 from kvstore.errors import EtcdError
-from tests.mvcc.kv_member import ALL, KvMember, delete_op, put_op
+from tests.harness.kv_member import ALL, KvMember, delete_op, put_op
 
 
 def test_history_equals_what_was_announced(member: KvMember) -> None:

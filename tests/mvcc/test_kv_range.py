@@ -12,7 +12,7 @@ from kvstore.mvcc.store import FIRST_REVISION
 from kvstore.pb.rpc_pb2 import RangeRequest, RangeResponse
 from kvstore.storage.backend.contract import REVISIONS
 from kvstore.storage.errors import CorruptBackend
-from tests.mvcc.kv_member import ALL, KvMember
+from tests.harness.kv_member import ALL, KvMember
 
 NONE, ASCEND, DESCEND = RangeRequest.NONE, RangeRequest.ASCEND, RangeRequest.DESCEND
 KEY, VERSION, CREATE = RangeRequest.KEY, RangeRequest.VERSION, RangeRequest.CREATE

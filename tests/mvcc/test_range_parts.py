@@ -14,7 +14,7 @@ from kvstore.mvcc.range import PART_BYTES, Part, range_parts
 from kvstore.mvcc.steps import SLICE_KEYS
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.pb.rpc_pb2 import RangeRequest, RangeResponse
-from tests.mvcc.kv_member import ALL, KvMember, memory_member
+from tests.harness.kv_member import ALL, KvMember, memory_member
 
 KEYS = 2 * SLICE_KEYS + 5
 

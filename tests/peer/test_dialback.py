@@ -21,7 +21,7 @@ from kvstore.peer.handshake import (
 from kvstore.peer.snapshots import SnapshotRefused
 from kvstore.testing import Links
 from raft import Message, MessageKind
-from tests.peer.test_transport import CLUSTER, Chunks, Peer, meet, snapshot, stream_of, until
+from tests.peer.transports import CLUSTER, Chunks, Peer, meet, snapshot, stream_of, until
 
 REQUEST = codec.FRAME_HEAD.pack(1, codec.FrameType.DIAL_BACK)
 

@@ -21,7 +21,7 @@ from kvstore.peer.handshake import PROTOCOL_VERSION, Handshake, Purpose, Verdict
 from kvstore.peer.transport import PeerTransport
 from kvstore.rpc.peer_calls import PeerMethod
 from raft import Message, MessageKind, SnapshotMeta
-from tests.peer.test_transport import CLUSTER, Peer, two_peers, until
+from tests.peer.transports import CLUSTER, Peer, two_peers, until
 
 ACCEPTED = encode_answer(Verdict.ACCEPTED)
 LONG = codec.encode_call(1, 4, bytes(1_000_000))

@@ -11,7 +11,7 @@ from kvstore.peer.handshake import PROTOCOL_VERSION, Handshake, Purpose, Verdict
 from kvstore.peer.snapshots import SnapshotReader, SnapshotRefused
 from kvstore.peer.stats import Stats
 from raft import Message, MessageKind
-from tests.peer.test_transport import CLUSTER, Chunks, snapshot, two_peers, until
+from tests.peer.transports import CLUSTER, Chunks, snapshot, two_peers, until
 
 
 def heartbeat(to: int, from_: int) -> Message:

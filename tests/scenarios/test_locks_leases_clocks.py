@@ -8,9 +8,9 @@ from jepsen.sim.node import CHECKPOINT_INTERVAL_S, ELECTION_S, MIN_TTL_S
 from kvstore.errors import Status
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
-from tests.scenarios import stories
-from tests.scenarios.stories import begin_renewal, grant, guarded_put, leader_of, put, renewal
-from tests.sim.test_requests import Story
+from tests.harness import stories
+from tests.harness.stories import begin_renewal, grant, guarded_put, leader_of, put, renewal
+from tests.harness.story import Story
 
 LEASE, OTHER = 0x1EA5E, 0x07E4
 CHANGES = 8

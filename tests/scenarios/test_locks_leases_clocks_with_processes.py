@@ -13,8 +13,8 @@ import pytest
 from jepsen.hunts.processes import PATIENCE_S, Processes, until_answered
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
-from tests.e2e.client import Client, put_op
-from tests.e2e.locks import Locks, status_of
+from tests.harness.client import Client, put_op
+from tests.harness.locks import Locks, status_of
 
 pytestmark = pytest.mark.long
 

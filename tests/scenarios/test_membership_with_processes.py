@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.testing.processes import wait_until
-from tests.e2e.growing import GrowingCluster, rejected
+from tests.harness.growing import GrowingCluster, rejected
 
 pytestmark = pytest.mark.long
 

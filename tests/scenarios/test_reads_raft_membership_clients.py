@@ -19,9 +19,9 @@ from kvstore.errors import Status
 from kvstore.pb import rpc_pb2
 from kvstore.testing.links import OUTSIDE, Link, Links
 from kvstore.testing.processes import wait_until
-from tests.e2e.client import put_op
-from tests.scenarios import stories
-from tests.sim.test_requests import Story
+from tests.harness import stories
+from tests.harness.client import put_op
+from tests.harness.story import Story
 
 
 @pytest.mark.parametrize("lead_s", [0.0, 0.001, 0.003, 0.01])

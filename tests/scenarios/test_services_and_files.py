@@ -8,8 +8,8 @@ from kvstore.errors import Status
 from kvstore.node.member import load_applied
 from kvstore.node.request import Kind
 from kvstore.pb import lock_pb2, rpc_pb2
-from tests.scenarios import stories
-from tests.sim.test_requests import Story
+from tests.harness import stories
+from tests.harness.story import Story
 
 LOCK = "/v3lockpb.Lock/Lock"
 DEFRAGMENT = "/etcdserverpb.Maintenance/Defragment"

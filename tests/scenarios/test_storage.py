@@ -8,9 +8,9 @@ import pytest
 
 from kvstore.errors import EtcdError, Status
 from kvstore.pb import rpc_pb2
-from tests.mvcc.kv_member import KvMember, lmdb_member, memory_member, put_op, range_op
-from tests.scenarios import stories
-from tests.sim.test_requests import Story
+from tests.harness import stories
+from tests.harness.kv_member import KvMember, lmdb_member, memory_member, put_op, range_op
+from tests.harness.story import Story
 
 STEP = 2
 """Keys in one slice of a compaction: small, so that there are many places to crash at."""

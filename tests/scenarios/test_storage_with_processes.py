@@ -18,7 +18,7 @@ from jepsen.power.disk import PowerDisk
 from kvstore.pb import rpc_pb2
 from kvstore.server.process import FATAL_EXIT
 from kvstore.testing.processes import wait_until
-from tests.e2e.client import put_op
+from tests.harness.client import put_op
 
 pytestmark = pytest.mark.long
 

@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from kvstore import errors
-from tests.scenarios import stories
-from tests.scenarios.stories import Watch
-from tests.sim.test_requests import Story
+from tests.harness import stories
+from tests.harness.stories import Watch
+from tests.harness.story import Story
 from tests.watch.world import TERM, World, revisions, summary
 
 ALL = b"\0"

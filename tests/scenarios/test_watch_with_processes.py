@@ -11,7 +11,7 @@ import pytest
 
 from jepsen.hunts.processes import PATIENCE_S, Processes, events_of, watch_call
 from kvstore.testing.processes import wait_until
-from tests.e2e.client import Client
+from tests.harness.client import Client
 
 pytestmark = pytest.mark.long
 

@@ -12,8 +12,8 @@ from kvstore.config.config import Config
 from kvstore.server.expiry import certificate_files, seconds_left, warn_of_expiry
 from kvstore.tls.certificates import BOTH, EXPIRES_SOON, YEAR, Authority, own_certificate
 from kvstore.tls.settings import TlsSettings
-from tests.e2e.cluster import Cluster
-from tests.e2e.prometheus import scrape
+from tests.harness.cluster import Cluster
+from tests.harness.prometheus import scrape
 
 HOUR = timedelta(hours=1)
 

@@ -11,7 +11,7 @@ import pytest
 from kvstore.config.config import Config
 from kvstore.server.exposure import client_warnings, peer_warnings
 from kvstore.tls.settings import TlsSettings
-from tests.e2e.cluster import Cluster
+from tests.harness.cluster import Cluster
 
 ASKS = TlsSettings(cert_file="c", key_file="k", trusted_ca_file="ca")
 ASKS_NOT = TlsSettings(cert_file="c", key_file="k")

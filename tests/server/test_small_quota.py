@@ -5,8 +5,8 @@ from __future__ import annotations
 import mmap
 from pathlib import Path
 
-from tests.e2e.cluster import Cluster
-from tests.e2e.etcdctl import ok
+from tests.harness.cluster import Cluster
+from tests.harness.etcdctl import ok
 
 
 def test_thirteen_pages_fill_up_and_can_be_freed(tmp_path: Path) -> None:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
-from tests.sim.test_requests import STORIES
+from tests.harness.story import ended_stories  # noqa: F401
 
 SEEDS = 4
 """Seeds that are run one by one; `test_simulator` runs hundreds more on all cores."""
@@ -21,11 +19,3 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         only = metafunc.config.getoption("--sim-seed", default=None)
         seeds = range(SEEDS) if only is None else [only]
         metafunc.parametrize("sim_seed", seeds, ids=[f"seed-{seed}" for seed in seeds])
-
-
-@pytest.fixture(autouse=True)
-def ended_stories() -> Iterator[None]:
-    """End the coroutines of a story's members with its test."""
-    yield
-    while STORIES:
-        STORIES.pop().simulation.close()

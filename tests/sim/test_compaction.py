@@ -8,7 +8,7 @@ from jepsen.sim.node import COMPACT_BATCH
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
-from tests.sim.test_requests import Story
+from tests.harness.story import Story
 
 WRITES = 10 * COMPACT_BATCH
 """So many that a compaction takes a second."""

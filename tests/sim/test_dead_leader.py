@@ -9,7 +9,7 @@ from jepsen.sim.surroundings import Surroundings
 from kvstore.membership.changes import encode_update
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
-from tests.sim.test_requests import Story
+from tests.harness.story import Story
 
 
 @pytest.mark.parametrize("seed", range(5))

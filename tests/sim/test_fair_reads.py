@@ -38,8 +38,8 @@ from kvstore.rpc.kv import QUICK_BYTES
 from kvstore.rpc.reader import PLACES_OF_A_CLIENT, Read
 from kvstore.rpcs import find_rpc
 from kvstore.scheduling.scheduler import BUDGET_S
-from tests.sim.test_requests import Story
-from tests.sim.test_users import change
+from tests.harness.story import Story
+from tests.harness.story_users import change
 
 MANY = 100
 

@@ -12,7 +12,7 @@ from jepsen.sim.simulator import Simulation
 from jepsen.sim.surroundings import Surroundings
 from kvstore.errors import Code, Status
 from kvstore.pb import rpc_pb2
-from tests.sim.test_requests import Story
+from tests.harness.story import Story
 
 RANGE, PUT, WATCH = (f"/etcdserverpb.{name}" for name in ("KV/Range", "KV/Put", "Watch/Watch"))
 HTTP2 = Surroundings(http2=True)

@@ -2,63 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 import pytest
 
-from jepsen.sim.node import ELECTION_S, MIN_TTL_S, REQUEST_TIMEOUT_S, Node
-from jepsen.sim.rpc import OK, WINDOW, Exchange
+from jepsen.sim.node import ELECTION_S, MIN_TTL_S, REQUEST_TIMEOUT_S
+from jepsen.sim.rpc import OK, WINDOW
 from kvstore.errors import NO_LEADER, Status
-from kvstore.node.request import Kind
-from kvstore.pb import rpc_pb2
 from kvstore.rpc import lease as lease_module
 from kvstore.rpc import renewals
-from tests.sim.test_leases import grant, revoke
-from tests.sim.test_requests import Story
+from tests.harness.story import Story
+from tests.harness.story_leases import PATH, KeepAlive, grant, grant_many, revoke
 
-PATH = "/etcdserverpb.Lease/LeaseKeepAlive"
 LONG_S = 60
 
 
 @pytest.fixture(params=range(2))
 def story(request: pytest.FixtureRequest) -> Story:
     return Story(request.param)
-
-
-class KeepAlive:
-    """One stream, as its client sees it."""
-
-    def __init__(self, story: Story, node: Node) -> None:
-        self.answers: list[tuple[int, int]] = []
-        """(lease id, TTL), as they come."""
-        self.ends: list[Status] = []
-        loop = story.simulation.loop
-        self.exchange = Exchange(
-            loop, node, PATH, "client", on_message=self._answered, on_end=self.ends.append
-        )
-
-    def _answered(self, message: bytes) -> None:
-        response = rpc_pb2.LeaseKeepAliveResponse.FromString(message)
-        self.answers.append((response.ID, response.TTL))
-
-    def renew(self, leases: Iterable[int], *, last: int = 0) -> None:
-        """Ask for renewals; `last` half-closes the stream with one more."""
-        for lease in leases:
-            self.exchange.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease).SerializeToString())
-        if last:
-            request = rpc_pb2.LeaseKeepAliveRequest(ID=last)
-            self.exchange.send(request.SerializeToString(), last=True)
-
-
-def grant_many(story: Story, count: int, ttl: int) -> range:
-    """Grant leases in one go; their ids."""
-    answers: list[object] = []
-    ids = range(1, count + 1)
-    for lease in ids:
-        body = rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl).SerializeToString()
-        story.leader.member.propose(Kind.LEASE_GRANT, body, answers.append)
-    story.until(lambda: len(answers) == count)
-    return ids
 
 
 @pytest.mark.parametrize("through", ["leader", "follower"])

@@ -7,7 +7,7 @@ import pytest
 from jepsen.sim.node import TICK_S
 from kvstore.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError
 from kvstore.node.member import MAX_APPLY_LAG
-from tests.sim.test_requests import Story
+from tests.harness.story import Story
 
 
 @pytest.fixture

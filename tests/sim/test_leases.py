@@ -7,46 +7,17 @@ import pytest
 from jepsen.sim.node import CHECKPOINT_INTERVAL_S, ELECTION_S, MIN_TTL_S, TICK_S, Node
 from kvstore.errors import Status
 from kvstore.lease import wire
-from kvstore.lease.lessor import RENEW_EXPIRED, SPREAD_MIN_LEASES, SPREAD_PER_SECOND, Lessor
+from kvstore.lease.lessor import SPREAD_MIN_LEASES, SPREAD_PER_SECOND, Lessor
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
-from tests.sim.test_requests import Story
-
-LONG_S = 600
+from tests.harness.story import Story
+from tests.harness.story_leases import LONG_S, grant, renew, revoke
 
 
 @pytest.fixture(params=range(3))
 def story(request: pytest.FixtureRequest) -> Story:
     return Story(request.param)
-
-
-def grant(story: Story, lease_id: int, ttl: int = LONG_S) -> None:
-    answers: list[Result] = []
-    body = rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=ttl).SerializeToString()
-    story.leader.member.propose(Kind.LEASE_GRANT, body, answers.append)
-    story.until(lambda: bool(answers))
-    assert isinstance(answers[0], bytes)
-
-
-def revoke(story: Story, lease_id: int) -> None:
-    """Propose the revocation of a lease; what follows in the log comes after it."""
-    body = rpc_pb2.LeaseRevokeRequest(ID=lease_id).SerializeToString()
-    story.leader.member.propose(Kind.LEASE_REVOKE, body, lambda result: None)
-
-
-def renew(node: Node, lease_id: int) -> list[int | Status]:
-    """Ask for a renewal, and again while the leader says so; the list gets its answer."""
-    answers: list[int | Status] = []
-
-    def done(result: list[int] | Status) -> None:
-        if result == [RENEW_EXPIRED]:
-            node.lease_keeper.renew([lease_id], done)
-        else:
-            answers.extend(result if isinstance(result, list) else [result])
-
-    node.lease_keeper.renew([lease_id], done)
-    return answers
 
 
 def renewed(story: Story, node: Node, lease_id: int) -> int:

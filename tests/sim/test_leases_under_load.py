@@ -8,9 +8,8 @@ from kvstore.lease.lessor import EXPIRED_LIMIT
 from kvstore.node.as_user import SERVER, encode_as
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
-from tests.sim.test_keep_alive import KeepAlive, grant_many
-from tests.sim.test_leases import LONG_S, grant, renew
-from tests.sim.test_requests import Story
+from tests.harness.story import Story
+from tests.harness.story_leases import LONG_S, KeepAlive, grant, grant_many, renew
 
 
 @pytest.fixture(params=range(3))

@@ -21,8 +21,8 @@ from kvstore.errors import Status
 from kvstore.pb import election_pb2, lock_pb2
 from kvstore.rpc import places
 from kvstore.scheduling.scheduler import BUDGET_S
-from tests.sim.test_leases import grant, revoke
-from tests.sim.test_requests import Story
+from tests.harness.story import Story
+from tests.harness.story_leases import grant, revoke
 
 LOCK, UNLOCK = "/v3lockpb.Lock/Lock", "/v3lockpb.Lock/Unlock"
 CAMPAIGN = "/v3electionpb.Election/Campaign"

@@ -11,7 +11,7 @@ from jepsen.sim.simulator import Outcome, Simulation
 from jepsen.sim.surroundings import LARGEST_VALUE, MANY_LEASES, Surroundings
 from kvstore.sockets import PEER_TIMEOUT_S
 from kvstore.storage.room import MARGIN_BYTES
-from tests.sim.test_requests import Story
+from tests.harness.story import Story
 
 SMALL = Plan(1, members=3, clients=2, transactors=0, watchers=1, chaos_s=15.0, changes=False)
 

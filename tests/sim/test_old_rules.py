@@ -25,8 +25,8 @@ from kvstore.errors import (
 )
 from kvstore.pb import rpc_pb2
 from kvstore.rpcs import find_rpc
-from tests.sim.test_requests import Story
-from tests.sim.test_users import KEY, change, log_in
+from tests.harness.story import Story
+from tests.harness.story_users import KEY, change, log_in
 
 LEASE = 7
 SEAT = {"leader": {"name": b"name", "key": KEY, "rev": 1, "lease": LEASE}}

@@ -12,7 +12,7 @@ from kvstore.errors import STOPPED, Code, Status
 from kvstore.node.proposals import Result
 from kvstore.pb import rpc_pb2
 from kvstore.server.process import RECONNECT_S
-from tests.sim.test_requests import Story
+from tests.harness.story import Story
 
 PAUSE_S = 0.01
 """Between two requests: less than one takes, so that one is always in flight."""

@@ -13,7 +13,7 @@ from kvstore.storage.backend.contract import META
 from kvstore.storage.errors import SnapshotRejected, WrongFormat
 from kvstore.storage.snapshot_stream import OutgoingSnapshot
 from raft import Message, MessageKind, SnapshotMeta
-from tests.sim.test_requests import Story
+from tests.harness.story import Story
 
 SLOW_S = 1.0
 """Of each step of a receiver: dozens of compactions of the log in this simulation."""

@@ -10,7 +10,7 @@ from jepsen.sim.node import Node
 from jepsen.sim.streams import End
 from jepsen.sim.surroundings import Surroundings
 from kvstore.sockets import PEER_TIMEOUT_S
-from tests.sim.test_requests import Story
+from tests.harness.story import Story
 
 SENT = [b"%d " % number * (number % 7 + 1) for number in range(200)]
 

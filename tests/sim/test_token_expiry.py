@@ -12,8 +12,9 @@ from kvstore.errors import INVALID_AUTH_TOKEN, EtcdError, Status
 from kvstore.front.calls import Call, Plan
 from kvstore.pb import rpc_pb2
 from kvstore.rpcs import find_rpc
-from tests.sim.test_requests import Story
-from tests.sim.test_users import change, guarded, log_in
+from tests.harness.story import Story
+from tests.harness.story_users import change, log_in
+from tests.sim.test_users import guarded
 
 __all__ = ["guarded"]
 

@@ -14,16 +14,12 @@ from jepsen.sim.rights import needs
 from jepsen.sim.rpc import OK
 from jepsen.sim.simulator import Simulation
 from jepsen.sim.surroundings import Surroundings
-from kvstore.apply.users import encode_login, encode_operation
 from kvstore.errors import PERMISSION_DENIED, REQUEST_TOO_MANY_REQUESTS, EtcdError, Status
-from kvstore.node.proposals import Result
-from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
 from kvstore.pb.auth_pb2 import Permission
-from kvstore.rpcs import find_rpc
-from tests.sim.test_requests import Story
+from tests.harness.story import Story
+from tests.harness.story_users import KEY, change, log_in
 
-KEY = b"key"
 USER_ADD = "/etcdserverpb.Auth/UserAdd"
 REVOKE = {"role": "readers", "key": KEY}
 Range, Put, Delete = rpc_pb2.RangeRequest, rpc_pb2.PutRequest, rpc_pb2.DeleteRangeRequest
@@ -38,27 +34,6 @@ def test_users_are_judged_and_a_run_is_a_function_of_its_seed(http2: bool) -> No
     assert first == second
     seen = ("answered", "denied", "write", "login", "AuthEnable", "RoleGrantPermission")
     assert [what for what in seen if not first.counts.get(f"users: {what}")] == []
-
-
-def change(story: Story, rpc: str, **fields: Any) -> None:
-    """Carry out a change of users through the leader."""
-    body = encode_operation(rpc, find_rpc(f"Auth/{rpc}").request(**fields))
-    assert isinstance(carry_out(story, body), bytes)
-
-
-def carry_out(story: Story, body: bytes) -> Result:
-    answers: list[Result] = []
-    leader = next(n for n in story.nodes if n.up and n.member.is_leader)
-    leader.enter(lambda: leader.propose(Kind.AUTH, body, answers.append))
-    story.until(lambda: bool(answers))
-    return answers[0]
-
-
-def log_in(story: Story, user: str) -> str:
-    revision = story.leader.member.applier.users.store.revision
-    answer = carry_out(story, encode_login(user, revision, "l" * 16))
-    assert isinstance(answer, bytes)
-    return rpc_pb2.AuthenticateResponse.FromString(answer).token
 
 
 def read(story: Story, node: Node, token: str) -> list[Status]:

@@ -9,7 +9,7 @@ import pytest
 from jepsen.sim.rpc import Exchange
 from jepsen.sim.surroundings import Surroundings
 from kvstore.pb import rpc_pb2
-from tests.sim.test_requests import Story
+from tests.harness.story import Story
 
 PATH = "/etcdserverpb.Watch/Watch"
 WATCHES = 500

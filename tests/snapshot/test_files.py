@@ -13,7 +13,7 @@ from kvstore.snapshot.errors import SnapshotError
 from kvstore.snapshot.file import open_snapshot
 from kvstore.snapshot.status import Status, status
 from tests.bbolt.databases import write
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.etcdctl import distro_binary
 from tests.snapshot.stores import exported, furnish, lived_in
 
 

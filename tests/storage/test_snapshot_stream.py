@@ -25,8 +25,8 @@ from kvstore.storage.snapshot_stream import (
     decode_chunk,
     encode_chunk,
 )
+from tests.storage.limits import limited
 from tests.storage.sent import send
-from tests.storage.test_lmdb_backend import limited
 
 MAP_BYTES = 1 << 30
 PAIRS = [(b"%04d" % number, b"value %d" % number) for number in range(100)]

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import pytest
 
 from kvstore.testing.processes import PROGRAM
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.etcdctl import distro_binary
 
 
 @pytest.fixture(scope="module", params=["kvstore", pytest.param("etcd", marks=pytest.mark.long)])

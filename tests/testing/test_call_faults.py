@@ -19,7 +19,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, FaultMissed, FaultUnavailable, wait_until
 from kvstore.testing.calls import rules, watches
 from kvstore.testing.faults import calls
-from tests.e2e.etcdctl import run_etcdctl
+from tests.harness.etcdctl import run_etcdctl
 
 DEADLINE_S = 30.0
 pytestmark = pytest.mark.usefixtures("no_task_errors")

@@ -13,7 +13,7 @@ import pytest
 
 from kvstore.testing import Cluster, wait_until
 from kvstore.testing.processes import PROGRAM
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.etcdctl import distro_binary
 
 DEADLINE_S = 90.0
 WRAPPER = ("sh", "-c", '"$@"; exit $?', "wrapper")

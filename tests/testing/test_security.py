@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.client import Tls
 from kvstore.testing import Cluster, User
-from tests.e2e.etcdctl import run_etcdctl
+from tests.harness.etcdctl import run_etcdctl
 
 DEADLINE_S = 40.0
 USERS = {"ops": "pw", "app": User("sécret", read=["app/", b"config/"], write="app/")}

@@ -1,6 +1,6 @@
 """A test that holds a fixture cluster cannot reach the developer's own cluster by accident."""
 
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.etcdctl import distro_binary
 
 SUITE = """
 import os, subprocess, pytest

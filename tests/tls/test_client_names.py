@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.e2e.cluster import Cluster
-from tests.tls.conftest import Certificates
-from tests.tls.test_flags import client_port, launch, let_in
+from tests.harness.cluster import Cluster
+from tests.tls.authority import Certificates
+from tests.tls.members import client_port, launch, let_in
 
 
 def test_only_clients_with_a_listed_name_get_in(certificates: Certificates, tmp_path: Path) -> None:

@@ -28,10 +28,10 @@ from kvstore.sockets import SocketOptions, listen_tcp
 from kvstore.testing.processes import START_S, wait_until
 from kvstore.tls.certificates import CALLED
 from kvstore.tls.contexts import ServerTls
-from tests.e2e.cluster import Cluster
-from tests.e2e.etcdctl import error, ok
+from tests.harness.cluster import Cluster
+from tests.harness.etcdctl import error, ok
 from tests.scheduling.processor import always_late
-from tests.tls.conftest import HERE, Certificates
+from tests.tls.authority import HERE, Certificates
 
 WAIT_S = 30.0
 MANY = 500

@@ -15,7 +15,7 @@ from kvstore.tls.certificates import CALLED
 from kvstore.tls.contexts import ClientTls, ServerTls, TlsError, shown_by, with_own_certificate
 from kvstore.tls.settings import CIPHERS, TlsSettings
 from kvstore.tls.verify import Identity, Refused, failure, identify, is_for, names_to_look_up
-from tests.tls.conftest import HERE, Certificates
+from tests.tls.authority import HERE, Certificates
 
 MISSING = "tls: client didn't provide a certificate"
 ALONE = "client certificate authentication failed"

@@ -21,7 +21,7 @@ from kvstore.testing.processes import START_S
 from kvstore.tls.certificates import BOTH, Authority
 from kvstore.tls.contexts import with_own_certificate
 from kvstore.tls.settings import TlsSettings
-from tests.tls.conftest import Certificates
+from tests.tls.authority import Certificates
 from tests.tls.forge import Cert, bundle
 from tests.tls.handshakes import showing
 from tests.tls.oddities import LARGE, NO_POLICY, ROOT, leaf, nonstandard

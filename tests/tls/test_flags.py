@@ -4,19 +4,15 @@ from __future__ import annotations
 
 import re
 import ssl
-from collections.abc import Sequence
 from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
-from socket import create_connection
-from typing import NamedTuple
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import grpc
 import jwt
 import pytest
-from cryptography import x509
 
 from kvstore import errors
 from kvstore.client import Client, Tls
@@ -24,66 +20,17 @@ from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
 from kvstore.tls.certificates import BOTH, CALLED, CALLS, CLOCK_SKEW
 from tests.auth.matrix_world import PASSWORD, World, plain
-from tests.e2e.cluster import Cluster
-from tests.tls.conftest import HERE, Certificates
+from tests.harness.cluster import Cluster
+from tests.tls.authority import HERE, Certificates
+from tests.tls.members import PATIENCE_S, call, client, client_port, launch, let_in
 
-PATIENCE_S = 30
 CIPHER = "ECDHE-ECDSA-AES128-GCM-SHA256"
 OTHER_CIPHER = "ECDHE-ECDSA-AES256-GCM-SHA384"
 TLS12, TLS13 = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3
 
 
-class Answer(NamedTuple):
-    """How a port has answered a client that it serves."""
-
-    version: str | None
-    cipher: str
-    certificate: x509.Certificate
-
-
-def call(port: int, context: ssl.SSLContext) -> Answer | None:
-    """Ask a client or peer port for its version; return None if it refuses the client."""
-    try:
-        with (
-            create_connection(("127.0.0.1", port), PATIENCE_S) as plain,
-            context.wrap_socket(plain, server_hostname="127.0.0.1") as called,
-        ):
-            called.sendall(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
-            if not called.recv(1000).startswith(b"HTTP/1.1 200 "):
-                return None
-            cipher, shown = called.cipher(), called.getpeercert(binary_form=True)
-            assert cipher is not None and shown is not None
-            return Answer(called.version(), cipher[0], x509.load_der_x509_certificate(shown))
-    except (ssl.SSLError, ConnectionError):
-        return None
-
-
-def client(certificates: Certificates, owner: str | None = None) -> ssl.SSLContext:
-    """Settings of a client that trusts the authority and shows its certificate, if it has one."""
-    context = ssl.create_default_context(cafile=certificates.ca)
-    if owner is not None:
-        context.load_cert_chain(*certificates.pair(owner))
-    return context
-
-
-def let_in(port: int, certificates: Certificates, owners: Sequence[str | None]) -> list[str | None]:
-    """Return those owners of a certificate whom a port serves; None has no certificate."""
-    return [owner for owner in owners if call(port, client(certificates, owner))]
-
-
-def client_port(cluster: Cluster) -> int:
-    return cluster.members[0].place.client_port
-
-
 def peer_port(cluster: Cluster) -> int:
     return cluster.members[0].place.peer_port
-
-
-def launch(cluster: Cluster, *flags: str) -> None:
-    """Start a member that serves https beside http, by which the test waits for it."""
-    address = cluster.endpoints[0]
-    cluster.launch(0, f"--listen-client-urls=http://{address},https://{address}", *flags)
-    cluster.wait_ready(0)
 
 
 def test_clients_are_chosen_by_their_certificate_and_by_how_they_encrypt(

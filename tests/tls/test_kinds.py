@@ -26,7 +26,7 @@ from kvstore.tls.contexts import ClientTls, ServerTls, TlsError
 from kvstore.tls.settings import TlsSettings
 from kvstore.tls.trust import MAX_CHAIN_BYTES, MAX_CHAIN_LENGTH
 from kvstore.tls.verify import Refused, check_revoked, identify
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.etcdctl import distro_binary
 from tests.tls import kinds
 from tests.tls.handshakes import connect, showing, verdict, verdicts_on
 from tests.tls.kinds import ACCEPTED, PLAIN, RECIPE, REFUSED, STRICTER, Kind, Maker, ca, leaf

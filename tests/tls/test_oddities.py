@@ -18,7 +18,7 @@ from kvstore.tls import trust
 from kvstore.tls.contexts import ClientTls, ServerTls, shown_by
 from kvstore.tls.settings import TlsSettings
 from kvstore.tls.verify import Refused, check_revoked
-from tests.e2e.etcdctl import distro_binary
+from tests.harness.etcdctl import distro_binary
 from tests.tls import oddities
 from tests.tls.forge import Cert, bundle, encoded
 from tests.tls.handshakes import connect, showing, verdict, verdicts_on

@@ -26,10 +26,10 @@ from kvstore.tls.contexts import ServerTls
 from kvstore.tls.settings import TlsSettings
 from kvstore.tls.verify import Refused
 from raft import NORMAL, Message, MessageKind
-from tests.e2e.cluster import Cluster
-from tests.e2e.etcdctl import ok
-from tests.peer.test_transport import Recorder, until
-from tests.tls.conftest import Certificates
+from tests.harness.cluster import Cluster
+from tests.harness.etcdctl import ok
+from tests.peer.transports import Recorder, until
+from tests.tls.authority import Certificates
 from tests.tls.kinds import RECIPE, Maker
 
 HERE = ("localhost", "127.0.0.1")

@@ -24,7 +24,7 @@ from kvstore.testing.processes import START_S, free_ports, wait_until
 from kvstore.tls import trust
 from kvstore.tls.contexts import ServerTls
 from kvstore.tls.settings import TlsSettings
-from tests.tls.conftest import Certificates
+from tests.tls.authority import Certificates
 from tests.tls.forge import Cert, bundle
 from tests.tls.handshakes import showing
 from tests.tls.oddities import ROOT, ca, leaf, nonstandard, root

@@ -13,7 +13,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from tests.test_imports import imported
+from tests.harness.imports import imported
 from tests.upgrade.exports import PACKAGES, module_name
 from tests.upgrade.surface import broken, measure, recorded
 from tests.upgrade.versions import PRESENT, RELEASES, ROOT

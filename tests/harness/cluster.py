@@ -1,0 +1,155 @@
+"""The cluster of the end-to-end tests: `kvstore.testing.Cluster`, with clients and etcdctl.
+
+All that is asked goes over the wire, and the flags are etcd's own, so the same tests run against
+this project and, with ``E2E_PROGRAM=etcd``, against etcd itself: the reference proves the tests.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+
+import grpc
+import pytest
+
+from kvstore import testing
+from kvstore.testing.processes import PROGRAM, START_S, wait_until
+from tests.harness.client import Client
+from tests.harness.etcdctl import EtcdctlStream, distro_binary, run_etcdctl
+
+WRITES_BETWEEN_LOOKS = 50
+_KEPT_FROM = re.compile(r'"kept_from":(\d+)')
+
+
+def reference_under_test() -> bool:
+    """Whether the reference is under test (a few promises are this project's alone)."""
+    return os.environ.get("E2E_PROGRAM") == "etcd"
+
+
+class Cluster(testing.Cluster):
+    """Members without links between them; the program under test, unless another is given."""
+
+    def __init__(
+        self,
+        size: int,
+        directory: Path,
+        program: Sequence[str] | None = None,
+        flags: Sequence[str] = (),
+        token: str = "e2e",
+    ) -> None:
+        chosen = program or ((distro_binary("etcd"),) if reference_under_test() else PROGRAM)
+        flags = (f"--initial-cluster-token={token}", *flags)
+        super().__init__(size, directory, program=chosen, flags=flags, links=False)
+        self._clients: dict[int, Client] = {}
+
+    def new_member(self) -> int:
+        """Make room for one more member and return its number; the others are not told."""
+        self.members.append(self._member(len(self.members)))
+        return len(self.members) - 1
+
+    def launch(self, number: int, *more_flags: str) -> None:
+        """Start a member and return at once; `more_flags` come last, so they win."""
+        self.members[number].start([*self.command(number), *more_flags])
+
+    def rss_kib(self, number: int) -> int:
+        """Resident memory of a member in KiB."""
+        process = self.members[number].process
+        assert process is not None
+        out = subprocess.run(
+            ["ps", "-o", "rss=", "-p", str(process.pid)], capture_output=True, text=True, check=True
+        )
+        return int(out.stdout)
+
+    def client(self, number: int) -> Client:
+        """Return a kept synchronous client of one member alone."""
+        if number not in self._clients:
+            self._clients[number] = Client(self.members[number].endpoint)
+        return self._clients[number]
+
+    def close(self) -> None:
+        for client in self._clients.values():
+            client.close()
+        self._clients.clear()
+        super().close()
+
+    def wait_equal_hashes(self, timeout_s: float = 60.0) -> int:
+        """Wait until all members stand at one revision, then demand equal HashKV there.
+
+        Returns the revision. Different hashes at one revision fail at once: waiting heals a lag,
+        never a divergence.
+        """
+        clients = [self.client(i) for i in range(len(self.members))]
+        target = clients[0].get(b"health").header.revision
+
+        def arrived() -> bool:
+            try:
+                seen = [c.get(b"health", serializable=True).header.revision for c in clients]
+            except grpc.RpcError:
+                return False
+            return bool(min(seen) >= target)
+
+        def comparable() -> set[tuple[int, int]] | None:
+            """Hashes with their compact revisions, once all members have applied a compaction.
+
+            Right after one at this revision a member answers with its remembered hash, and one
+            that was restarted since without it: these two need not agree (MNT-21, MNT-23).
+            """
+            answers = [client.hash_kv(target) for client in clients]
+            compacted = {answer.compact_revision for answer in answers}
+            if len(compacted) > 1 and not (target in compacted and len(compacted) == 2):
+                return None
+            return {(answer.hash, answer.compact_revision) for answer in answers}
+
+        wait_until(arrived, timeout_s, f"all members reach revision {target}")
+        hashes = wait_until(comparable, timeout_s, "all members have applied the last compaction")
+        assert len(hashes) == len({compacted for _, compacted in hashes}), (
+            f"members differ at revision {target}: {hashes}"
+        )
+        return int(target)
+
+    def lose_log(self, number: int, index: int) -> None:
+        """Write through a leader until its log begins after `index`: who has less needs a
+        snapshot. It keeps the log for a lost member until it takes that one for dead."""
+
+        def begins_later() -> bool:
+            for _ in range(WRITES_BETWEEN_LOOKS):
+                self.client(number).put(b"filler", b"")
+            log = self.members[number].log_path.read_text(errors="replace")
+            return max(map(int, _KEPT_FROM.findall(log)), default=0) > index
+
+        wait_until(begins_later, START_S, f"the log begins after {index}")
+
+    def etcdctl(
+        self,
+        *args: str,
+        endpoints: Sequence[str] | None = None,
+        input: str | None = None,  # noqa: A002 - the name it has in subprocess.run
+        timeout: float = 30.0,
+    ) -> subprocess.CompletedProcess[str]:
+        """Run the real etcdctl once, by default with all endpoints; never raises on failure.
+
+        Output bytes that are not UTF-8 (``-w protobuf``) come as surrogate escapes.
+        """
+        return run_etcdctl(args, endpoints or self.endpoints, input, timeout)
+
+    def etcdctl_stream(self, *args: str, endpoints: Sequence[str] | None = None) -> EtcdctlStream:
+        """Start etcdctl and read its lines as they come; ended when the context is left."""
+        return EtcdctlStream(args, endpoints or self.endpoints)
+
+    def revision(self, key: str) -> int:
+        """Return the revision at which `key` was written last."""
+        return int(self.client(0).get(key.encode()).kvs[0].mod_revision)
+
+
+def progress_flag(interval: str) -> str:
+    """The flag for periodic watch progress; etcd 3.5, the reference, has it as experimental."""
+    prefix = "experimental-" if reference_under_test() else ""
+    return f"--{prefix}watch-progress-notify-interval={interval}"
+
+
+OURS_ONLY = pytest.mark.skipif(
+    reference_under_test(), reason="etcd 3.5.1 does not have this, or has another form of it"
+)

@@ -1,0 +1,79 @@
+"""A simulated cluster that a test drives step by step, in virtual time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from jepsen.sim.node import Node
+from jepsen.sim.plan import Plan
+from jepsen.sim.simulator import Simulation
+from jepsen.sim.surroundings import Surroundings
+from kvstore.errors import (
+    Status,
+)
+from kvstore.node.proposals import Result
+from kvstore.node.request import Kind
+from kvstore.pb import rpc_pb2
+
+STORIES: list[Story] = []
+"""Those that the running test began."""
+
+
+class Story:
+    """Three members with a leader, no clients, no faults but those that the test makes."""
+
+    def __init__(
+        self, seed: int, *, files: bool = False, around: Surroundings | None = None
+    ) -> None:
+        plan = Plan(seed, members=3, files=files, pre_vote=True, plain=True)
+        self.simulation = Simulation(plan, around)
+        self.nodes = self.simulation.nodes
+        STORIES.append(self)
+        for node in self.nodes:
+            node.start()
+        self.until(lambda: all(node.cluster.version for node in self.nodes))
+        self.leader = next(node for node in self.nodes if node.member.is_leader)
+        self.followers = [node for node in self.nodes if node is not self.leader]
+
+    def until(self, done: Callable[[], bool], seconds: float = 60.0) -> None:
+        loop = self.simulation.loop
+        assert loop.run_until(loop.now + seconds, done), f"not within {seconds} virtual seconds"
+
+    def run(self, seconds: float) -> None:
+        loop = self.simulation.loop
+        loop.run_until(loop.now + seconds)
+
+    def isolate(self, node: Node) -> None:
+        for other in self.nodes:
+            if other is not node:
+                self.simulation.network.cut(node.id, other.id)
+                self.simulation.network.cut(other.id, node.id)
+
+    def leave_behind(self, node: Node) -> None:
+        """Isolate a follower, and wait until the leader keeps no log for it."""
+        self.isolate(node)
+        progress = self.leader.member.raft.progress(node.id)
+        assert progress is not None
+        self.until(lambda: not progress.is_heard)
+
+    def put(self, node: Node, key: bytes = b"k") -> list[Result]:
+        """Propose a put; the list gets its answer."""
+        answers: list[Result] = []
+        body = rpc_pb2.PutRequest(key=key, value=key).SerializeToString()
+        node.member.propose(Kind.PUT, body, answers.append)
+        return answers
+
+    def read(self, node: Node) -> list[Status | None]:
+        answers: list[Status | None] = []
+        node.member.read_index(answers.append)
+        return answers
+
+
+@pytest.fixture(autouse=True)
+def ended_stories() -> Iterator[None]:
+    """End the coroutines of a story's members with its test. A folder's conftest imports this."""
+    yield
+    while STORIES:
+        STORIES.pop().simulation.close()

@@ -1,0 +1,85 @@
+"""Grants, renewals and revocations of leases in a `Story`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from jepsen.sim.node import (
+    Node,
+)
+from jepsen.sim.rpc import Exchange
+from kvstore.errors import Status
+from kvstore.lease.lessor import RENEW_EXPIRED
+from kvstore.node.proposals import Result
+from kvstore.node.request import Kind
+from kvstore.pb import rpc_pb2
+from tests.harness.story import Story
+
+LONG_S = 600
+
+
+def grant(story: Story, lease_id: int, ttl: int = LONG_S) -> None:
+    answers: list[Result] = []
+    body = rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=ttl).SerializeToString()
+    story.leader.member.propose(Kind.LEASE_GRANT, body, answers.append)
+    story.until(lambda: bool(answers))
+    assert isinstance(answers[0], bytes)
+
+
+def revoke(story: Story, lease_id: int) -> None:
+    """Propose the revocation of a lease; what follows in the log comes after it."""
+    body = rpc_pb2.LeaseRevokeRequest(ID=lease_id).SerializeToString()
+    story.leader.member.propose(Kind.LEASE_REVOKE, body, lambda result: None)
+
+
+def renew(node: Node, lease_id: int) -> list[int | Status]:
+    """Ask for a renewal, and again while the leader says so; the list gets its answer."""
+    answers: list[int | Status] = []
+
+    def done(result: list[int] | Status) -> None:
+        if result == [RENEW_EXPIRED]:
+            node.lease_keeper.renew([lease_id], done)
+        else:
+            answers.extend(result if isinstance(result, list) else [result])
+
+    node.lease_keeper.renew([lease_id], done)
+    return answers
+
+
+PATH = "/etcdserverpb.Lease/LeaseKeepAlive"
+
+
+class KeepAlive:
+    """One stream, as its client sees it."""
+
+    def __init__(self, story: Story, node: Node) -> None:
+        self.answers: list[tuple[int, int]] = []
+        """(lease id, TTL), as they come."""
+        self.ends: list[Status] = []
+        loop = story.simulation.loop
+        self.exchange = Exchange(
+            loop, node, PATH, "client", on_message=self._answered, on_end=self.ends.append
+        )
+
+    def _answered(self, message: bytes) -> None:
+        response = rpc_pb2.LeaseKeepAliveResponse.FromString(message)
+        self.answers.append((response.ID, response.TTL))
+
+    def renew(self, leases: Iterable[int], *, last: int = 0) -> None:
+        """Ask for renewals; `last` half-closes the stream with one more."""
+        for lease in leases:
+            self.exchange.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease).SerializeToString())
+        if last:
+            request = rpc_pb2.LeaseKeepAliveRequest(ID=last)
+            self.exchange.send(request.SerializeToString(), last=True)
+
+
+def grant_many(story: Story, count: int, ttl: int) -> range:
+    """Grant leases in one go; their ids."""
+    answers: list[object] = []
+    ids = range(1, count + 1)
+    for lease in ids:
+        body = rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl).SerializeToString()
+        story.leader.member.propose(Kind.LEASE_GRANT, body, answers.append)
+    story.until(lambda: len(answers) == count)
+    return ids

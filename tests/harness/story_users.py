@@ -1,0 +1,35 @@
+"""Changes of users, and logins, in a `Story`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from kvstore.apply.users import encode_login, encode_operation
+from kvstore.node.proposals import Result
+from kvstore.node.request import Kind
+from kvstore.pb import rpc_pb2
+from kvstore.rpcs import find_rpc
+from tests.harness.story import Story
+
+KEY = b"key"
+
+
+def change(story: Story, rpc: str, **fields: Any) -> None:
+    """Carry out a change of users through the leader."""
+    body = encode_operation(rpc, find_rpc(f"Auth/{rpc}").request(**fields))
+    assert isinstance(carry_out(story, body), bytes)
+
+
+def carry_out(story: Story, body: bytes) -> Result:
+    answers: list[Result] = []
+    leader = next(n for n in story.nodes if n.up and n.member.is_leader)
+    leader.enter(lambda: leader.propose(Kind.AUTH, body, answers.append))
+    story.until(lambda: bool(answers))
+    return answers[0]
+
+
+def log_in(story: Story, user: str) -> str:
+    revision = story.leader.member.applier.users.store.revision
+    answer = carry_out(story, encode_login(user, revision, "l" * 16))
+    assert isinstance(answer, bytes)
+    return rpc_pb2.AuthenticateResponse.FromString(answer).token
