@@ -14,7 +14,7 @@ from typing import TypeVar
 from kvstore.apply.alarms import Alarms
 from kvstore.apply.guarded import guarded_put, holds
 from kvstore.apply.lives import Lives, decode_begin
-from kvstore.apply.operations import Pieces, apply_put, delete_keys_in, delete_range_steps, whole
+from kvstore.apply.operations import Pieces, apply_put, delete_keys_in, delete_range_steps
 from kvstore.apply.quota import txn_cost
 from kvstore.apply.txn import txn_steps
 from kvstore.apply.users import Users
@@ -85,7 +85,7 @@ class Applier:
 
     def begin_guarded_put(self, data: bytes, start: int) -> int:
         """Begin the transaction in `data[start:]` if it is a put whose compare holds (see
-        `apply.guarded`). Return the revision, 0 if `txn` must do it."""
+        `apply.guarded`). Return the revision, 0 if `txn_steps` must do it."""
         store = self.store
         put = guarded_put(data, start)
         if put is None:
@@ -101,17 +101,11 @@ class Applier:
         self.lessor.detach_many([key for _, _, _, _, key, _ in self.store.begun])
         self.store.finish_puts()
 
-    def delete_range(self, body: bytes, answered: bool = True) -> Answer:
-        return whole(self.delete_range_steps(body, answered))
-
     def delete_range_steps(self, body: bytes, answered: bool = True) -> Steps[Pieces]:
         if self.alarms.raised:
             self.alarms.refuse(grows=False)
         request = read(rpc_pb2.DeleteRangeRequest.FromString, body)
         return delete_range_steps(self.store, self.lessor, request, answered)
-
-    def txn(self, body: bytes, answered: bool = True) -> Answer:
-        return whole(self.txn_steps(body, answered))
 
     def txn_steps(self, body: bytes, answered: bool = True) -> Steps[Pieces]:
         request = read(rpc_pb2.TxnRequest.FromString, body)
@@ -135,19 +129,13 @@ class Applier:
         response = rpc_pb2.LeaseGrantResponse(ID=request.ID, TTL=ttl)
         return self.store.revision, response.SerializeToString()
 
-    def lease_revoke(self, body: bytes, answered: bool = True) -> Answer:
-        return whole(self.lease_revoke_steps(body, answered))
-
     def lease_revoke_steps(self, body: bytes, answered: bool = True) -> Steps[Pieces]:
         if self.alarms.raised:
             self.alarms.refuse(grows=False)
         return self._revoke(read(rpc_pb2.LeaseRevokeRequest.FromString, body).ID)
 
-    def lease_expire(self, body: bytes, answered: bool = True) -> Answer:
-        """Revoke an expired lease, unless it was revoked or granted again in the meantime."""
-        return whole(self.lease_expire_steps(body, answered))
-
     def lease_expire_steps(self, body: bytes, answered: bool = True) -> Steps[Pieces]:
+        """Revoke an expired lease, unless it was revoked or granted again in the meantime."""
         if self.alarms.raised:
             self.alarms.refuse(grows=False)
         lease_id, grant = read(wire.decode_expiry, body)

@@ -60,14 +60,6 @@ class Permissions:
         known = self._known.get(user)
         return known if known is not None else self._build(user)
 
-    def may_read(self, user: str, key: bytes, end: bytes = b"") -> bool:
-        """Return whether a user may read all of an interval, see `Ranges.covers`."""
-        return self.of(user).read.covers(key, end)
-
-    def may_write(self, user: str, key: bytes, end: bytes = b"") -> bool:
-        """Return whether a user may write all of an interval, see `Ranges.covers`."""
-        return self.of(user).write.covers(key, end)
-
     def is_root(self, user: str) -> bool:
         """Return whether a user has role root."""
         return self.of(user).root

@@ -8,8 +8,6 @@ Handlers may return an awaitable instead, which costs 10 µs more.
 from __future__ import annotations
 
 import asyncio
-import base64
-import binascii
 import logging
 import re
 from collections.abc import Awaitable, Callable, Mapping
@@ -249,20 +247,6 @@ class Call:
         """Return the first value of ASCII metadata ``name`` (lower case), or None."""
         value = self._plan.metadata.get(name.encode())
         return None if value is None else value.decode("utf-8", "replace")
-
-    def binary_metadata(self, name: str) -> bytes | None:
-        """Return the decoded value of metadata ``name``, which ends in ``-bin``, or None.
-
-        Raises EtcdError (INTERNAL) if the value is not base64, with or without padding.
-        """
-        value = self._plan.metadata.get(name.encode())
-        if value is None:
-            return None
-        try:
-            return base64.b64decode(value + b"=" * (-len(value) % 4), validate=True)
-        except binascii.Error:
-            text = f'malformed binary metadata in header "{name}"'
-            raise EtcdError(Status(Code.INTERNAL, text)) from None
 
     @property
     def hasleader(self) -> bool:

@@ -5,7 +5,7 @@ Byte layout of an entry's data::
     kind u8 | level u8 | life u64 | number u64 | body          (big-endian)
 
 For Put, DeleteRange, Txn, Compact, LeaseGrant and LeaseRevoke the body is the client's protobuf
-message, serialized again after parsing and checking. Membership changes are JSON objects
+message, once it has been checked. Membership changes are JSON objects
 (`membership.changes`). Those that change the voters travel as the context of a conf change, in the
 same layout.
 

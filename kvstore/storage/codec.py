@@ -2,7 +2,7 @@
 
 A batch is encoded as a whole: first columns (terms, lengths, kinds), then all data joined. So C
 loops do the work per entry, not Python calls. The trade-off: a block can only be decoded as a
-whole. There is no checksum here, because the log's frames and the transport have their own.
+whole. There is no checksum here, because the log's frames have their own.
 
 Layout, little-endian:
 

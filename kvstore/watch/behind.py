@@ -40,7 +40,7 @@ CATCH_UP_WATCHERS = 500
 
 
 class WatchersBehind:
-    """All watchers of a hub that `publish` does not serve."""
+    """All watchers of a hub that `fan_out` does not serve."""
 
     def __init__(self, hub: WatchHub, store: Store) -> None:
         self._hub = hub

@@ -7,13 +7,13 @@ services is checked before it is proposed; these entries are not.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kvstore.apply.applier import Answer, Applier
+from kvstore.apply.applier import Applier
+from kvstore.apply.operations import whole
 from kvstore.errors import UNREADABLE_ENTRY, EtcdError, Status
 from kvstore.lease.lessor import Lessor
 from kvstore.membership.cluster import Cluster, MemberInfo
@@ -22,15 +22,11 @@ from kvstore.pb import rpc_pb2
 from kvstore.storage.backend.contract import TABLES, Backend
 from kvstore.storage.backend.memory import MemoryBackend
 
-Handler = Callable[[Applier], Callable[[bytes, bool], Answer]]
-
-HANDLERS: dict[str, Handler] = {
-    name: lambda applier, name=name: getattr(applier, name)  # type: ignore[misc]
-    for name in (
-        "put", "delete_range", "txn", "compact", "lease_grant", "lease_revoke", "publish",
-        "cluster_level", "alarm", "lease_checkpoint", "member_update",
-    )
-}  # fmt: skip
+AT_ONCE = (
+    "put", "compact", "lease_grant", "publish", "cluster_level", "alarm", "lease_checkpoint",
+    "member_update",
+)  # fmt: skip
+IN_STEPS = ("delete_range", "txn", "lease_revoke")
 CHANGES = ("member_add", "member_remove", "member_promote")
 """These come as conf changes, and their answers are always built."""
 
@@ -119,7 +115,7 @@ MESSAGES = st.one_of(
 ENTRIES = st.one_of(
     MESSAGES,
     MESSAGES,
-    st.tuples(st.sampled_from([*HANDLERS, *CHANGES]), st.binary(max_size=40)),
+    st.tuples(st.sampled_from([*AT_ONCE, *IN_STEPS, *CHANGES]), st.binary(max_size=40)),
     st.tuples(
         st.sampled_from(["publish", "member_update", *CHANGES]),
         RECORDS.map(lambda record: json.dumps(record).encode()),
@@ -145,8 +141,10 @@ def carry_out(applier: Applier, name: str, body: bytes, answered: bool) -> Statu
     try:
         if name in CHANGES:
             getattr(applier, name)(body)
+        elif name in IN_STEPS:
+            whole(getattr(applier, f"{name}_steps")(body, answered))
         else:
-            HANDLERS[name](applier)(body, answered)
+            getattr(applier, name)(body, answered)
     except EtcdError as error:
         assert applier.store.newest == applier.store.revision
         if name != "member_add":  # bars the id of a refused one
@@ -175,7 +173,7 @@ def test_members_agree_on_any_entry_whether_somebody_waits_or_not(
     assert list(again.store.index.live) == list(asked.store.index.live)
 
 
-@pytest.mark.parametrize("name", [*HANDLERS, *CHANGES])
+@pytest.mark.parametrize("name", [*AT_ONCE, *IN_STEPS, *CHANGES])
 def test_what_cannot_be_read_is_an_error_and_changes_nothing(name: str) -> None:
     applier = start(MemoryBackend())
     error = carry_out(applier, name, b"\xff\xff\xff", True)

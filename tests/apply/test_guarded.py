@@ -69,7 +69,7 @@ def bodies(draw: st.DrawFn) -> bytes:
 
 
 def parsed(member: KvMember, body: bytes) -> bytes | None:
-    """Carry out a transaction as `Applier.txn` does; None if it is refused."""
+    """Carry out a transaction as `Applier.txn_steps` does; None if it is refused."""
     with contextlib.suppress(EtcdError):
         return apply_txn(member.store, member.lessor, read(TxnRequest.FromString, body))[1]
     return None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.apply.applier import Applier
+from kvstore.apply.operations import whole
 from kvstore.lease import wire
 from kvstore.lease.lessor import Lessor
 from kvstore.membership.cluster import Cluster
@@ -32,7 +33,7 @@ def grant(to: Applier, index: int, ttl: int = 60) -> int:
 
 
 def revoke(to: Applier) -> None:
-    to.lease_revoke(rpc_pb2.LeaseRevokeRequest(ID=LEASE).SerializeToString())
+    whole(to.lease_revoke_steps(rpc_pb2.LeaseRevokeRequest(ID=LEASE).SerializeToString()))
 
 
 def test_members_with_other_election_timeouts_grant_the_same_ttl() -> None:
@@ -47,7 +48,7 @@ def test_an_expiry_takes_the_keys_of_the_lease_with_it() -> None:
     """LSE-12, LSE-20."""
     member = applier()
     grant(member, 5)
-    revision, _ = member.lease_expire(wire.encode_expiry(LEASE, 5))
+    revision, _ = whole(member.lease_expire_steps(wire.encode_expiry(LEASE, 5)))
     assert revision == member.store.revision == 3
     assert member.store.get(b"k") is None
     assert not member.lessor.exists(LEASE)
@@ -65,9 +66,9 @@ def test_an_expiry_does_nothing_to_a_later_lease_of_the_same_id(restarted: bool)
         backend.commit()
         member = applier(backend=backend.crash())
     before = member.store.revision
-    assert member.lease_expire(wire.encode_expiry(LEASE, 5)) == (before, b"")
+    assert whole(member.lease_expire_steps(wire.encode_expiry(LEASE, 5))) == (before, b"")
     assert member.lessor.keys(LEASE) == [b"k"]
-    member.lease_expire(wire.encode_expiry(LEASE, 8))
+    whole(member.lease_expire_steps(wire.encode_expiry(LEASE, 8)))
     assert not member.lessor.exists(LEASE)
 
 
@@ -77,7 +78,7 @@ def test_an_expiry_of_a_lease_that_is_gone_does_nothing() -> None:
     grant(member, 5)
     revoke(member)
     before = member.store.revision
-    assert member.lease_expire(wire.encode_expiry(LEASE, 5)) == (before, b"")
+    assert whole(member.lease_expire_steps(wire.encode_expiry(LEASE, 5))) == (before, b"")
 
 
 def test_leases_stored_before_there_were_grants_are_loaded() -> None:

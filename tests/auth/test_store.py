@@ -190,7 +190,7 @@ def test_the_same_interval_again_replaces_the_type() -> None:
     store = enabled_store((READWRITE, b"a", b"b"), (READWRITE, b"a", b"c"), (READ, b"a", b"c"))
     kinds = [(p.permType, p.range_end) for p in store.role_get("some")]
     assert kinds == [(READWRITE, b"b"), (READ, b"c")]
-    assert not store.permissions.may_write("ann", b"b")
+    assert not store.permissions.of("ann").write.covers(b"b")
 
 
 def test_permissions_are_revoked_by_their_exact_interval() -> None:
@@ -264,8 +264,8 @@ def test_a_restored_store_is_the_same() -> None:
     assert (other.user_list(), other.role_list()) == (["ann", "root"], ["some"])
     assert other.role_get("some") == store.role_get("some")
     assert other.password_hash("ann") == b"hash of ann"
-    assert not other.permissions.may_read("gone", b"a")
-    assert other.permissions.may_read("ann", b"b")
+    assert not other.permissions.of("gone").read.covers(b"a")
+    assert other.permissions.of("ann").read.covers(b"b")
 
 
 @pytest.mark.parametrize(
@@ -284,5 +284,5 @@ def test_unknown_types_of_permissions_grant_nothing() -> None:
     store.role_grant_permission(
         rpc_pb2.AuthRoleGrantPermissionRequest(name="some", perm=permission)
     )
-    assert not store.permissions.may_read("ann", b"a")
-    assert not store.permissions.may_write("ann", b"a")
+    assert not store.permissions.of("ann").read.covers(b"a")
+    assert not store.permissions.of("ann").write.covers(b"a")

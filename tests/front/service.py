@@ -103,7 +103,6 @@ class Service:
         raise RuntimeError("a bug in a handler")
 
     def inspect(self, call: Call, request: Any) -> bytes:
-        binary = call.binary_metadata("trace-bin")
         found = {
             "path": call.path,
             "hasleader": call.hasleader,
@@ -111,7 +110,6 @@ class Service:
             "authorization": call.metadata("authorization"),
             "source": call.metadata("source"),
             "missing": call.metadata("missing"),
-            "trace": None if binary is None else binary.hex(),
             "peer": call.peer,
             "seconds left": call.deadline and call.deadline - self.loop.time(),
         }

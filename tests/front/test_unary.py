@@ -224,7 +224,6 @@ def test_a_handler_sees_metadata_peer_and_path(server: Running, client: RawClien
         "authorization": "Bearer abc",
         "source": "cache",
         "missing": None,
-        "trace": "deadbeef",
         "peer": f"{host}:{port}",
         "seconds left": None,
     }
@@ -233,11 +232,6 @@ def test_a_handler_sees_metadata_peer_and_path(server: Running, client: RawClien
 def test_hasleader_is_only_the_value_true(client: RawClient) -> None:
     answer = client.call("inspect", frame(put()), ("hasleader", "1"))
     assert json.loads(answer.messages[0])["hasleader"] is False
-
-
-def test_binary_metadata_that_is_not_base64_is_refused_when_read(client: RawClient) -> None:
-    answer = client.call("inspect", frame(put()), ("trace-bin", "!!"))
-    assert answer.status == (Code.INTERNAL, 'malformed binary metadata in header "trace-bin"')
 
 
 def test_a_client_api_version_that_is_not_utf8_is_refused(client: RawClient) -> None:

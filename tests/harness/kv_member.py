@@ -13,9 +13,20 @@ from typing import TypeVar
 import pytest
 from google.protobuf.message import Message
 
-from kvstore.apply.checks import MAX_TXN_OPS, check_delete_range, check_put, check_range, check_txn
-from kvstore.apply.operations import apply_delete_keys, apply_delete_range, apply_put, range_body
-from kvstore.apply.txn import apply_txn, is_read_only_txn, read_only_txn_body
+from kvstore.apply.admission import admit_txn
+from kvstore.apply.checks import MAX_TXN_OPS, check_delete_range, check_put, check_range
+from kvstore.apply.operations import (
+    apply_delete_keys,
+    apply_delete_range,
+    apply_put,
+    range_body,
+    whole,
+)
+from kvstore.apply.txn import (
+    read_only_answer_steps,
+    txn_steps,
+)
+from kvstore.config.config import Config
 from kvstore.lease.lessor import Lessor
 from kvstore.mvcc.store import Event, Store
 from kvstore.pb import rpc_pb2
@@ -24,6 +35,7 @@ from kvstore.storage.backend.lmdb import LmdbBackend
 from kvstore.storage.backend.memory import MemoryBackend
 
 Response = TypeVar("Response", bound=Message)
+MAX_TXN_KEYS = Config().max_txn_keys
 ALL = b"\0"
 """Key and range_end of "everything" (RNG-01)."""
 
@@ -89,11 +101,11 @@ class KvMember:
     def run(
         self, request: rpc_pb2.TxnRequest, max_txn_ops: int = MAX_TXN_OPS
     ) -> rpc_pb2.TxnResponse:
-        check_txn(request, max_txn_ops)
-        if is_read_only_txn(request):
-            answer = read_only_txn_body(self.store, request)
+        if admit_txn(request, self.store.index, max_txn_ops, MAX_TXN_KEYS).read_only:
+            steps = read_only_answer_steps(self.store, request)
         else:
-            answer = apply_txn(self.store, self.lessor, request)
+            steps = txn_steps(self.store, self.lessor, request, answered=True)
+        answer = whole(steps)
         return _response(rpc_pb2.TxnResponse, answer)
 
     def grant(self, lease: int) -> None:

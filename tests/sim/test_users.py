@@ -103,7 +103,7 @@ def test_a_permission_revoked_before_a_snapshot_is_gone_after_it(guarded: Story)
     guarded.run(3.0)
     store = behind.member.applier.users.store
     assert store.enabled
-    assert not store.permissions.may_read("reader", KEY)
+    assert not store.permissions.of("reader").read.covers(KEY)
     refused = read(guarded, behind, token)
     guarded.until(lambda: bool(refused))
     assert refused != [OK]

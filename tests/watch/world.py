@@ -6,6 +6,7 @@ import random
 from collections.abc import Sequence
 
 from kvstore.front.messages import unframed
+from kvstore.mvcc.steps import drain
 from kvstore.mvcc.store import Changes, Store
 from kvstore.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 from kvstore.storage.backend.memory import MemoryBackend
@@ -41,7 +42,8 @@ class World:
         self.now = 100.0
 
     def publish(self, first: int, changes: Changes) -> None:
-        self.hub.publish(first, changes, TERM)
+        self.hub.note(first, changes, TERM)
+        drain(self.hub.fan_out())
 
     def put(self, key: bytes, value: bytes = b"", lease: int = 0) -> int:
         txn = self.store.begin()
