@@ -1,0 +1,1 @@
+"""Turn flags and the data directory into the state from which a member starts."""

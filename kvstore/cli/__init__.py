@@ -1,0 +1,1 @@
+"""The ``kvstore`` command: its subcommands, the server's flags and the local cluster."""

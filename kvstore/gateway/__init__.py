@@ -1,0 +1,1 @@
+"""The JSON gateway: etcd's REST API under ``/v3/``, translated into calls of the gRPC router."""

@@ -1,0 +1,1 @@
+"""The multi-version key-value store: revisions, the key index, ranges, compaction and hashes."""

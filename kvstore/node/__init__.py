@@ -1,0 +1,1 @@
+"""The member core: synchronous code that joins Raft to the store. Start with `member`."""

@@ -1,0 +1,1 @@
+"""The protocol between members: handshake, Raft messages, calls and snapshots."""

@@ -1,0 +1,1 @@
+"""The database: ordered tables of bytes with atomic commits, in LMDB or in memory."""
