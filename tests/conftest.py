@@ -1,7 +1,8 @@
-"""What all tests share: how many run at a time, in which order, and how Ctrl-C reaches them."""
+"""What all tests share: how many run at a time, in which order, and how members are started."""
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import os
 import signal
@@ -10,6 +11,11 @@ from pathlib import Path
 
 import pytest
 from hypothesis import settings
+
+from kvstore.testing import processes
+from tests.harness.launcher import Launcher
+
+pytest_plugins = ["tests.harness.cpu_times"]
 
 TESTS = Path(__file__).parent
 LONG_FOLDERS = ("clients", "jepsen", "kube", "ui")
@@ -41,6 +47,20 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
     for number, item in enumerate([item for item in items if item.name in LONGEST]):
         items.remove(item)
         items.insert(number * (len(items) // workers), item)  # where a worker's share begins
+
+
+@pytest.fixture(scope="session", autouse=True)
+def launcher() -> Iterator[Launcher]:
+    """Fork the members of every `kvstore.testing.Cluster`."""
+    with contextlib.closing(Launcher()) as launcher, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(processes, "ProcessGroup", launcher)
+        yield launcher
+
+
+@pytest.fixture
+def real_starts(launcher: Launcher, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Start members as a user does, in a test of starting or of upgrades."""
+    monkeypatch.setattr(launcher, "enabled", False)
 
 
 def pytest_collection_finish() -> None:
