@@ -27,6 +27,8 @@ LIMITS_S: Final = {"sim": 4 * SIM_BUDGET_S, "chaos": 480.0, "power": 300.0}
 """Time after which a hunt is killed."""
 HANGS: Final = "the simulation hangs"
 RESULTS: Final = Path("jepsen/results/mutants.json")
+SHARES: Final = 12
+"""CI looks for one share of the simulated mutants, which the number of the commit selects."""
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -34,12 +36,18 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m jepsen mutants",
         description="Check that servers broken on purpose are found, each in a separate process."
-        f" Results are kept in {RESULTS}, unless mutants are named. Exit code: 0 all"
-        " found, 1 some not found, 2 not possible.",
+        f" Results are kept in {RESULTS}, unless mutants are named or --share is given. Exit"
+        " code: 0 all found, 1 some not found, 2 not possible.",
     )
     parser.add_argument("names", nargs="*", help="mutants to look for (default: all)")
     parser.add_argument("--half", choices=tuple(LIMITS_S), help="only mutants for this test")
     parser.add_argument("--topic", choices=TOPICS, help="only mutants of one topic")
+    parser.add_argument(
+        "--share",
+        type=whole(0),
+        metavar="N",
+        help=f"only share N modulo {SHARES} of the simulated mutants",
+    )
     parser.add_argument("--table", action="store_true", help="only write the table of past results")
     parser.add_argument("--jobs", type=whole(1), default=1, help="simulations to run in parallel")
     parser.add_argument("--seed", type=int, default=0, help="first seed")
@@ -61,14 +69,15 @@ def main(arguments: Sequence[str]) -> int:
         found = hunt(known[options.names[0]], first_seed=options.seed, budget_s=options.budget)
         print(json.dumps(asdict(found)))
         return 0
-    if (options.table or not options.names) and not RESULTS.parent.is_dir():
+    keep = not options.names and options.share is None
+    if (options.table or keep) and not RESULTS.parent.is_dir():
         parser.error(f"results are kept in {RESULTS.parent}: run this in the checkout's root")
     if options.table:
         write_table(known)
         return 0
     chosen = [
         mutant
-        for mutant in known.values()
+        for mutant in (known.values() if options.share is None else share(known, options.share))
         if (not options.names or mutant.name in options.names)
         and options.half in (None, half_of(mutant))
         and options.topic in (None, mutant.topic)
@@ -76,7 +85,15 @@ def main(arguments: Sequence[str]) -> int:
     if not chosen:
         parser.error("no mutant matches")
     arguments_of_all = (f"--seed={options.seed}", f"--budget={options.budget}")
-    return _hunt_all(chosen, options.jobs, arguments_of_all, keep=not options.names)
+    if options.share is not None:
+        print(f"To repeat this share: python -m jepsen mutants --share {options.share % SHARES}")
+    return _hunt_all(chosen, options.jobs, arguments_of_all, keep=keep)
+
+
+def share(known: dict[str, Mutant], number: int) -> list[Mutant]:
+    """Return one share of the simulated mutants. Their hunts give the same result every time."""
+    simulated = [known[name] for name in sorted(known) if half_of(known[name]) == "sim"]
+    return simulated[number % SHARES :: SHARES]
 
 
 def _hunt_all(chosen: Sequence[Mutant], jobs: int, how: Sequence[str], *, keep: bool) -> int:
@@ -98,6 +115,8 @@ def _hunt_all(chosen: Sequence[Mutant], jobs: int, how: Sequence[str], *, keep: 
     outcomes += [look(m) for m in chosen if half_of(m) != "sim"]  # these need the whole machine
     caught = [outcome for outcome in outcomes if outcome.by and outcome.expected]
     print(f"{len(caught)} of {len(outcomes)} found")
+    if missed := [outcome.mutant for outcome in outcomes if outcome not in caught]:
+        print("To look for the others again: python -m jepsen mutants", *how, *missed)
     return 0 if len(caught) == len(outcomes) else 1
 
 
