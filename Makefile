@@ -6,6 +6,7 @@ BIN := $(VENV)/bin
 # editable_mode: without it, a clone named kvstore hides the package from Python started above it.
 PIP := PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_CONFIG_SETTINGS=editable_mode=compat \
 	$(BIN)/python -m pip install --quiet
+UV := $(BIN)/uv pip install --quiet --python $(BIN)/python --config-setting editable_mode=compat
 ARGS ?=
 SEEDS ?= 100
 MINUTES ?= 30
@@ -69,8 +70,9 @@ $(VENV)/installed: pyproject.toml | $(VENV)/created
 	@$(PIP) --editable .
 	@touch $@
 
+# uv takes seconds where pip takes a minute. But only pip knows of a mirror in pip's configuration.
 $(VENV)/installed-test: pyproject.toml | $(VENV)/created
-	$(PIP) --editable '.[test]'
+	@{ $(PIP) uv && $(UV) --editable '.[test]'; } || $(PIP) --editable '.[test]'
 	@touch $@ $(VENV)/installed
 
 # Anything unavailable here (no apt, no npm) is reported in one line, and its tests are skipped.
