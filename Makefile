@@ -32,7 +32,7 @@ help:
 	@echo "  make lint          run ruff, mypy and the import contracts"
 	@echo "  make quick         lint, then run the core's tests"
 	@echo "  make test          lint, then run all tests not marked long (ARGS='tests/raft -k vote')"
-	@echo "  make test-long     run the long tests: mixed faults, many seeds, other clients"
+	@echo "  make test-long     run the long tests: mixed faults, more seeds and examples, other clients"
 	@echo "  make test-upgrade  check data, names and rolling upgrades of earlier releases"
 	@echo "  make test-kube     run kube-apiserver on a cluster (KUBE_APISERVER=/path/to/it)"
 	@echo "  make test-patroni  run Patroni on a cluster (needs PostgreSQL)"
@@ -62,7 +62,7 @@ help:
 $(VENV)/created:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
 		|| { echo "$(PYTHON) is too old: python >= 3.11 is needed (make PYTHON=python3.12 ...)"; exit 1; }
-	@echo "Installing into $(VENV). This takes a minute or two, once."
+	@echo "Installing into $(VENV). This is done once."
 	@$(PYTHON) -m venv $(VENV)
 	@touch $@
 
@@ -80,6 +80,11 @@ $(VENV)/installed-clients: tests/clients/install.py | $(VENV)/installed-test
 	@$(BIN)/python tests/clients/install.py
 	@touch $@
 
+# Compile the tests once, while mypy runs, and not in every worker. The real run reports errors.
+$(VENV)/compiled: | $(VENV)/installed-test
+	@$(BIN)/python -m pytest --collect-only -qq -m 'not long' >/dev/null || true
+	@touch $@
+
 cluster: $(VENV)/installed
 	@exec $(BIN)/kvstore local $(ARGS)
 
@@ -88,11 +93,12 @@ tools: $(VENV)/installed-test $(VENV)/installed-clients
 quick: lint
 	$(PYTEST) -m 'not long' $(CORE) $(ARGS)
 
-test: lint
+test: $(VENV)/installed-test
+	@$(MAKE) --no-print-directory --jobs=2 lint $(VENV)/compiled
 	$(PYTEST) -m 'not long' $(ARGS)
 
 test-long: $(VENV)/installed-test $(VENV)/installed-clients
-	$(PYTEST) -m long $(ARGS)
+	$(PYTEST) -m 'long or hypothesis' --hypothesis-profile=thorough $(ARGS)
 
 test-upgrade: $(VENV)/installed-test
 	$(BIN)/python -m pytest -v tests/upgrade $(ARGS)
@@ -115,7 +121,7 @@ lint: $(VENV)/installed-test
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
-	@$(BIN)/lint-imports --no-cache
+	@$(BIN)/lint-imports --no-cache --no-logo
 
 format: $(VENV)/installed-test
 	$(BIN)/ruff check --fix .

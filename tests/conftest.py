@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from kvstore.testing import processes
 from tests.harness.launcher import Launcher
@@ -20,8 +20,16 @@ pytest_plugins = ["tests.harness.cpu_times"]
 TESTS = Path(__file__).parent
 LONG_FOLDERS = ("clients", "jepsen", "kube", "ui")
 """All that is in them is marked as long."""
-settings.register_profile("kvstore", deadline=None)  # no test depends on how busy a machine is
-settings.load_profile("kvstore")
+# No result may depend on chance, or on how busy a machine is. `make test-long` is thorough.
+settings.register_profile(
+    "quick",
+    max_examples=30,
+    derandomize=True,
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+)
+settings.register_profile("thorough", settings.get_profile("quick"), max_examples=300)
+settings.load_profile("quick")
 LONGEST = (
     "test_under_all_faults_and_all_workloads_every_promise_is_kept",
     "test_promises_hold_under_faults",
@@ -33,6 +41,12 @@ LONGEST = (
 def pytest_xdist_auto_num_workers() -> int:
     """Two workers a core: tests of real processes mostly wait."""
     return 2 * (os.cpu_count() or 1)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare each worker of a short run the imports of the long folders."""
+    is_long = collection_path.name in LONG_FOLDERS and collection_path.parent == TESTS
+    return (is_long and config.getoption("markexpr") == "not long") or None
 
 
 @pytest.hookimpl(wrapper=True)

@@ -153,7 +153,7 @@ def carry_out(applier: Applier, name: str, body: bytes, answered: bool) -> Statu
     return None
 
 
-@settings(max_examples=300, suppress_health_check=[HealthCheck.too_slow])
+@settings(suppress_health_check=[HealthCheck.too_slow])
 @given(entries=st.lists(ENTRIES, max_size=12))
 def test_members_agree_on_any_entry_whether_somebody_waits_or_not(
     entries: list[tuple[str, bytes]],

@@ -48,7 +48,7 @@ def covered(deletes: Sequence[Interval]) -> set[bytes]:
     return {point for point in points if meets([point], deletes)}
 
 
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=2 * settings().max_examples)
 @given(branches(depth=3))
 def test_writes_meet_where_pairs_of_them_do(branch: list[RequestOp]) -> None:
     """TXN-09, TXN-10."""

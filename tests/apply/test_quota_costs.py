@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.apply.quota import MAX_COST_PER_BYTE, put_cost, txn_cost
@@ -47,7 +47,6 @@ ops = st.recursive(
 )
 
 
-@settings(max_examples=200, deadline=None)
 @given(st.lists(ops, max_size=20))
 def test_no_entry_costs_more_than_its_length_allows(branch: list[RequestOp]) -> None:
     """The cheap look at an entry before the exact one never says "no" wrongly."""

@@ -517,6 +517,7 @@ def test_read_only_txn_is_of_one_instant(member: KvMember) -> None:
     assert member.events[0][1][0][0] == PUT
 
 
+@pytest.mark.long
 def test_an_answer_beyond_the_limit_is_an_error_and_the_writes_stay(member: KvMember) -> None:
     """A short request can ask for more than a member's memory: 14 times 20 MB here."""
     for number in range(20):

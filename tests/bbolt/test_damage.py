@@ -6,7 +6,7 @@ import io
 import struct
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.bbolt.errors import BoltDamaged
@@ -57,7 +57,6 @@ def test_every_flipped_byte_is_an_error_or_only_other_content() -> None:
     assert all(outcomes.values()), outcomes
 
 
-@settings(max_examples=300, deadline=None)
 @given(st.lists(st.tuples(st.integers(0, len(SMALL) - 1), st.integers(0, 255)), max_size=12))
 def test_scattered_damage_is_an_error_or_readable(changes: list[tuple[int, int]]) -> None:
     damaged = bytearray(SMALL)

@@ -27,7 +27,6 @@ values = st.binary(max_size=60) | st.integers(0, 9000).map(lambda size: b"v" * s
 buckets = st.dictionaries(names, st.dictionaries(keys, values, max_size=60), max_size=12)
 
 
-@settings(max_examples=150, deadline=None)
 @given(buckets, st.sampled_from([1024, 4096, 16384]))
 def test_what_is_written_is_read_again(
     content: dict[bytes, dict[bytes, bytes]], page_bytes: int

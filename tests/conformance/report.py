@@ -11,6 +11,7 @@ import ast
 import csv
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -94,6 +95,7 @@ def named_in(text: str) -> Iterator[str]:
             yield from (f"{section}-{i:02}" for i in range(first, last + 1))
 
 
+@cache
 def tests_by_item() -> dict[str, list[str]]:
     """Item name -> ids of the tests that name it (``tests/x/test_y.py::test_z``), sorted."""
     found: dict[str, set[str]] = {}

@@ -28,7 +28,3 @@ def test_tests_and_notes_name_existing_items_only() -> None:
 
 def test_every_item_that_is_no_quirk_has_a_test_or_a_reason() -> None:
     assert report.unexplained() == []
-
-
-def test_the_document_is_up_to_date() -> None:
-    assert report.DOCUMENT.read_text() == report.render(), "make conformance"

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from google.protobuf import json_format
 from google.protobuf.message import Message
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.gateway.json_in import MAX_NESTING, MAX_NUMBER_CHARS, BadJson, decode
@@ -45,7 +45,6 @@ def test_there_are_the_bindings_of_etcd() -> None:
 
 
 @given(any_message())
-@settings(max_examples=100, deadline=None)
 def test_a_message_is_printed_as_protobuf_prints_it(message: Message) -> None:
     """HTP-10: proto names, 64-bit integers as strings, base64, zero values left out, field order.
 
@@ -59,7 +58,6 @@ def test_a_message_is_printed_as_protobuf_prints_it(message: Message) -> None:
 
 
 @given(any_message(), st.booleans())
-@settings(max_examples=100, deadline=None)
 def test_what_protobuf_prints_is_read_back(message: Message, proto_names: bool) -> None:
     """HTP-10: proto names and camelCase names are read."""
     text = json_format.MessageToJson(
@@ -69,7 +67,6 @@ def test_what_protobuf_prints_is_read_back(message: Message, proto_names: bool) 
 
 
 @given(any_message())
-@settings(max_examples=100, deadline=None)
 def test_reading_undoes_printing(message: Message) -> None:
     """HTP-10: nothing is lost either way; protobuf reads it too."""
     text = encode(message)
@@ -263,7 +260,6 @@ def test_what_is_no_json_object_is_refused(body: bytes, why: str) -> None:
 
 
 @given(st.binary(max_size=60))
-@settings(max_examples=300)
 def test_any_bytes_are_read_or_refused(body: bytes) -> None:
     """HTP-10: no input raises anything but the refusal."""
     try:

@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.gateway.json_in import BadJson
@@ -40,7 +40,6 @@ def cut(data: bytes, sizes: list[int]) -> list[bytes]:
     st.lists(st.tuples(OBJECTS, st.sampled_from(["", " ", "\n", "\r\n\t"])), max_size=5),
     st.lists(st.integers(1, 20), min_size=1, max_size=5),
 )
-@settings(max_examples=100)
 def test_the_objects_come_out_however_the_bytes_come_in(
     objects: list[tuple[dict[str, Any], str]], sizes: list[int]
 ) -> None:

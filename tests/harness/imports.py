@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
 
 
 def running_nodes(tree: ast.AST) -> Iterator[ast.AST]:
@@ -27,3 +29,9 @@ def imported(tree: ast.AST) -> set[str]:
         elif isinstance(node, ast.Call) and ast.unparse(node.func) == "open":
             names.add("open()")
     return names
+
+
+@cache
+def imports_of(path: Path) -> frozenset[str]:
+    """Return `imported` for a file, which is parsed once for all tests."""
+    return frozenset(imported(ast.parse(path.read_text())))

@@ -10,7 +10,7 @@ import h2.events
 import hpack
 import pytest
 from h2.settings import SettingCodes
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.errors import Code, Status
@@ -77,7 +77,6 @@ def exchange(client: Client, server: Echo, cut: Any) -> None:
             return
 
 
-@settings(max_examples=150, deadline=None)
 @given(data=st.data())
 def test_every_legal_exchange_is_understood_alike(data: st.DataObject) -> None:
     """Requests of any size on many streams, in any order, with windows that open when the client
@@ -149,7 +148,6 @@ def test_every_legal_exchange_is_understood_alike(data: st.DataObject) -> None:
     assert server.connection.idle
 
 
-@settings(max_examples=300, deadline=None)
 @given(data=st.data())
 def test_no_bytes_make_it_fail_otherwise_than_with_goaway(data: st.DataObject) -> None:
     """Frames of all kinds with any flags, streams and payloads, in any order."""

@@ -8,7 +8,7 @@ from random import Random
 
 import hpack
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.http2.hpack import BadBlock, Decoder, indexed, integer, literal, unpacked
@@ -21,7 +21,6 @@ NAME = st.one_of(st.sampled_from([b":path", b"content-type", b"te", b"grpc-timeo
 FIELD = st.tuples(NAME, TEXT)
 
 
-@settings(max_examples=300, deadline=None)
 @given(
     blocks=st.lists(
         st.tuples(
@@ -41,7 +40,6 @@ def test_what_a_client_encodes_is_decoded(
         assert decoder.decode(encoder.encode(fields, huffman=huffman)) == fields
 
 
-@settings(max_examples=300, deadline=None)
 @given(block=st.binary(max_size=60))
 def test_any_bytes_are_decoded_or_refused_as_the_library_does(block: bytes) -> None:
     """But for a name that is empty, and a table size that nobody has asked for."""
@@ -122,7 +120,6 @@ def test_blocks_of_a_client_with_deadlines_are_known_again() -> None:
     assert quick.ways["again"] > 500
 
 
-@settings(max_examples=100, deadline=None)
 @given(seed=st.integers(0, 2**32))
 def test_no_block_is_taken_for_another(seed: int) -> None:
     """References to entries of any age, before and behind a new deadline."""

@@ -43,13 +43,14 @@ def at_once(member: KvMember, request: RangeRequest) -> RangeResponse:
 
 
 @pytest.mark.parametrize("count", [0, 1, SLICE_KEYS - 1, SLICE_KEYS, SLICE_KEYS + 1, KEYS])
-@pytest.mark.parametrize("limit", [-1, 0, 1, SLICE_KEYS, SLICE_KEYS + 7, KEYS, KEYS + 1])
-def test_the_parts_make_the_answer(member: KvMember, count: int, limit: int) -> None:
+def test_the_parts_make_the_answer(member: KvMember, count: int) -> None:
     """RST-03, RST-05: kvs in all, more and count in the last alone; count whatever the limit."""
     fill(member, count)
-    for fields in ({}, {"keys_only": True}, {"revision": max(1, count // 2)}):
-        request = everything(limit=limit, **fields)
-        assert merged(list(range_parts(member.store, request))) == at_once(member, request)
+    for limit in (-1, 0, 1, SLICE_KEYS, SLICE_KEYS + 7, KEYS, KEYS + 1):
+        for fields in ({}, {"keys_only": True}, {"revision": max(1, count // 2)}):
+            request = everything(limit=limit, **fields)
+            parts = list(range_parts(member.store, request))
+            assert merged(parts) == at_once(member, request), request
 
 
 @settings(max_examples=60, deadline=None)

@@ -177,5 +177,7 @@ class LogMachine(RuleBasedStateMachine):
             assert self.disk[index] == self.model[index]
 
 
-LogMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+LogMachine.TestCase.settings = settings(
+    max_examples=settings().max_examples // 2, stateful_step_count=40
+)
 TestLog = LogMachine.TestCase

@@ -9,6 +9,7 @@ from kvstore.errors import Status
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
 from tests.harness import stories
+from tests.harness.sampling import rest_long
 from tests.harness.stories import begin_renewal, grant, guarded_put, leader_of, put, renewal
 from tests.harness.story import Story
 
@@ -16,7 +17,7 @@ LEASE, OTHER = 0x1EA5E, 0x07E4
 CHANGES = 8
 
 
-@pytest.fixture(params=range(3))
+@pytest.fixture(params=rest_long(range(3)))
 def story(request: pytest.FixtureRequest) -> Story:
     return Story(request.param)
 

@@ -21,11 +21,12 @@ from kvstore.testing.links import OUTSIDE, Link, Links
 from kvstore.testing.processes import wait_until
 from tests.harness import stories
 from tests.harness.client import put_op
+from tests.harness.sampling import rest_long
 from tests.harness.story import Story
 
 
 @pytest.mark.parametrize("lead_s", [0.0, 0.001, 0.003, 0.01])
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", rest_long(range(4)))
 def test_scenario_20418_a_leader_paused_in_its_read_index_answers_nothing_stale(
     seed: int, lead_s: float
 ) -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from kvstore import errors
 from tests.harness import stories
+from tests.harness.sampling import rest_long
 from tests.harness.stories import Watch
 from tests.harness.story import Story
 from tests.watch.world import TERM, World, revisions, summary
@@ -17,7 +18,7 @@ WRITES = 200
 """More than any member of a story keeps in its log: who misses them gets a snapshot."""
 
 
-@pytest.fixture(params=range(2))
+@pytest.fixture(params=rest_long(range(2)))
 def story(request: pytest.FixtureRequest) -> Story:
     return Story(request.param)
 

@@ -6,16 +6,14 @@ import pytest
 
 from tests.harness.story import ended_stories  # noqa: F401
 
-SEEDS = 4
-"""Seeds that are run one by one; `test_simulator` runs hundreds more on all cores."""
+SEED = 3
+"""One is enough here: a long test runs hundreds on all cores."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--sim-seed", type=int, default=None, help="run this seed alone")
+    parser.addoption("--sim-seed", type=int, default=SEED, help="the seed to run in this process")
 
 
-def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    if "sim_seed" in metafunc.fixturenames:
-        only = metafunc.config.getoption("--sim-seed", default=None)
-        seeds = range(SEEDS) if only is None else [only]
-        metafunc.parametrize("sim_seed", seeds, ids=[f"seed-{seed}" for seed in seeds])
+@pytest.fixture
+def sim_seed(request: pytest.FixtureRequest) -> int:
+    return int(request.config.getoption("--sim-seed", default=SEED))

@@ -60,6 +60,11 @@ READS: dict[str, Message] = {
     "leases": LeaseLeasesRequest(),
     "hash": HashKVRequest(),
 }
+PUTS = [
+    RequestOp(request_put=PutRequest(key=b"k%04d" % number, value=b"k%04d" % number))
+    for number in range(3 * SLICE_KEYS)
+]
+FILL = [TxnRequest(success=PUTS[first : first + 100]) for first in range(0, len(PUTS), 100)]
 
 
 @dataclass
@@ -88,9 +93,11 @@ class Readers(Story):
         self.core = self.leader.parts.core
         self._asked = 0
         self._clients: dict[str, Client] = {}
-        for number in range(3 * SLICE_KEYS):
-            self.put(self.leader, b"k%04d" % number)
-        for request in (PutRequest(key=b"z", value=bytes(QUICK_BYTES)), READS["large value"]):
+        for request in (
+            *FILL,
+            PutRequest(key=b"z", value=bytes(QUICK_BYTES)),
+            READS["large value"],
+        ):
             self.ask("writer", request)
             assert self.answered() == [("writer", OK)]
         if slow:

@@ -19,6 +19,7 @@ HTTP2 = Surroundings(http2=True)
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.long
 def test_a_run_is_a_function_of_its_seed(seed: int) -> None:
     """No promise is broken on the way through the port, and the same happens each time."""
     first, second = (Simulation(Plan(seed, chaos_s=10.0), HTTP2).run() for _ in range(2))

@@ -69,8 +69,8 @@ class Guarded(Story):
         assert self.answer(self.leader, "Put", value=b"leased", lease=LEASE) == OK
         self.run(6.0)  # members may be changed once all have been connected for five seconds
 
-    def answer(self, node: Node, name: str, token: str = "", **fields: Any) -> Status:
-        """Make a call, and heal all links while it is under way."""
+    def begin(self, node: Node, name: str, token: str, **fields: Any) -> list[Status]:
+        """Make a call; the list gets its status."""
         fields = {**FIELDS.get(name, {}), **fields}
         if name in ("MemberRemove", "MemberUpdate", "MemberPromote"):
             fields["ID"] = self.followers[1].id
@@ -85,10 +85,20 @@ class Guarded(Story):
             metadata={"token": token} if token else {},
             timeout_s=20.0,
         )
+        return ends
+
+    def answers(
+        self, node: Node, names: list[str], token: str = "", **fields: Any
+    ) -> dict[str, Status]:
+        """Make calls at once, and heal all links while they are under way."""
+        ends = {name: self.begin(node, name, token, **fields) for name in names}
         self.run(0.1)
         self.simulation.network.heal()
-        self.until(lambda: bool(ends))
-        return ends[0]
+        self.until(lambda: all(ends.values()))
+        return {name: status for name, [status] in ends.items()}
+
+    def answer(self, node: Node, name: str, token: str = "", **fields: Any) -> Status:
+        return self.answers(node, [name], token, **fields)[name]
 
     def lock_out(self, who: str) -> str:
         """Take a caller's rights away while a member is cut off. Return the caller's token."""
@@ -104,31 +114,37 @@ class Guarded(Story):
         return token
 
 
-def cases(without: set[str]) -> list[tuple[str, str]]:
-    """Return (RPC, caller) for calls that the newest rules refuse."""
-    names = [name for name in CHECKED if name not in without]
-    for_all_users = {name for name in names if RULES[PATHS[name]].access is Access.IDENTITY}
-    return [(name, "stranger") for name in names] + [
-        (name, "former admin") for name in names if name not in for_all_users
+def refused_calls(who: str, without: set[str]) -> list[str]:
+    """Return the RPCs that the newest rules refuse to this caller."""
+    return [
+        name
+        for name in CHECKED
+        if name not in without
+        and (who == "stranger" or RULES[PATHS[name]].access is not Access.IDENTITY)
     ]
 
 
-# LeaseTimeToLive times out: its question to the leader is lost on the cut link.
-@pytest.mark.parametrize(("name", "who"), cases(without={"LeaseTimeToLive"}))
-def test_a_member_that_lags_refuses_by_the_newest_rules(name: str, who: str) -> None:
+def not_refused(answers: dict[str, Status]) -> dict[str, Status]:
+    return {name: status for name, status in answers.items() if status.message not in REFUSALS}
+
+
+@pytest.mark.parametrize("who", ["stranger", "former admin"])
+def test_a_member_that_lags_refuses_by_the_newest_rules(who: str) -> None:
     story = Guarded()
     token = story.lock_out(who)
-    assert story.answer(story.behind, name, token).message in REFUSALS
+    # LeaseTimeToLive times out: its question to the leader is lost on the cut link.
+    names = refused_calls(who, without={"LeaseTimeToLive"})
+    assert not_refused(story.answers(story.behind, names, token)) == {}
 
 
-@pytest.mark.parametrize(("name", "who"), cases(without=LOCAL_WITHOUT_LEADER))
-def test_a_call_that_waits_for_a_leader_is_refused_by_the_newest_rules(name: str, who: str) -> None:
+@pytest.mark.parametrize("who", ["stranger", "former admin"])
+def test_a_call_that_waits_for_a_leader_is_refused_by_the_newest_rules(who: str) -> None:
     story = Guarded()
     token = story.lock_out(who)
     story.until(lambda: not story.behind.member.raft.leader)
     earlier = {"MemberAdd": UNHEALTHY, "MemberPromote": MEMBER_NOT_LEARNER}
-    answer = story.answer(story.behind, name, token)
-    assert answer.message in REFUSALS or answer == earlier.get(name)
+    answers = story.answers(story.behind, refused_calls(who, without=LOCAL_WITHOUT_LEADER), token)
+    assert not_refused(answers).items() <= earlier.items()
 
 
 def test_a_login_sees_that_authentication_was_enabled_elsewhere() -> None:

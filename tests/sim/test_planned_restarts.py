@@ -12,13 +12,14 @@ from kvstore.errors import STOPPED, Code, Status
 from kvstore.node.proposals import Result
 from kvstore.pb import rpc_pb2
 from kvstore.server.process import RECONNECT_S
+from tests.harness.sampling import rest_long
 from tests.harness.story import Story
 
 PAUSE_S = 0.01
 """Between two requests: less than one takes, so that one is always in flight."""
 
 
-@pytest.fixture(params=range(3))
+@pytest.fixture(params=rest_long(range(3)))
 def story(request: pytest.FixtureRequest) -> Story:
     return Story(request.param, around=Surroundings(streams=True, distance_s=0.005))
 
@@ -43,19 +44,14 @@ def restart(story: Story, node: Node) -> list[Result]:
     return [answer for [answer] in answers]
 
 
-def test_a_stopped_member_has_answered_and_stored_everything(story: Story) -> None:
-    """RFT-07: `Node.terminate` looks at that."""
+def test_no_write_fails_while_members_are_restarted_one_by_one(story: Story) -> None:
+    """MNT-30, RFT-07: `Node.terminate` checks that a member has answered and stored everything."""
     for node in (story.leader, *story.followers):
         open_call = story.put(node, f"open {node.name}".encode())
-        assert restart(story, node)
+        answers = restart(story, node)
         assert open_call
-
-
-def test_no_write_fails_while_members_are_restarted_one_by_one(story: Story) -> None:
-    """MNT-30."""
-    for node in (story.leader, *story.followers):
-        failed = [answer for answer in restart(story, node) if isinstance(answer, Status)]
-        assert failed == []
+        assert answers
+        assert [answer for answer in answers if isinstance(answer, Status)] == []
 
 
 def calls_until_the_end(story: Story, node: Node, path: str, request: bytes) -> list[Status]:

@@ -84,6 +84,7 @@ def test_failing_seeds_are_printed_small_with_their_command(
     assert "Repeat (--trace prints all events):\n  python -m jepsen sim --seeds 1" in printed
 
 
+@pytest.mark.long
 def test_a_run_on_several_processes_sums_up_all_seeds(capsys: pytest.CaptureFixture[str]) -> None:
     code = main(["--seeds=3", "--jobs=2", "--members=3", "--chaos=3", "--clients=2"])
     printed = capsys.readouterr().out

@@ -12,6 +12,7 @@ from jepsen.sim.simulator import Outcome, run
 from kvstore.node.member import Member
 from kvstore.node.reads import ReadDone
 from kvstore.server.corruption import CorruptionChecker
+from tests.harness.sampling import rest_long
 
 
 def simulate(seed: int, workload: str, clients: int) -> Outcome:
@@ -29,12 +30,13 @@ def simulate(seed: int, workload: str, clients: int) -> Outcome:
     )
 
 
-@pytest.mark.parametrize("workload", sorted({*SHARED}))
+@pytest.mark.parametrize("workload", rest_long(sorted({*SHARED})))
 def test_every_workload_gets_through_a_simulated_run(workload: str) -> None:
     """JEP-11: under faults, and up to its last look."""
     assert simulate(3, workload, clients=2).counts[f"{workload} succeeded"] > 5
 
 
+@pytest.mark.long
 def test_checkers_of_a_workload_end_a_run_by_themselves(monkeypatch: pytest.MonkeyPatch) -> None:
     """The judge sees stale reads earlier, so it has to look away."""
 

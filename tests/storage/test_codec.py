@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.storage.codec import decode_entries, encode_entries
@@ -15,7 +15,6 @@ UINT64 = st.integers(0, 2**64 - 1)
 ENTRIES = st.lists(st.tuples(UINT64, st.integers(0, 255), st.binary(max_size=40)), max_size=20)
 
 
-@settings(max_examples=200)
 @given(UINT64, ENTRIES, st.binary(max_size=9), st.binary(max_size=9))
 def test_entries_come_back_from_the_middle_of_a_buffer(first, entries, before, behind):
     data = before + encode_entries(first, entries) + behind
@@ -44,7 +43,6 @@ def test_a_block_cut_at_any_byte_is_refused():
             decode_entries(block[:end])
 
 
-@settings(max_examples=300)
 @given(st.binary(max_size=80))
 def test_arbitrary_bytes_are_decoded_inside_their_bounds_or_refused(data):
     try:

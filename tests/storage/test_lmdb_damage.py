@@ -20,20 +20,20 @@ from kvstore.storage.backend.lmdb import LmdbBackend
 from kvstore.storage.backend.pages import check_pages
 from kvstore.storage.backend.readonly import LmdbFile
 from kvstore.storage.errors import CorruptBackend
+from tests.harness.sampling import rest_long
 from tests.storage.damaged_pages import PAGE_BYTES, row
 
-DAMAGES = 250
 
-
-def test_drawn_damage_is_refused_or_harmless(tmp_path: Path) -> None:
+@pytest.mark.parametrize("damages", rest_long([40, 250]))
+def test_drawn_damage_is_refused_or_harmless(tmp_path: Path, damages: int) -> None:
     """In a process of its own: what LMDB does not expect may end one by a signal."""
-    command = (sys.executable, "-m", "tests.storage.damaged_pages", str(tmp_path), str(DAMAGES))
+    command = (sys.executable, "-m", "tests.storage.damaged_pages", str(tmp_path), str(damages))
     ended = subprocess.run(command, capture_output=True, text=True, timeout=300)
     outcomes = ended.stdout.splitlines()
     assert ended.returncode == 0, f"{outcomes[-1:]} ended it with {ended.returncode}"
     assert [line for line in outcomes if not line.endswith(("refused", "harmless"))] == []
-    assert len(outcomes) == DAMAGES
-    assert sum(line.endswith("refused") for line in outcomes) > DAMAGES / 2
+    assert len(outcomes) == damages
+    assert sum(line.endswith("refused") for line in outcomes) > damages / 2
 
 
 @pytest.mark.parametrize("table", [META, LEASES])
@@ -71,7 +71,7 @@ def test_a_file_that_was_cut_short_is_named_with_what_is_left(tmp_path: Path) ->
             LmdbBackend(path)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", rest_long(range(4)))
 def test_a_sound_file_is_never_refused(tmp_path: Path, seed: int) -> None:
     """Sizes about the border from which a value has pages of its own, and tables that shrink."""
     random, path = Random(seed), tmp_path / "db"

@@ -66,7 +66,6 @@ def test_a_chunk_is_read_as_it_was_written(table: str, pairs: list[tuple[bytes, 
 
 
 @given(st.binary(max_size=100))
-@settings(max_examples=200, deadline=None)
 def test_what_is_not_a_chunk_is_refused(data: bytes) -> None:
     with pytest.raises(ValueError, match="chunk of"):
         decode_chunk(data + b"!" * 30)

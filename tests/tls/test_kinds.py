@@ -16,7 +16,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.testing.processes import START_S, free_ports, wait_until
@@ -27,11 +27,14 @@ from kvstore.tls.settings import TlsSettings
 from kvstore.tls.trust import MAX_CHAIN_BYTES, MAX_CHAIN_LENGTH
 from kvstore.tls.verify import Refused, check_revoked, identify
 from tests.harness.etcdctl import distro_binary
+from tests.harness.sampling import rest_long
 from tests.tls import kinds
 from tests.tls.handshakes import connect, showing, verdict, verdicts_on
 from tests.tls.kinds import ACCEPTED, PLAIN, RECIPE, REFUSED, STRICTER, Kind, Maker, ca, leaf
 
 pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="there is no openssl")
+SHORT_CASES = 8
+"""Each case runs openssl several times. `test_oddities` tries hundreds of chains without it."""
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +55,7 @@ def encoded(maker: Maker, kind: Kind) -> list[bytes]:
     return [ssl.PEM_cert_to_DER_cert(Path(maker.certificate(s)).read_text()) for s in kind.chain]
 
 
-@pytest.mark.parametrize("name", ACCEPTED)
+@pytest.mark.parametrize("name", rest_long(ACCEPTED, after=SHORT_CASES))
 def test_what_etcd_accepts_is_accepted(maker: Maker, name: str) -> None:
     kind = ACCEPTED[name]
     assert verdicts(maker, kind) == [""] * 4
@@ -60,7 +63,7 @@ def test_what_etcd_accepts_is_accepted(maker: Maker, name: str) -> None:
     assert verdict(ServerTls(member).context(), ClientTls(member).context()) == ""
 
 
-@pytest.mark.parametrize("name", [*REFUSED, *STRICTER])
+@pytest.mark.parametrize("name", rest_long([*REFUSED, *STRICTER], after=SHORT_CASES))
 def test_an_invalid_or_weak_certificate_is_refused_with_its_cause(maker: Maker, name: str) -> None:
     kind, why = (REFUSED | STRICTER)[name]
     for found in verdicts(maker, kind) + verdicts(maker, kind, with_root=True):
@@ -178,7 +181,6 @@ def test_a_certificate_is_not_valid_before_its_time(maker: Maker) -> None:
         verify_chain([own], {root.subject: [root]}, der.CLIENT_AUTH, yesterday)
 
 
-@settings(max_examples=300, deadline=None)
 @given(position=st.integers(0, 2000), change=st.integers(1, 255))
 def test_a_damaged_certificate_is_never_valid(maker: Maker, position: int, change: int) -> None:
     own, issuer = encoded(maker, RECIPE)

@@ -8,10 +8,11 @@ from dataclasses import dataclass
 from random import Random
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.watch.index import FANOUT, LONGEST_HASHED_PREFIX, WatchIndex, interval, prefix_end
+from tests.harness.sampling import rest_long
 
 
 @dataclass(eq=False)
@@ -32,7 +33,6 @@ def items(draw: st.DrawFn) -> Item:
     return Item(start, end)
 
 
-@settings(max_examples=300, deadline=None)
 @given(st.lists(items(), max_size=12), st.lists(SOME_KEYS, min_size=1, max_size=10), st.data())
 def test_groups_hold_exactly_the_items_that_watch_the_key(
     watched: list[Item], keys: list[bytes], data: st.DataObject
@@ -82,7 +82,7 @@ def watches(item: Item, key: bytes) -> bool:
     return item.key <= key and (item.end is None or key < item.end)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", rest_long(range(20), after=5))
 def test_ranges_that_come_and_go_are_found_in_lasting_groups(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -174,7 +174,7 @@ SHAPES: dict[str, Callable[[int], tuple[int, int]]] = {
 }
 
 
-@pytest.mark.parametrize("order", ["ascending", "descending", "shuffled"])
+@pytest.mark.parametrize("order", rest_long(["ascending", "descending", "shuffled"]))
 @pytest.mark.parametrize("shape", SHAPES)
 def test_every_call_takes_a_logarithmic_number_of_comparisons(shape: str, order: str) -> None:
     watched = [Item(*map(numbered, SHAPES[shape](n))) for n in range(RANGES)]

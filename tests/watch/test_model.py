@@ -241,5 +241,7 @@ class WatchMachine(RuleBasedStateMachine):
                 assert events == len(WatchResponse.FromString(response).events)
 
 
-WatchMachine.TestCase.settings = settings(max_examples=150, stateful_step_count=50, deadline=None)
+WatchMachine.TestCase.settings = settings(
+    max_examples=settings().max_examples // 2, stateful_step_count=50
+)
 TestWatchAgainstHistory = WatchMachine.TestCase
