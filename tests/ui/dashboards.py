@@ -9,8 +9,6 @@ import subprocess
 import sys
 from dataclasses import dataclass
 
-from playwright.sync_api import sync_playwright
-
 from kvstore.testing.processes import wait_until
 from tests.monitor.shell import WAIT_S, environment
 
@@ -68,6 +66,8 @@ def dashboard_of(cluster, directory, *flags):
 @contextlib.contextmanager
 def chromium():
     """A browser that reaches nothing but this machine."""
+    from playwright.sync_api import sync_playwright  # slow, and tests of the API do without it
+
     only_loopback = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost"
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=CHROMIUM, args=[only_loopback])
