@@ -1,12 +1,16 @@
 """``kvstore status`` against real members of kvstore and etcd. Its advice is followed."""
 
+import contextlib
+import io
 import json
 import os
 import subprocess
 import sys
+from unittest import mock
 
 import pytest
 
+from kvstore.cli.main import main
 from kvstore.client import NoSpace
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, User
@@ -29,19 +33,31 @@ def status(endpoints, *flags):
     )
 
 
-def settled(endpoints, kinds, *flags):
+def status_here(endpoints, *flags):
+    """Run the command in this process, which saves its imports."""
+    words = ["status", f"--endpoints={endpoints}", *flags]
+    with (
+        mock.patch.dict(os.environ, environment(), clear=True),
+        contextlib.redirect_stdout(io.StringIO()) as output,
+        contextlib.redirect_stderr(io.StringIO()) as errors,
+    ):
+        code = main(words)
+    return subprocess.CompletedProcess(words, code, output.getvalue(), errors.getvalue())
+
+
+def settled(endpoints, kinds, *flags, run=status_here):
     """Return the state once it has exactly these problems."""
     states = []
 
     def reached():
-        done = status(endpoints, "-w", "json", *flags)
+        done = run(endpoints, "-w", "json", *flags)
         assert done.stderr == ""
         states.append(state := json.loads(done.stdout))
         assert done.returncode == (0 if state["healthy"] else 1)
         print(state["summary"], state["problems"])
         return [problem["kind"] for problem in state["problems"]] == kinds
 
-    wait_until(reached, WAIT_S, f"the problems {kinds}")
+    wait_until(reached, WAIT_S, f"the problems {kinds}", poll_s=0.2)
     return states[-1]
 
 
@@ -70,7 +86,7 @@ def test_members_are_found_from_one_endpoint_and_lost_one_by_one(program, tmp_pa
         assert f"{names[2]} does not answer (connection refused)" in state["problems"][0]["text"]
 
         cluster.pause(1)
-        state = settled(first, ["quorum", "down", "down"])
+        state = settled(first, ["quorum", "down", "down"], run=status)
         assert state["summary"].startswith("No quorum: 1 of 3 members answers")
         follow(state["problems"][0], first, tmp_path)
         assert (tmp_path / "backup.db").stat().st_size > 0
@@ -126,7 +142,7 @@ def test_tls_and_users_are_given_as_for_etcdctl(program, tmp_path):
         assert (
             "invalid user" in settled(url, ["login"], trust, "--user=app:no")["problems"][0]["text"]
         )
-        assert "--cacert" in settled(url, ["down"])["problems"][0]["text"]
+        assert "--cacert" in settled(url, ["down"], run=status)["problems"][0]["text"]
 
 
 def test_without_a_quorum_no_command_is_offered_that_needs_a_login(program, tmp_path):
