@@ -1,4 +1,4 @@
-"""Each fault bites, proves it by its effect, and is mended: on one cluster of real processes."""
+"""Each fault bites, proves it by its effect, and is mended: on clusters of real processes."""
 
 from __future__ import annotations
 
@@ -68,12 +68,19 @@ class Broken(NamedTuple):
     load: Load
 
 
+PREPARED = pytest.mark.parametrize("broken", ["prepared"], indirect=True)
+"""For faults that need a preloaded library or a small disk. Such members cannot be forked."""
+
+
 @pytest.fixture(scope="module")
-def broken(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broken]:
+def broken(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Broken]:
     folder = tmp_path_factory.mktemp("faults")
     with ExitStack() as stack, Cluster(3, folder / "members", client_links=True) as cluster:
-        for kind in FAULTS.values():
-            kind.prepare(cluster, stack)
+        if hasattr(request, "param"):
+            for kind in FAULTS.values():
+                kind.prepare(cluster, stack)
         cluster.start()
         load = Load(cluster)
         yield Broken(cluster, load)
@@ -106,6 +113,7 @@ def victim(broken: Broken, done: Done) -> Member:
     return next(member for member in broken.cluster.members if member.name == name)
 
 
+@PREPARED
 @pytest.mark.parametrize(
     "name",
     [
@@ -119,6 +127,7 @@ def test_a_cluster_goes_on_under_it_and_is_well_afterwards(broken: Broken, name:
     ends(broken, fault, done)
 
 
+@PREPARED
 def test_a_slow_disk_is_proven_by_the_syncs_of_members(broken: Broken) -> None:
     """Or it says that this disk could not be slowed, or was asked for too few of them."""
     fault, done = begins(broken, "slow-disk")
@@ -127,6 +136,7 @@ def test_a_slow_disk_is_proven_by_the_syncs_of_members(broken: Broken) -> None:
     broken.cluster.wait_ready(*broken.cluster.numbers, timeout_s=DEADLINE_S)
 
 
+@PREPARED
 def test_a_failing_sync_ends_the_member_which_starts_again(broken: Broken) -> None:
     """Scenario 32: it says why, and does so once."""
     fault, done = begins(broken, "failing-sync")
@@ -138,6 +148,7 @@ def test_a_failing_sync_ends_the_member_which_starts_again(broken: Broken) -> No
     assert b"Input/output error" in path.read_bytes()[start:end]
 
 
+@PREPARED
 def test_a_full_disk_ends_the_member_which_starts_again_when_there_is_room(broken: Broken) -> None:
     fault, done = begins(broken, "full-disk")
     assert not victim(broken, done).running
