@@ -10,20 +10,22 @@ import signal
 import sys
 from dataclasses import replace
 from pathlib import Path
+from random import Random
 from typing import Final
 
-from jepsen.chaos.runner import Plan, Result, run
+from jepsen.chaos.faults import FAULTS
+from jepsen.chaos.runner import Plan, Result, run, shuffled
 
-SECONDS: Final = 270.0
 MIX: Final = Plan(
     seed=4,
-    seconds=SECONDS,
-    # Short faults, so that each comes at least once, and a rate that leaves two cores some air: it
-    # is the faults that should make members slow, not the load.
+    faults=tuple(kind.name for kind in shuffled(list(FAULTS.values()), Random(4))),
+    in_order=True,
+    # Short faults, and a rate that leaves two cores some air: it is the faults that should make
+    # members slow, not the load.
     fault_s=2.5,
-    pause_s=1.5,
+    pause_s=1.0,
     clients=2,
-    rate=10.0,
+    rate=6.0,
 )
 RESULT: Final = "result.pickle"
 PR_SET_PDEATHSIG: Final = 1

@@ -1,9 +1,17 @@
-"""Runs ``kvstore chaos`` on programs, as a user would."""
+"""Runs ``kvstore chaos`` on programs: as a user would, or faster, in this process."""
 
+import contextlib
+import io
 import os
+import signal
 import subprocess
 import sys
+import threading
+import time
 from pathlib import Path
+from unittest import mock
+
+from jepsen.__main__ import main
 
 EXAMPLES = Path(__file__).parents[2] / "docs" / "examples"
 BIN = Path(sys.executable).parent
@@ -42,3 +50,39 @@ def chaos(directory, *words, **options):
         finally:
             process.kill()
     return process.returncode, output
+
+
+def jepsen_here(*words):
+    """Run ``python -m jepsen`` in this process and return the exit code.
+
+    That saves the imports, and its members are forked.
+    """
+    interrupt = (threading.main_thread().ident, signal.SIGINT)
+    hung = threading.Timer(HANG_S, signal.pthread_kill, interrupt)
+    with (
+        contextlib.ExitStack() as stack,
+        mock.patch.object(sys, "argv", ["jepsen", *map(str, words)]),
+        mock.patch.dict(os.environ, PATH=ENVIRONMENT["PATH"]),
+    ):
+        for number in (signal.SIGHUP, signal.SIGTERM):
+            stack.callback(signal.signal, number, signal.getsignal(number))
+        began = time.monotonic()
+        hung.start()
+        stack.callback(hung.cancel)
+        try:
+            code = main()
+        except SystemExit as refusal:
+            code = refusal.code
+        assert time.monotonic() - began < HANG_S, "it hung"
+    if code > 128:  # the command has caught a signal that was meant for pytest
+        raise KeyboardInterrupt
+    return code
+
+
+def chaos_here(directory, *words):
+    """Return the exit code and the output of a run in this process."""
+    with io.TextIOWrapper(io.BytesIO(), "utf-8") as output:
+        with contextlib.redirect_stdout(output), contextlib.redirect_stderr(output):
+            code = jepsen_here("chaos", f"--out={directory}", *words)
+        output.seek(0)
+        return code, output.read()

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
+import tempfile
 from collections import Counter
 from pathlib import Path
 
@@ -19,11 +19,10 @@ from jepsen.history import Fault, Op, Outcome, Sample
 from jepsen.verdict import Validity
 from jepsen.workloads import WORKLOADS
 from tests.jepsen import mix
+from tests.jepsen.programs import jepsen_here
 
-HAPPENED = 0.7
-"""Share of the possible kinds of faults that must come: a slow machine gets through fewer."""
 WAIT_S = 1200.0
-"""After which the mix hangs; it takes 5 minutes."""
+"""After which the mix hangs; it takes 4 minutes."""
 
 
 def test_under_all_faults_and_all_workloads_every_promise_is_kept(tmp_path: Path) -> None:
@@ -41,8 +40,7 @@ def test_under_all_faults_and_all_workloads_every_promise_is_kept(tmp_path: Path
 
     faults = [record for record in result.records if isinstance(record, Fault)]
     kinds = {fault.name for fault in faults}
-    assert kinds | set(result.left_out) <= set(FAULTS)
-    assert len(kinds) >= HAPPENED * len(set(FAULTS) - set(result.left_out))
+    assert kinds | set(result.left_out) == set(FAULTS)
     assert len(said) >= len(faults) + len(result.left_out)
 
     ops = [record for record in result.records if isinstance(record, Op)]
@@ -84,19 +82,17 @@ def test_under_all_faults_and_all_workloads_every_promise_is_kept(tmp_path: Path
     ],
 )
 def test_wrong_options_are_refused_in_a_line(
-    arguments: list[str], told: str, tmp_path: Path
+    arguments: list[str],
+    told: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capfd: pytest.CaptureFixture[str],
 ) -> None:
-    done = subprocess.run(
-        [sys.executable, "-m", "jepsen", *arguments],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-        env={**os.environ, "TMPDIR": str(tmp_path)},
-    )
-    assert done.returncode == 2
-    assert told in done.stderr
-    assert "Traceback" not in done.stderr
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    assert jepsen_here(*arguments) == 2
+    errors = capfd.readouterr().err
+    assert told in errors
+    assert "Traceback" not in errors
     if "did not start" not in told:
         assert not list(tmp_path.iterdir()), "a folder is left for nothing"
 
