@@ -14,7 +14,6 @@ from kvstore.pb import rpc_pb2
 from kvstore.rpcs import find_rpc
 from tests.harness.story import Story
 from tests.harness.story_users import change, log_in
-from tests.sim.test_users import guarded
 
 __all__ = ["guarded"]
 

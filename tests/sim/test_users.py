@@ -16,7 +16,6 @@ from jepsen.sim.simulator import Simulation
 from jepsen.sim.surroundings import Surroundings
 from kvstore.errors import PERMISSION_DENIED, REQUEST_TOO_MANY_REQUESTS, EtcdError, Status
 from kvstore.pb import rpc_pb2
-from kvstore.pb.auth_pb2 import Permission
 from tests.harness.sampling import rest_long
 from tests.harness.story import Story
 from tests.harness.story_users import KEY, change, log_in
@@ -50,19 +49,6 @@ def read(story: Story, node: Node, token: str) -> list[Status]:
         metadata={"token": token},
     )
     return ends
-
-
-@pytest.fixture
-def guarded() -> Story:
-    """Authentication is on, and user ``reader`` may read one key."""
-    story = Story(0)
-    change(story, "RoleAdd", name="readers")
-    change(story, "RoleGrantPermission", name="readers", perm=Permission(key=KEY))
-    for user, role in ("root", "root"), ("reader", "readers"):
-        change(story, "UserAdd", name=user, hashedPassword="unused")
-        change(story, "UserGrantRole", user=user, role=role)
-    change(story, "AuthEnable")
-    return story
 
 
 def test_a_member_starts_again_while_authentication_is_on(guarded: Story) -> None:
