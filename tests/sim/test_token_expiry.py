@@ -15,8 +15,6 @@ from kvstore.rpcs import find_rpc
 from tests.harness.story import Story
 from tests.harness.story_users import change, log_in
 
-__all__ = ["guarded"]
-
 RANGE = rpc_pb2.RangeRequest(key=b"a", range_end=b"b")
 REQUESTS = {
     "KV/Range": RANGE,
