@@ -1,4 +1,8 @@
-"""The pytest plugin, as an application's test suite uses it."""
+"""The pytest plugin, as an application's test suite uses it.
+
+A suite that runs in this process gets forked members. `test_cleanup` and the README's example run
+the fixtures in a pytest process of their own.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ def test_the_fixtures_serve_and_can_be_broken(pytester: pytest.Pytester) -> None
             assert etcd.command(0)[-1] == "--max-txn-ops=7"
         """
     )
-    done = pytester.runpytest_subprocess("-p", "no:cacheprovider", "--strict-markers")
+    done = pytester.runpytest_inprocess("-p", "no:cacheprovider", "--strict-markers")
     done.assert_outcomes(passed=3)
 
 
@@ -38,7 +42,7 @@ def test_the_example_of_the_documents_passes(pytester: pytest.Pytester) -> None:
     examples = re.findall(r"```python\n(.*?)```", document, re.DOTALL)
     [example] = [text for text in examples if "etcd_cluster" in text]
     pytester.makepyfile(example)
-    done = pytester.runpytest_subprocess("-p", "no:cacheprovider")
+    done = pytester.runpytest_inprocess("-p", "no:cacheprovider")
     done.assert_outcomes(passed=1)
 
 
@@ -56,7 +60,7 @@ def test_a_wrong_option_of_the_marker_is_named(pytester: pytest.Pytester) -> Non
             pass
         """
     )
-    done = pytester.runpytest_subprocess("-p", "no:cacheprovider")
+    done = pytester.runpytest_inprocess("-p", "no:cacheprovider")
     done.assert_outcomes(errors=2)
     known = "size, flags, program, links, client_links, call_faults, tls, users, environment"
     done.stdout.fnmatch_lines(
@@ -132,7 +136,7 @@ def test_a_failure_in_any_phase_shows_the_faults_and_the_logs(pytester: pytest.P
             raise RuntimeError
         """
     )
-    done = pytester.runpytest_subprocess("--tb=short", "--disable-warnings")
+    done = pytester.runpytest_inprocess("--tb=short", "--basetemp=data", "-Wignore::RuntimeWarning")
     done.assert_outcomes(passed=2, failed=1, errors=2)
     done.stdout.fnmatch_lines(
         [

@@ -71,6 +71,6 @@ def test_the_variables_lead_to_the_fixture_while_a_test_holds_it(
     pytester.makepyfile(
         SUITE.format(etcdctl=str(distro_binary("etcdctl")), own=shared_etcd.endpoints[0])
     )
-    done = pytester.runpytest_subprocess("-p", "no:cacheprovider")
+    done = pytester.runpytest_inprocess("-p", "no:cacheprovider")
     done.assert_outcomes(passed=9)
     assert shared_etcd.client().get("", prefix=True).count == 0
