@@ -10,6 +10,11 @@ import pytest
 from tests.upgrade.versions import RELEASES, Version, unpack
 
 
+@pytest.fixture(autouse=True)
+def _no_forked_members(real_starts: None) -> None:
+    """An upgrade is a start."""
+
+
 @pytest.fixture(scope="session")
 def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Version]:
     return cache(lambda release: unpack(release, tmp_path_factory.mktemp("release")))

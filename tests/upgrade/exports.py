@@ -5,8 +5,10 @@ It runs with that version on the path, so it imports nothing from the tests.
 
 from __future__ import annotations
 
+import ast
 import contextlib
 import enum
+import functools
 import importlib
 import inspect
 import io
@@ -53,13 +55,26 @@ def signature(thing: Any) -> str:
     return str(inspect.Signature(bare)).replace("=0", "=").replace(" ", "")
 
 
+@functools.cache
+def sources_of_classes(module: str) -> dict[str, str]:
+    """Return them by name. `inspect.getsource` would parse the module again for each class."""
+    source = inspect.getsource(sys.modules[module])
+    lines = source.split("\n")
+    return {
+        node.name: "\n".join(lines[node.lineno - 1 : node.end_lineno])
+        for node in ast.parse(source).body
+        if isinstance(node, ast.ClassDef)
+    }
+
+
 def attributes(cls: type) -> list[str]:
     """Return the public methods and attributes that our own code gives a class."""
     found: set[str] = set()
     for base in cls.__mro__:
         if base.__module__.partition(".")[0] in PACKAGES:
             found.update(vars(base), inspect.get_annotations(base))
-            found.update(re.findall(r"\bself\.(\w+)", inspect.getsource(base)))
+            source = sources_of_classes(base.__module__)[base.__qualname__]
+            found.update(re.findall(r"\bself\.(\w+)", source))
     return [name + signature(getattr(cls, name, None)) for name in found if name[0] != "_"]
 
 

@@ -6,6 +6,7 @@ import os
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from itertools import product
 from pathlib import Path
 
 import grpc
@@ -28,8 +29,18 @@ from tests.upgrade.contents import (
 )
 from tests.upgrade.versions import PRESENT, RELEASES, Version
 
+SHORT = ("0.1.0", "kill")
+"""The case with the most to do: the data is migrated, and then the log is replayed."""
 
-@pytest.mark.parametrize("end", ["kill", "stop"])
+
+@pytest.mark.parametrize(
+    ("release", "end"),
+    [
+        pytest.param(*case, marks=() if case == SHORT else pytest.mark.long)
+        for case in product(RELEASES, ["kill", "stop"])
+    ],
+    indirect=["release"],
+)
 def test_a_data_directory_opens(tmp_path: Path, release: Version, end: str) -> None:
     flags = [LOG_ONLY, f"--wal-dir={tmp_path / 'wal'}"]
     with Cluster(1, tmp_path, flags=flags, links=False) as cluster:
@@ -58,6 +69,7 @@ def test_a_data_directory_opens(tmp_path: Path, release: Version, end: str) -> N
 
 
 @pytest.mark.parametrize("release", list(RELEASES)[1:], indirect=True)  # 0.1.0 had no users
+@pytest.mark.long
 def test_users_and_their_permissions_open(tmp_path: Path, release: Version) -> None:
     users = {"app": User("secret", read="app/")}
     with Cluster(1, tmp_path, users=users, links=False) as cluster:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import importlib
 import sys
 import tomllib
@@ -13,7 +12,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from tests.harness.imports import imported
+from tests.harness.imports import imports_of
 from tests.upgrade.exports import PACKAGES, module_name
 from tests.upgrade.surface import broken, measure, recorded
 from tests.upgrade.versions import PRESENT, RELEASES, ROOT
@@ -90,7 +89,7 @@ def test_a_plain_install_has_every_package_that_the_code_imports() -> None:
         (path.relative_to(ROOT).as_posix(), top)
         for package in PACKAGES
         for path in (ROOT / package).rglob("*.py")
-        for name in imported(ast.parse(path.read_text()))
+        for name in imports_of(path)
         if (top := name.partition(".")[0]) not in available
     }
     assert undeclared == {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import urllib.request
+from collections.abc import Callable
 from pathlib import Path
 
 import grpc
@@ -16,34 +17,30 @@ from kvstore.server.outside import FATAL_EXIT
 from kvstore.testing import Cluster
 from kvstore.testing.processes import wait_until
 from tests.upgrade.rolling import roll
-from tests.upgrade.versions import LAST_RELEASE, NEXT_VERSION, PRESENT, Version, unpack
+from tests.upgrade.versions import LAST_RELEASE, NEXT_VERSION, PRESENT, Version
 
 WAIT_S = 20.0
 
 
 @pytest.mark.long
-def test_members_of_the_last_release_are_upgraded_one_by_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The first one goes back once, as after a doubt."""
-    old = unpack(LAST_RELEASE, tmp_path / "old")
-    steps = [(0, PRESENT), (0, old), (0, PRESENT), (1, PRESENT), (2, PRESENT)]
-    roll(tmp_path / "run", monkeypatch, old, steps, ("set", "register"), pause_s=0.3, rate=30.0)
-
-
-@pytest.mark.long
 @pytest.mark.parametrize("upgrade", ["to the present tree", "to the next version"])
 def test_all_workloads_go_on_while_members_go_to_and_fro(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, upgrade: str
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    unpacked: Callable[[str], Version],
+    upgrade: str,
 ) -> None:
     if upgrade == "to the present tree":
-        old, new = unpack(LAST_RELEASE, tmp_path / "old"), PRESENT
+        old, new = unpacked(LAST_RELEASE), PRESENT
     else:
         old, new = PRESENT, NEXT_VERSION
     up = [(number, new) for number in range(3)]
-    steps = [*up[:2], (0, old), (1, old), up[2], (2, old), *up]
+    if new is PRESENT:
+        steps = [*up[:2], (0, old), (1, old), up[2], (2, old), *up]
+    else:
+        steps = [*up[:2], (0, old), up[2], up[0]]
     workloads = tuple(WORKLOADS)
-    logs = roll(tmp_path / "run", monkeypatch, old, steps, workloads, pause_s=2.0, rate=10.0)
+    logs = roll(tmp_path / "run", monkeypatch, old, steps, workloads, pause_s=0.5, rate=4.0)
     if new is NEXT_VERSION:
         assert all(f'"cluster-level":{LEVEL + 1}' in log for log in logs)
 

@@ -93,7 +93,7 @@ def unpack(release: str, folder: Path) -> Version:
     if shutil.which("git") is None:
         pytest.skip(f"commit {commit:.12} is needed, and there is no git")
     archive = subprocess.run(
-        ["git", "-C", str(ROOT), "archive", commit],
+        ["git", "-C", str(ROOT), "archive", commit, ":!tests", ":!docs"],
         capture_output=True,
         check=False,
     )
