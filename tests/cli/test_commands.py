@@ -98,23 +98,19 @@ def test_a_link_named_etcd_gives_the_same_reason(
     assert f"{words[0]} is not part of this program: a " in capsys.readouterr().err
 
 
-def test_a_broken_rule_is_a_log_line(tmp_path: Path) -> None:
+def test_a_broken_rule_is_a_log_line_and_leaves_no_files(tmp_path: Path) -> None:
     done = kvstore("server", "--heartbeat-interval=0", cwd=tmp_path)
     line = json.loads(done.stderr)
     assert done.returncode == CONFIG_EXIT
     assert line["msg"] == "failed to verify flags"
     assert line["error"] == "--heartbeat-interval must be >0 (set to 0ms)"
+    assert list(tmp_path.iterdir()) == []
 
 
 def test_a_log_file_that_cannot_be_opened_is_told_on_standard_error(tmp_path: Path) -> None:
     done = kvstore("server", "--log-outputs=no/log", cwd=tmp_path)
     assert done.returncode == CONFIG_EXIT
     assert "--log-outputs: couldn't open sink" in json.loads(done.stderr)["error"]
-
-
-def test_a_refused_start_leaves_no_files(tmp_path: Path) -> None:
-    kvstore("server", "--heartbeat-interval=0", cwd=tmp_path)
-    assert list(tmp_path.iterdir()) == []
 
 
 def test_all_problems_of_flags_and_variables_are_reported_at_once(tmp_path: Path) -> None:

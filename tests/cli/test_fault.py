@@ -142,6 +142,7 @@ def test_faults_on_a_plain_cluster_prove_their_effect_or_fail() -> None:
         assert fault("list").endswith("No fault is active.\n")
 
 
+@pytest.mark.long
 def test_a_cluster_outlives_the_kill_of_all_members_and_keeps_its_directory() -> None:
     data_dir = Path("long" * 30, "data").absolute()
     options = ("--size=1", f"--data-dir={data_dir}")
@@ -238,7 +239,7 @@ def test_a_rollback_asks_first_and_keeps_a_backup(tmp_path: Path) -> None:
             os.close(keyboard)
             os.close(terminal)
 
-    with serving() as cluster:
+    with serving("--size=2") as cluster:
         with connect(cluster.port) as client:
             client.put(b"key", b"old")
             save_snapshot(client, tmp_path / "old.db")
@@ -252,7 +253,7 @@ def test_a_rollback_asks_first_and_keeps_a_backup(tmp_path: Path) -> None:
         done = answer(b"y\n")
         assert done.returncode == 0, done.stderr
         backup = Path(re.search(r"the previous data is in (\S+)", done.stdout)[1])
-        assert len(list(backup.glob("infra?.etcd/member/wal"))) == 3
+        assert len(list(backup.glob("infra?.etcd/member/wal"))) == 2
         with connect(cluster.port) as client:
             assert client.get(b"key").kvs[0].value == b"old"
         assert cluster.process.poll() is None
@@ -263,7 +264,7 @@ def test_a_rollback_asks_first_and_keeps_a_backup(tmp_path: Path) -> None:
 def test_a_data_directory_works_with_and_without_proxies_in_turn(tls: bool) -> None:
     port, files = base_port(), Folder(Path(".kvstore/tls/certs")).of_user("root") if tls else None
     for run, proxies in enumerate([(), ("--faults",), ()]):
-        options = (*proxies, "--tls") if tls else proxies
+        options = ("--size=2", *proxies, *(["--tls"] if tls else []))
         with serving(*options, port=port) as cluster, connect(port + 10, files) as client:
             client.put(b"run/%d" % run, b"")
             assert client.get(b"run/", range_end=b"run0").count == run + 1

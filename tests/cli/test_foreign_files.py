@@ -50,7 +50,9 @@ def test_local_refuses_a_description_that_it_did_not_write(tmp_path: Path) -> No
     assert (tmp_path / SHAPE_FILE).read_text() == "[1]"
 
 
-@pytest.mark.parametrize("name", ["report.html", "history.jsonl"])
+@pytest.mark.parametrize(
+    "name", ["report.html", pytest.param("history.jsonl", marks=pytest.mark.long)]
+)
 def test_chaos_does_not_overwrite_results(tmp_path: Path, name: str) -> None:
     (tmp_path / name).write_text("mine")
     done = run(sys.executable, "-m", "jepsen", "chaos", f"--out={tmp_path}")

@@ -21,6 +21,8 @@ pytestmark = pytest.mark.long
 
 PATIENT = ("--dial-timeout=60s", "--command-timeout=60s")
 PROGRAMS = {"kvstore": PROGRAM, "etcd": (os.environ.get("ETCD_BIN") or distro_binary("etcd"),)}
+ONE_SERVER = pytest.mark.parametrize("cluster", ["kvstore"], indirect=True)
+"""For tests of how the command prints, which does not depend on the server."""
 
 
 @pytest.fixture(params=PROGRAMS)
@@ -121,6 +123,7 @@ def test_a_compaction_while_reading_is_noticed(
     assert (found.compact_revision, [change.version for change in found.changes]) == (3, [3, 2])
 
 
+@ONE_SERVER
 def test_only_colours_reach_a_terminal_and_only_if_wanted(cluster: Cluster) -> None:
     cluster.client().put(b"key", b"\x1b]0;title\x07\r\xff\xc2\x9b")
     words = ("history", "key", f"--endpoints={cluster.endpoints[0]}", *PATIENT)
@@ -134,6 +137,7 @@ def test_only_colours_reach_a_terminal_and_only_if_wanted(cluster: Cluster) -> N
     assert on_terminal("stderr", *words) == (0, "", f"{heading}\n{added}\n")
 
 
+@ONE_SERVER
 def test_any_key_can_be_named_and_is_printed_safely(cluster: Cluster) -> None:
     cluster.client().put(b"-\xff", "日")
     assert history(cluster, "--", b"-\xff").endswith("+ 日\n")

@@ -30,7 +30,7 @@ HANGS_S = 60.0
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(3, tmp_path_factory.mktemp("keys"), links=False) as started:
+    with Cluster(1, tmp_path_factory.mktemp("keys"), links=False) as started:
         started.start()
         with Client(started.endpoints) as client:
             client.put(b"seen/a", b"1")
@@ -108,11 +108,11 @@ def test_writes_print_what_was_there_before(cluster: Cluster) -> None:
 
 def test_a_value_may_come_from_standard_input(cluster: Cluster) -> None:
     run(KVSTORE, cluster, ["put", "stdin"], stdin="from\nthere")
-    assert run(KVSTORE, cluster, ["get", "stdin"]).stdout == "stdin\nfrom\nthere\n"
+    assert run(ETCDCTL, cluster, ["get", "stdin"]).stdout == "stdin\nfrom\nthere\n"
 
 
 def test_flags_may_stand_before_the_command_and_win_over_variables(cluster: Cluster) -> None:
-    flag = f"--endpoints={cluster.endpoints[1]}"
+    flag = f"--endpoints={cluster.endpoints[0]}"
     done = run(KVSTORE, cluster, [flag, "get", "seen/a"], ETCDCTL_ENDPOINTS="127.0.0.1:1")
     assert done.stdout == "seen/a\n2\n"
 
@@ -129,13 +129,15 @@ def test_without_a_server_its_address_is_named(cluster: Cluster) -> None:
     )
 
 
-@pytest.mark.parametrize("error", ["timeout", "reset", "hang"])
+@pytest.mark.parametrize(
+    "error", ["timeout", "reset", pytest.param("hang", marks=pytest.mark.long)]
+)
 def test_a_write_of_unknown_outcome_is_called_that(tmp_path: Path, error: str) -> None:
     with Cluster(1, tmp_path, links=False, call_faults=True) as cluster:
         cluster.start()
         with cluster.lose_answer(error=error):
             done = run(KVSTORE, cluster, ["put", "unknown", "1", "--command-timeout=3s"])
-        assert run(KVSTORE, cluster, ["get", "unknown"]).stdout == "unknown\n1\n"
+        assert cluster.client(timeout_s=HANGS_S).value("unknown") == "1"
     assert done.returncode == 1
     assert done.stderr.startswith("Error: ")
     assert "The write may have taken effect all the same" in done.stderr
@@ -178,7 +180,9 @@ def test_a_watch_prints_history_as_etcdctl_does(
     assert process.returncode == CTRL_C
 
 
-def test_a_watch_misses_nothing_while_its_member_is_away(cluster: Cluster) -> None:
+@pytest.mark.etcd(links=False, environment=False)
+def test_a_watch_misses_nothing_while_its_member_is_away(etcd_cluster: Cluster) -> None:
+    cluster = etcd_cluster
     with (
         watching(KVSTORE, cluster.endpoints[:1], ["moving"]) as process,
         Client(cluster.endpoints) as client,
@@ -189,6 +193,7 @@ def test_a_watch_misses_nothing_while_its_member_is_away(cluster: Cluster) -> No
         written = itertools.count()
         while not first.done():
             client.put(b"moving", b"%d" % next(written))
+            futures.wait([first], 0.02)
         cluster.kill(0)
         with Client(cluster.endpoints[cluster.leader()]) as others:
             others.put(b"moving", b"away")

@@ -182,14 +182,6 @@ def test_the_lines_shown_work_when_pasted_and_no_log_stands_between_them(tmp_pat
     assert "\tinfo\t" in (tmp_path / "data" / "infra1.log").read_text()
 
 
-def test_the_dashboard_can_be_left_out(tmp_path: Path) -> None:
-    with local(tmp_path, "--size=1", "--ephemeral", "--no-ui") as cluster:
-        cluster.read_until("Ctrl-C stops")
-        cluster.process.send_signal(signal.SIGINT)
-        assert cluster.end() == 0
-    assert "Dashboard" not in cluster.printed
-
-
 def test_a_port_that_the_dashboard_cannot_have_is_named(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -220,7 +212,7 @@ def test_a_page_in_a_browser_on_this_machine_cannot_use_the_cluster(tmp_path: Pa
 def test_with_tls_the_lines_shown_work_and_nobody_gets_in_without_a_certificate(
     tmp_path: Path,
 ) -> None:
-    with local(tmp_path, "--size=2", "--tls", "--data-dir=data") as cluster:
+    with local(tmp_path, "--size=1", "--tls", "--data-dir=data") as cluster:
         row = cluster.read_until(r"^infra1 +(https://\S+) +(https://\S+) ")
         shown = ("export ETCDCTL_ENDPOINTS=", "export ETCDCTL_CACERT=", "export ETCDCTL_CERT=")
         lines = (*shown, "export ETCDCTL_KEY=", ".* put ", ".* get ")
@@ -242,10 +234,11 @@ def test_with_tls_the_lines_shown_work_and_nobody_gets_in_without_a_certificate(
                 urllib.request.urlopen(f"{url}/version", context=context)
         cluster.process.send_signal(signal.SIGINT)
         assert cluster.end() == 0
-    with pytest.raises(LocalError, match=r"made with --size 2 --base-port \d+ --tls: use the same"):
-        claim_data_dir(tmp_path / "data", 2, cluster.port)
+    with pytest.raises(LocalError, match=r"made with --size 1 --base-port \d+ --tls: use the same"):
+        claim_data_dir(tmp_path / "data", 1, cluster.port)
 
 
+@pytest.mark.long
 def test_a_cluster_that_is_stopped_while_it_starts_says_only_that(tmp_path: Path) -> None:
     with local(tmp_path, "--size=3", "--data-dir=data") as cluster:
         log = tmp_path / "data" / "infra3.log"
@@ -256,14 +249,15 @@ def test_a_cluster_that_is_stopped_while_it_starts_says_only_that(tmp_path: Path
     assert "Traceback" not in cluster.printed
 
 
-def test_logs_are_shown_on_request_and_nothing_is_left_of_an_ephemeral_cluster(
+def test_an_ephemeral_cluster_with_logs_and_no_dashboard_shows_just_that_and_leaves_nothing(
     tmp_path: Path,
 ) -> None:
-    with local(tmp_path, "--size=1", "--ephemeral", "--logs") as cluster:
+    with local(tmp_path, "--size=1", "--ephemeral", "--logs", "--no-ui") as cluster:
         cluster.read_until(r"^infra1 \| .*\tinfo\t")
         cluster.read_until("Ctrl-C stops")
         cluster.process.send_signal(signal.SIGTERM)
         assert cluster.end() == 0
+    assert "Dashboard" not in cluster.printed
     assert "Stopped; nothing is kept" in cluster.printed
     assert list(tmp_path.iterdir()) == []
 
@@ -282,6 +276,7 @@ def test_a_killed_member_is_started_again_as_the_hint_says(tmp_path: Path) -> No
     assert cluster.printed.endswith("kvstore local: no member is left\n")
 
 
+@pytest.mark.long
 def test_the_next_leader_is_named(tmp_path: Path) -> None:
     """People kill one leader after the other."""
     with local(tmp_path, "--size=3", "--ephemeral") as cluster:

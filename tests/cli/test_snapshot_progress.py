@@ -31,9 +31,9 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield started
 
 
-@pytest.fixture
-def backup(cluster: Cluster, tmp_path: Path) -> Path:
-    path = tmp_path / "backup.db"
+@pytest.fixture(scope="module")
+def backup(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    path = tmp_path_factory.mktemp("backup") / "backup.db"
     said = piped("snapshot", "save", str(path), f"--endpoints={cluster.endpoints[0]}", *PATIENT)
     assert said == f"Snapshot saved at {path}\nServer version 3.6.0\n"
     return path
@@ -100,8 +100,9 @@ def test_restoring_shows_each_step_only_on_a_terminal(backup: Path, tmp_path: Pa
 
 @pytest.mark.long
 def test_an_error_replaces_the_progress(backup: Path, tmp_path: Path) -> None:
-    backup.write_bytes(backup.read_bytes()[:-32] + bytes(32))
-    words = ("snapshot", "restore", str(backup), f"--data-dir={tmp_path / 'new'}")
+    damaged = tmp_path / "damaged.db"
+    damaged.write_bytes(backup.read_bytes()[:-32] + bytes(32))
+    words = ("snapshot", "restore", str(damaged), f"--data-dir={tmp_path / 'new'}")
     code, shown, _ = on_terminal("stderr", *words)
     assert (code, shown.startswith("\rChecking")) == (1, True)
     assert re.fullmatch(r"Error: [^\n]* the file is damaged\n", screen(shown))
