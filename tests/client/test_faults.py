@@ -43,7 +43,7 @@ def test_everything_goes_on_when_the_leader_in_use_fails(start, connect, backgro
             try:
                 writer.put("k", value)
                 acknowledged.append(value)
-                if stop.wait(0.02):
+                if stop.wait(0.02 if len(acknowledged) < 100 else 0.25):  # densely around the fault
                     return
             except OutcomeUnknown:
                 unknown.append(value)

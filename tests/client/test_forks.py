@@ -16,8 +16,9 @@ from tests.clients.install import EVENTLET
 
 GEVENT = "from gevent import monkey; monkey.patch_all()\n"
 START = """
-import asyncio, multiprocessing, os, sys, threading, time
+import asyncio, gc, multiprocessing, os, sys, threading, time
 from kvstore.client import *
+gc.freeze()  # or each child would copy all modules when it exits
 etcd = Client(timeout_s=60, dial_timeout_s=60)
 
 def in_child(function):
@@ -59,7 +60,11 @@ def run(shared_etcd):
 
 @pytest.mark.parametrize(
     ("patch", "variables"),
-    [("", {}), (GEVENT, {}), ("", {"GRPC_ENABLE_FORK_SUPPORT": "1"})],
+    [
+        ("", {}),
+        pytest.param(GEVENT, {}, marks=pytest.mark.long),
+        pytest.param("", {"GRPC_ENABLE_FORK_SUPPORT": "1"}, marks=pytest.mark.long),
+    ],
     ids=["threads", "gevent", "grpcio's own hooks"],
 )
 def test_an_inherited_client_and_mirror_work_and_the_parent_misses_nothing(run, patch, variables):
@@ -155,7 +160,9 @@ def test_a_child_renews_its_own_leases_and_not_its_parents(run):
     assert run(script) == ["(True, False, True)", "False"]
 
 
-@pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
+@pytest.mark.parametrize(
+    "method", ["fork", "forkserver", pytest.param("spawn", marks=pytest.mark.long)]
+)
 def test_the_workers_of_a_pool_take_turns_while_the_parent_holds_a_lock(run, tmp_path, method):
     (tmp_path / "work.py").write_text(
         textwrap.dedent("""
@@ -253,7 +260,9 @@ def test_without_fork_support_only_the_programs_own_channels_are_an_obstacle(run
     assert first == "stored" and "GRPC_ENABLE_FORK_SUPPORT" in second
 
 
-@pytest.mark.parametrize("patch", ["", GEVENT], ids=["threads", "gevent"])
+@pytest.mark.parametrize(
+    "patch", ["", pytest.param(GEVENT, marks=pytest.mark.long)], ids=["threads", "gevent"]
+)
 def test_a_child_may_close_all_descriptors(run, patch):
     script = """
         import subprocess
@@ -314,7 +323,9 @@ def test_greenlets_take_turns_although_threads_are_not_patched(run):
     assert run(script, GEVENT.replace("()", "(thread=False)")) == ["1 2 3"]
 
 
-@pytest.mark.parametrize("when", ["first", "after the first call"])
+@pytest.mark.parametrize(
+    "when", ["first", pytest.param("after the first call", marks=pytest.mark.long)]
+)
 def test_many_greenlets_watch_and_take_turns(run, when):
     script = f"""
         {"" if when == "first" else "etcd.put('early'); " + GEVENT}
@@ -360,7 +371,7 @@ def test_under_eventlet_calls_work_and_streams_are_refused(run):
     ("worker", "options", "config"),
     [
         ("sync", ["--preload"], ""),
-        ("gevent", ["--preload"], ""),
+        pytest.param("gevent", ["--preload"], "", marks=pytest.mark.long),
         pytest.param("gevent", ["--preload"], GEVENT, marks=pytest.mark.long, id="patched early"),
         pytest.param("gevent", [], "", marks=pytest.mark.long),
         pytest.param("gthread", ["--preload", "--threads=4"], "", marks=pytest.mark.long),

@@ -22,8 +22,13 @@ def test_the_readme_works(terminal: Terminal) -> None:
     start, *commands, _chaos = blocks("README.md", "sh")
     with terminal.running(start.splitlines()[0], ready="Ctrl-C stops"):
         terminal.shell("".join(commands))
-        for example in blocks("README.md", "python"):
-            terminal.python(example)
+        terminal.python(blocks("README.md", "python")[0])
+
+
+@pytest.mark.long
+def test_the_readmes_test_passes(terminal: Terminal) -> None:
+    _client, test = blocks("README.md", "python")
+    terminal.python(test)
 
 
 @pytest.mark.long

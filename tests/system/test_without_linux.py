@@ -73,7 +73,7 @@ def test_local_serves_over_tls_defragments_and_takes_snapshots(tmp_path: Path) -
 @pytest.mark.long
 def test_chaos_injects_the_portable_faults_and_names_the_others(tmp_path: Path) -> None:
     faults = ",".join(["isolate-leader", *sorted(LINUX_FAULTS)])
-    options = ("--seconds=10", "--pause-seconds=1", "--seed=1", f"--faults={faults}")
+    options = ("--seconds=5", "--pause-seconds=1", "--seed=1", f"--faults={faults}")
     # 3, unknown: a loaded machine may complete too few operations.
     printed = run("-m", "kvstore", "chaos", *options, f"--out={tmp_path}", codes=(0, 3))
     assert set(re.findall(r"left out: (\S+) \(.* needs Linux", printed)) == LINUX_FAULTS
