@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
+from subprocess import PIPE, Popen
 
 import pytest
 
@@ -37,17 +38,24 @@ RESTORERS = [
     pytest.param(ETCDUTL, id="3.5"),
     pytest.param((str(ETCDCTL_34), "snapshot"), id="3.4", marks=OLD),
 ]
-KILLED_START = """
+ZEROS = bytes(1 << 16)
+KILLED_STARTS = """
 import itertools, os, signal, sys
 from kvstore.bootstrap.datadir import open_state
 from kvstore.config.config import Config
 steps = itertools.count()
 def kill(event, _):
-    if event in ("os.rename", "os.mkdir", "os.remove") and next(steps) == int(sys.argv[2]):
+    if event in ("os.rename", "os.mkdir", "os.remove") and next(steps) == int(step):
         os.kill(os.getpid(), signal.SIGKILL)
-sys.addaudithook(kill)
-open_state(Config(data_dir=sys.argv[1]))
+for step in sys.stdin:
+    if not (pid := os.fork()):
+        signal.alarm(120)
+        sys.addaudithook(kill)
+        open_state(Config(data_dir=sys.argv[1]))
+        os._exit(0)
+    print(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), flush=True)
 """
+"""Reads steps. For each, it kills a new process there, and prints that one's exit code."""
 
 
 @dataclass(frozen=True)
@@ -74,9 +82,16 @@ def etcd(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
 
 
-def files(folder: Path) -> dict[Path, int]:
+def checksums(path: Path) -> list[int | None]:
+    """Return one for each piece of a file. Most of a log is zeros, which are only compared."""
+    with path.open("rb", buffering=0) as file:
+        pieces = iter(lambda: file.read(len(ZEROS)), b"")
+        return [None if piece == ZEROS else zlib.crc32(piece) for piece in pieces]
+
+
+def files(folder: Path) -> dict[Path, list[int | None]]:
     paths = filter(Path.is_file, folder.rglob("*"))
-    return {path.relative_to(folder): zlib.crc32(path.read_bytes()) for path in paths}
+    return {path.relative_to(folder): checksums(path) for path in paths}
 
 
 def restored(saved: Saved, folder: Path, *flags: str) -> Config:
@@ -96,6 +111,8 @@ def assert_refused(folder: Path, reason: str) -> None:
     assert files(folder) == before
 
 
+@pytest.mark.long
+@pytest.mark.usefixtures("real_starts")
 @pytest.mark.parametrize("tool", RESTORERS)
 def test_three_members_restored_by_etcds_tool_start(
     saved: Saved, tool: tuple[str, ...], tmp_path: Path
@@ -113,6 +130,7 @@ def test_three_members_restored_by_etcds_tool_start(
         assert str(first.data_dir / "member.etcd") in first.log_path.read_text()
 
 
+@pytest.mark.usefixtures("real_starts")
 def test_a_stopped_single_member_continues_and_can_go_back(etcd: Cluster) -> None:
     client, folder = etcd.client(0), etcd.members[0].data_dir
     fill(client)
@@ -242,18 +260,21 @@ def test_a_full_disk_leaves_etcds_files_as_they_were(saved: Saved, tmp_path: Pat
 @pytest.mark.long
 def test_a_start_that_is_killed_at_any_step_is_completed(saved: Saved, tmp_path: Path) -> None:
     folder = tmp_path / "data"
-    for step in range(100):
-        restored(saved, folder)
-        before = files(folder / "member")
-        done = run(sys.executable, "-c", KILLED_START, folder, str(step))
-        moved = folder.rename(tmp_path / "mounted elsewhere")
-        assert revision_at_start(config_for(moved)) == saved.view.revision
-        assert files(moved / "member.etcd") == before
-        assert not list(moved.rglob("kvstore-*"))
-        shutil.rmtree(moved)
-        if done.returncode != -signal.SIGKILL:
-            break
-    assert (done.returncode, step > 10) == (0, True), done.stderr
+    command = [sys.executable, "-c", KILLED_STARTS, folder]
+    with Popen(command, stdin=PIPE, stdout=PIPE, text=True) as starts:
+        for step in range(100):
+            restored(saved, folder)
+            before = files(folder / "member")
+            print(step, file=starts.stdin, flush=True)
+            code = int(starts.stdout.readline())
+            moved = folder.rename(tmp_path / "mounted elsewhere")
+            assert revision_at_start(config_for(moved)) == saved.view.revision
+            assert files(moved / "member.etcd") == before
+            assert not list(moved.rglob("kvstore-*"))
+            shutil.rmtree(moved)
+            if code != -signal.SIGKILL:
+                break
+    assert (code, step > 10) == (0, True)
 
 
 def test_a_snapshot_in_the_databases_place_starts_if_forced(saved: Saved, tmp_path: Path) -> None:

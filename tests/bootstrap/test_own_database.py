@@ -27,6 +27,7 @@ def seen(cluster: Cluster) -> View:
 
 @pytest.mark.parametrize("release", ["", pytest.param("3e84e06", marks=pytest.mark.long)])
 @pytest.mark.long
+@pytest.mark.usefixtures("real_starts")
 def test_a_database_without_its_log_is_restored_or_forced(
     release: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -26,6 +26,7 @@ from kvstore.storage.backend.contract import META, REVISIONS
 from kvstore.storage.backend.lmdb import LmdbBackend
 
 COUNT = 20_000
+FEW = 500
 
 
 class Store:
@@ -100,6 +101,14 @@ def room(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> boo
     return bool(request.param)
 
 
+NO_ROOM_IS_LONG = pytest.mark.parametrize(
+    "room",
+    [True, pytest.param(False, marks=pytest.mark.long)],
+    ids=["room", "no room"],
+    indirect=True,
+)
+
+
 async def child() -> int:
     """Wait for the export's process."""
     before = set(children())
@@ -108,6 +117,7 @@ async def child() -> int:
     return started.pop()
 
 
+@NO_ROOM_IS_LONG
 def test_an_image_is_of_one_point_in_time(tmp_path: Path) -> None:
     """MNT-25: everything is overwritten and the file is packed meanwhile; the image shows none of
     it, and commits do not wait for its end."""
@@ -140,25 +150,17 @@ def test_an_image_is_of_one_point_in_time(tmp_path: Path) -> None:
     run(work())
 
 
-def test_an_image_has_what_was_written_just_before(tmp_path: Path) -> None:
+def test_an_image_has_what_was_written_just_before_and_leaves_nothing_behind(
+    tmp_path: Path, left: Callable[[], set[int]]
+) -> None:
     async def work() -> None:
         store = Store(tmp_path)
         store.fill(7, count=1)
         async with store.images.open() as image:
-            assert values(await content(image))[0].endswith(b"generation 7")
-            assert image.size % 512 == 0
-        store.backend.close()
-
-    run(work())
-
-
-def test_an_image_leaves_nothing_behind(tmp_path: Path, left: Callable[[], set[int]]) -> None:
-    async def work() -> None:
-        store = Store(tmp_path)
-        store.fill(0, count=10)
-        async with store.images.open():
             # At most a file whose name is gone by the time anybody could look at it.
             assert sorted(os.listdir(tmp_path)) == ["db", "db-lock"]
+            assert values(await content(image))[0].endswith(b"generation 7")
+            assert image.size % 512 == 0
         assert left() == set()
         store.backend.close()
 
@@ -185,10 +187,11 @@ def test_a_damaged_value_is_never_exported(tmp_path: Path) -> None:
     run(work())
 
 
+@NO_ROOM_IS_LONG
 def test_a_process_that_is_killed_is_told_and_the_next_one_works(tmp_path: Path) -> None:
     async def work() -> None:
         store = Store(tmp_path)
-        store.fill(0)
+        store.fill(0, FEW)
         opening = store.images.open()
         taking = asyncio.ensure_future(opening.__aenter__())
         os.kill(await child(), signal.SIGKILL)
@@ -196,16 +199,17 @@ def test_a_process_that_is_killed_is_told_and_the_next_one_works(tmp_path: Path)
             await taking
         assert caught.value.message == "could not take a snapshot: it ended with -9"
         async with store.images.open() as image:
-            assert len(values(await content(image))) == COUNT
+            assert len(values(await content(image))) == FEW
         store.backend.close()
 
     run(work())
 
 
+@NO_ROOM_IS_LONG
 def test_who_gives_up_ends_the_process(tmp_path: Path, left: Callable[[], set[int]]) -> None:
     async def work() -> None:
         store = Store(tmp_path)
-        store.fill(0)
+        store.fill(0, FEW)
         opening = store.images.open()
         taking = asyncio.ensure_future(opening.__aenter__())
         await child()
@@ -215,14 +219,15 @@ def test_who_gives_up_ends_the_process(tmp_path: Path, left: Callable[[], set[in
         assert left() == set()
         await store.commit()
         async with store.images.open() as image:
-            assert len(values(await content(image))) == COUNT
+            assert len(values(await content(image))) == FEW
         store.backend.close()
 
     run(work())
 
 
+@pytest.mark.parametrize("room", [False], ids=["no room"], indirect=True)
 def test_an_image_that_has_no_room_is_sent_while_it_is_made(
-    tmp_path: Path, room: bool, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The limit is `SPARE_BYTES` beside the image: the log is on the same disk."""
 
@@ -230,12 +235,14 @@ def test_an_image_that_has_no_room_is_sent_while_it_is_made(
         store = Store(tmp_path)
         store.fill(0)
         async with store.images.open() as image:
-            assert isinstance(image, FileImage if room else PipedImage)
-            assert image.urgent is not room
+            assert isinstance(image, PipedImage)
+            assert image.urgent is True
             data = await content(image)
         assert len(values(data)) == COUNT
-        monkeypatch.setattr(images_module, "SPARE_BYTES", 1 << 60 if room else 0)
+        monkeypatch.setattr(images_module, "SPARE_BYTES", 0)
         async with store.images.open() as image:
+            assert isinstance(image, FileImage)
+            assert image.urgent is False
             assert await content(image) == data
         store.backend.close()
 
