@@ -46,6 +46,7 @@ async def write_until(
     stop: asyncio.Event,
     acknowledged: dict[bytes, tuple[int, int]],
     writers_per_client: int = 4,
+    pause_s: float = 0.0,
 ) -> None:
     """Write fresh keys through every client until `stop`; keep what was acknowledged.
 
@@ -64,6 +65,7 @@ async def write_until(
                 await asyncio.sleep(0.02)  # a dead member refuses at once: do not spin
                 continue
             acknowledged[key] = (answer.header.revision, index)
+            await asyncio.sleep(pause_s)
 
     await asyncio.gather(
         *(writer(i, n) for i in range(len(clients)) for n in range(writers_per_client))

@@ -6,6 +6,7 @@ this project and, with ``E2E_PROGRAM=etcd``, against etcd itself: the reference 
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import subprocess
@@ -21,6 +22,7 @@ from tests.harness.client import Client
 from tests.harness.etcdctl import EtcdctlStream, distro_binary, run_etcdctl
 
 WRITES_BETWEEN_LOOKS = 50
+_LOG_LIMITS = re.compile(r"--snapshot-(?:count|catchup-entries)=(\d+)")
 _KEPT_FROM = re.compile(r'"kept_from":(\d+)')
 
 
@@ -113,14 +115,18 @@ class Cluster(testing.Cluster):
     def lose_log(self, number: int, index: int) -> None:
         """Write through a leader until its log begins after `index`: who has less needs a
         snapshot. It keeps the log for a lost member until it takes that one for dead."""
+        limits = _LOG_LIMITS.findall(" ".join(self.flags))
+        enough = index + sum(map(int, limits)) if len(limits) == 2 else math.inf
 
         def begins_later() -> bool:
-            for _ in range(WRITES_BETWEEN_LOOKS):
+            # With enough entries, one more is all that it takes to make the leader try a cut.
+            lacking = enough - self.client(number).status().raftIndex
+            for _ in range(WRITES_BETWEEN_LOOKS if lacking > 0 else 1):
                 self.client(number).put(b"filler", b"")
             log = self.members[number].log_path.read_text(errors="replace")
             return max(map(int, _KEPT_FROM.findall(log)), default=0) > index
 
-        wait_until(begins_later, START_S, f"the log begins after {index}")
+        wait_until(begins_later, START_S, f"the log begins after {index}", poll_s=0.05)
 
     def etcdctl(
         self,

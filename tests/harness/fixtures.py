@@ -34,3 +34,19 @@ def cluster(tmp_path_factory: pytest.TempPathFactory, etcdctl_version: str) -> I
     with Cluster(3, folder, flags=[progress_flag("300ms")]) as running:
         running.start()
         yield running
+
+
+@pytest.fixture(scope="module")
+def single(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Like `cluster`, with one member: a write costs a fifth of the CPU time."""
+    with Cluster(1, tmp_path_factory.mktemp("single")) as running:
+        running.start()
+        yield running
+
+
+def seeds(first: int, last: int, short: int = 1) -> list[object]:
+    """Return seeds as parameters, of which all but the first `short` are marked as long."""
+    return [
+        pytest.param(seed, marks=[pytest.mark.long] if seed >= first + short else [])
+        for seed in range(first, last + 1)
+    ]

@@ -20,6 +20,8 @@ from tests.harness.etcdctl import ok
 
 UNHEALTHY = "etcdserver: unhealthy cluster"
 STEP_SECONDS = 60.0
+RETRY_S = 0.5
+"""Between two runs of etcdctl, each of which takes 20 ms of CPU time."""
 _ADDED = re.compile(
     r"Member ([0-9a-f ]{16}) added to cluster ([0-9a-f ]{16})\n\n"
     r'ETCD_NAME="(.*)"\nETCD_INITIAL_CLUSTER="(.*)"\n'
@@ -47,7 +49,7 @@ class GrowingCluster(Cluster):
             done = self.etcdctl(*args, endpoints=endpoints)
             return None if UNHEALTHY in done.stderr else done
 
-        return wait_until(run, STEP_SECONDS, f"etcdctl {' '.join(args)} is not refused")
+        return wait_until(run, STEP_SECONDS, f"etcdctl {' '.join(args)} is not refused", RETRY_S)
 
     def add(self, *, learner: bool = False, asked: int = 0, at: int | None = None) -> int:
         """Add a member (a new one, or one that was made before), not started; return its index."""
@@ -104,7 +106,7 @@ class GrowingCluster(Cluster):
             done = self.etcdctl("member", "promote", member_id, endpoints=endpoints)
             return done.stdout if done.returncode == 0 else None
 
-        return wait_until(promoted, STEP_SECONDS, f"{self.members[i].name} is promoted")
+        return wait_until(promoted, STEP_SECONDS, f"{self.members[i].name} is promoted", RETRY_S)
 
     def running(self) -> list[int]:
         """Indices of the members whose process runs."""
@@ -126,7 +128,7 @@ def rejected(call: Callable[[], object]) -> tuple[grpc.StatusCode, str]:
             return None if answer[1] == UNHEALTHY else answer
         raise AssertionError("the call succeeded")
 
-    return wait_until(failure, STEP_SECONDS, "a refusal")
+    return wait_until(failure, STEP_SECONDS, "a refusal", poll_s=0.1)
 
 
-until_true = partial(wait_until, timeout_s=STEP_SECONDS)
+until_true = partial(wait_until, timeout_s=STEP_SECONDS, poll_s=0.1)

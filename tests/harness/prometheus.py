@@ -6,6 +6,7 @@ two scrapes, a quantile of a histogram. Nothing here knows which metrics there a
 
 from __future__ import annotations
 
+import functools
 import math
 import re
 import urllib.request
@@ -58,18 +59,30 @@ class Scrape:
         return self.label_values(f"{metric}_bucket", "le")
 
 
+@functools.cache
+def _series(line: str) -> list[tuple[str, Labels]]:
+    """Return the series of a line, none for a comment. Cached, because the parser is slow."""
+    return [
+        (sample.name, tuple(sorted(sample.labels.items())))
+        for family in text_string_to_metric_families(f"{line}\n")
+        for sample in family.samples
+    ]
+
+
 def parse(text: str) -> Scrape:
     """Read an exposition with Prometheus' own parser.
 
-    Types are read apart and hidden from it, because it appends ``_total`` to names of counters.
+    Types are read apart, because it appends ``_total`` to names of counters.
     """
     types = dict(re.findall(r"^# TYPE (\S+) (\w+)$", text, flags=re.MULTILINE))
-    untyped = re.sub(r"^(# TYPE \S+) \w+$", r"\1 untyped", text, flags=re.MULTILINE)
-    samples = {
-        (sample.name, tuple(sorted(sample.labels.items()))): float(sample.value)
-        for family in text_string_to_metric_families(untyped)
-        for sample in family.samples
-    }
+    samples = {}
+    for line in filter(None, text.split("\n")):
+        if line.startswith("#"):
+            _series(line)
+        else:
+            series, _, value = line.rpartition(" ")
+            (key,) = _series(f"{series} 0")
+            samples[key] = float(value)
     return Scrape(types, samples)
 
 

@@ -12,19 +12,22 @@ import grpc
 
 from kvstore.cli.certs import Folder, make_certificates
 from kvstore.client import Tls, open_channel
+from kvstore.rpcs import find_rpc
 from tests.harness.client import Calls, Client
 from tests.harness.cluster import Cluster
-from tests.harness.etcdctl import ok
 
 HERE = ("localhost", "127.0.0.1")
 PASSWORD = "secret"
-SET_UP = (
-    ["user", "add", f"root:{PASSWORD}"],
-    ["user", "add", f"app:{PASSWORD}"],
-    ["role", "add", "app"],
-    ["role", "grant-permission", "app", "readwrite", "--prefix", "app/"],
-    ["user", "grant-role", "app", "app"],
-    ["auth", "enable"],
+_APP_KEYS = {"permType": "READWRITE", "key": b"app/", "range_end": b"app0"}
+SET_UP: tuple[tuple[str, dict[str, Any]], ...] = (
+    ("Auth/UserAdd", {"name": "root", "password": PASSWORD}),
+    ("Auth/RoleAdd", {"name": "root"}),
+    ("Auth/UserGrantRole", {"user": "root", "role": "root"}),
+    ("Auth/UserAdd", {"name": "app", "password": PASSWORD}),
+    ("Auth/RoleAdd", {"name": "app"}),
+    ("Auth/RoleGrantPermission", {"name": "app", "perm": _APP_KEYS}),
+    ("Auth/UserGrantRole", {"user": "app", "role": "app"}),
+    ("Auth/AuthEnable", {}),
 )
 
 
@@ -70,8 +73,9 @@ class SecureCluster(Cluster):
 
     def add_users(self) -> None:
         """Add root, and app with a role for its keys, then enable authentication."""
-        for command in SET_UP:
-            ok(self.etcdctl(*command))
+        for name, fields in SET_UP:
+            self.client(0).call(name, find_rpc(name).request(**fields))
+        self.wait_ready()  # until all have applied that
 
 
 def make(path: Path, *, force: bool = False) -> Folder:

@@ -11,6 +11,7 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+from kvstore.cli.main import main
 from kvstore.pb import rpc_pb2
 from tests.harness.client import Client, delete_op, put_op
 from tests.harness.cluster import Cluster
@@ -20,8 +21,8 @@ TTL_S = 3600
 ETCDUTL = (distro_binary("etcdutl"), "snapshot")
 OURS = (sys.executable, "-m", "kvstore", "snapshot")
 ETCD = (distro_binary("etcd"),)
-BULK_KEYS = 6_000
-"""Enough revisions for several branch pages in a bbolt file; looked at once only."""
+BULK_KEYS = 700
+"""Three fill a page: enough for several branch pages in a bbolt file; looked at once only."""
 AFTER_BULK = b"c"
 
 
@@ -30,14 +31,14 @@ def fill(client: Client) -> None:
     lease = client.grant(TTL_S, 0x1001).ID
     client.grant(TTL_S, 0x1002)
     for i in range(0, BULK_KEYS, 100):
-        client.txn(success=[put_op(b"bulk/%06d" % n, b"x" * 60) for n in range(i, i + 100)])
+        client.txn(success=[put_op(b"bulk/%06d" % n, b"x" * 1100) for n in range(i, i + 100)])
     for i in range(60):
         client.put(b"k%d" % (i % 17), b"value %d" % i, lease=lease if i % 5 == 0 else 0)
         if i % 7 == 0:
             client.delete(b"k%d" % (i % 13))
         if i % 11 == 0:
             client.txn(success=[put_op(b"t", b"%d" % i), delete_op(b"k1"), put_op(b"u%d" % i, b"")])
-    client.put(b"large", bytes(range(256)) * 4000)
+    client.put(b"bulk/large", bytes(range(256)) * 4000)
     compacted = client.put(b"keep").header.revision
     client.compact(compacted, physical=True)
     for i in range(25):
@@ -97,18 +98,28 @@ def run(*command: str | Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=120)
 
 
+def _identity(cluster: Cluster, i: int) -> list[str]:
+    """The flags of a member that a restore takes, too."""
+    wanted = ("name", "data-dir", "initial-cluster", "initial-cluster-token")
+    return [
+        flag
+        for flag in cluster.command(i)
+        if flag.partition("=")[0].removeprefix("--") in (*wanted, "initial-advertise-peer-urls")
+    ]
+
+
 def restore(tool: tuple[str, ...], snapshot: Path, cluster: Cluster, *flags: str) -> None:
     """Make the data directories of all members of a cluster that was not started yet."""
     for i, member in enumerate(cluster.members):
-        wanted = ("name", "data-dir", "initial-cluster", "initial-cluster-token")
-        own = [
-            flag
-            for flag in cluster.command(i)
-            if flag.partition("=")[0].removeprefix("--") in (*wanted, "initial-advertise-peer-urls")
-        ]
-        done = run(*tool, "restore", snapshot, *own, *flags)
+        done = run(*tool, "restore", snapshot, *_identity(cluster, i), *flags)
         assert done.returncode == 0, done.stdout + done.stderr
         assert member.data_dir.is_dir()
+
+
+def restore_here(snapshot: Path, cluster: Cluster, *flags: str) -> None:
+    """Like `restore` with `OURS`, but in this process, which saves an interpreter per member."""
+    for i in range(len(cluster.members)):
+        assert main(["snapshot", "restore", str(snapshot), *_identity(cluster, i), *flags]) == 0
 
 
 def save(cluster: Cluster, i: int, path: Path) -> Path:
