@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import functools
 import json
 from pathlib import Path
 from typing import Any
@@ -143,11 +144,15 @@ def test_the_memory_for_valid_tokens_is_bounded(monkeypatch: pytest.MonkeyPatch)
     assert kept == [1, 2, 3, 1, 2]
 
 
+@functools.cache
+def other_key() -> bytes:
+    return pem(rsa.generate_private_key(65537, 2048))[1]
+
+
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A working directory with keys."""
-    other = pem(rsa.generate_private_key(65537, 2048))[1]
-    files = {"rsa": RSA[0], "rsa.pub": RSA[1], "other.pub": other, "ec": KEYS["ES256"][0]}
+    files = {"rsa": RSA[0], "rsa.pub": RSA[1], "other.pub": other_key(), "ec": KEYS["ES256"][0]}
     for name, content in (files | {"secret": SECRET}).items():
         (tmp_path / name).write_bytes(content)
     monkeypatch.chdir(tmp_path)

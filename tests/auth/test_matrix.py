@@ -56,6 +56,7 @@ def test_the_table_is_what_the_questions_make() -> None:
     assert matrix.write(etcd) == TABLE.read_text()
 
 
+@pytest.mark.long
 def test_without_authentication_all_callers_get_what_etcd_gives(world: World) -> None:
     """AUT-03: everything is allowed, and tokens are ignored."""
     assert differences(world, questions(), OFF) == []

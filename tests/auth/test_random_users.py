@@ -22,8 +22,9 @@ from tests.auth.matrix import QUICK_LOGIN, plain
 from tests.differential.comparison import scrubbed
 from tests.differential.sides import reference_program
 from tests.harness.cluster import Cluster
+from tests.harness.fixtures import seeds
 
-SEEDS = (1, 2, 3)
+SEEDS = seeds(1, 3)
 STEPS = 400
 TIMEOUT_S = 10.0
 USERS = (*("ann", "bob") * 4, "root", "")

@@ -31,8 +31,9 @@ from kvstore.storage.backend.memory import MemoryBackend
 from tests.auth.stores import READ, READWRITE, WRITE
 from tests.differential.sides import reference_program
 from tests.harness.cluster import Cluster
+from tests.harness.fixtures import seeds
 
-SEEDS: Final = range(4)
+SEEDS: Final = seeds(0, 3)
 STEPS: Final = 300
 TIMEOUT_S: Final = 60.0
 USERS: Final = ("root", "root", "ann", "bob", "")

@@ -18,8 +18,9 @@ from kvstore.pb.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 from tests.differential.runner import Runner
 from tests.differential.seeds import run_seed
 from tests.differential.sides import Failure
+from tests.harness.fixtures import seeds
 
-SEEDS = range(1, 13)
+SEEDS = seeds(1, 12, short=2)
 
 
 @pytest.fixture(scope="module")

@@ -19,9 +19,10 @@ import pytest
 from kvstore.testing.processes import PROGRAM
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import distro_binary
+from tests.harness.fixtures import seeds
 from tests.harness.http_client import Answer, ask
 
-SEEDS = (1, 2, 3)
+SEEDS = seeds(1, 3)
 REQUESTS = 250
 
 UNEQUAL = frozenset({"cluster_id", "member_id", "raft_term"})
