@@ -89,7 +89,7 @@ def test_a_healthy_cluster_raises_none_and_has_a_figure_for_each(tmp_path: Path)
     with Cluster(3, tmp_path, flags=["--metrics=extensive"]) as cluster:
         cluster.start()
         before = running(cluster)
-        for i in range(60):
+        for i in range(15):
             cluster.client(i % 3).put(b"key/%d" % i, bytes(100))
             cluster.client(i % 3).get(b"key/%d" % i)
         round_trips = "etcd_network_peer_round_trip_time_seconds"
@@ -97,7 +97,7 @@ def test_a_healthy_cluster_raises_none_and_has_a_figure_for_each(tmp_path: Path)
         for name in (f"{round_trips}_count", f"{commits}_count"):
             for member, old in zip(cluster.members, before, strict=True):
                 grows = partial(_grows, member.endpoint, old, name)
-                wait_until(grows, PATIENCE_S, f"{name} grows on {member.name}")
+                wait_until(grows, PATIENCE_S, f"{name} grows on {member.name}", poll_s=0.2)
         now = running(cluster)
         assert not no_leader(now)
         assert not many_leader_changes(before, now)

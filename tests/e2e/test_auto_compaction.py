@@ -11,6 +11,7 @@ from kvstore.testing.processes import wait_until
 from tests.harness.cluster import Cluster
 
 DEADLINE_SECONDS = 60.0
+POLL_S = 0.2
 
 
 def test_leader_alone_compacts_what_is_older_than_the_window(tmp_path: Path) -> None:
@@ -33,7 +34,7 @@ def test_leader_alone_compacts_what_is_older_than_the_window(tmp_path: Path) -> 
 
         leader = cluster.leader()
         through = cluster.followers()[0]
-        wait_until(lambda: compacted(first), DEADLINE_SECONDS, "the first revision is compacted")
+        wait_until(lambda: compacted(first), DEADLINE_SECONDS, "the first is compacted", POLL_S)
         assert compactions(cluster, leader)
         assert not any(compactions(cluster, i) for i in range(3) if i != leader)
 
@@ -41,7 +42,7 @@ def test_leader_alone_compacts_what_is_older_than_the_window(tmp_path: Path) -> 
         through = next(i for i in range(3) if i != leader)
         cluster.leader()
         later = cluster.client(through).put(b"k", b"later").header.revision
-        wait_until(lambda: compacted(later), DEADLINE_SECONDS, "a new leader compacts")
+        wait_until(lambda: compacted(later), DEADLINE_SECONDS, "a new leader compacts", POLL_S)
         cluster.launch(leader)
         cluster.wait_ready()
         cluster.wait_equal_hashes()

@@ -40,11 +40,14 @@ KEPT = {b"kept/%d" % i: b"value %d" % i for i in range(20)}
 END_SECONDS = 10.0
 
 
+@pytest.fixture(scope="module", autouse=True)
+def kept(cluster: Cluster) -> None:
+    cluster.client(0).txn([], [put_op(key, value) for key, value in KEPT.items()])
+
+
 @pytest.fixture(autouse=True)
 def nothing_is_lost(cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[None]:
     """After each test of the shared cluster: all members live, hold the kept keys, take a write."""
-    for key, value in KEPT.items():
-        cluster.client(0).put(key, value)
     pids = [member.process.pid for member in cluster.members if member.process]
     yield
     for i, member in enumerate(cluster.members):

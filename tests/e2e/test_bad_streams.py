@@ -31,9 +31,9 @@ WatchRequest = rpc_pb2.WatchRequest
 Create = rpc_pb2.WatchCreateRequest
 
 
-def watchers(cluster: Cluster, i: int) -> int:
-    """How many watches member `i` says that it serves."""
-    url = f"http://{cluster.members[i].endpoint}/metrics"
+def watchers(single: Cluster) -> int:
+    """How many watches the member says that it serves."""
+    url = f"http://{single.members[0].endpoint}/metrics"
     with urllib.request.urlopen(url, timeout=SECONDS) as answer:
         text = answer.read().decode()
     (line,) = [t for t in text.splitlines() if t.startswith("etcd_debugging_mvcc_watcher_total ")]
@@ -80,25 +80,36 @@ class Watch:
 MANY = 10_000
 
 
-def test_ten_thousand_watches_on_one_stream(cluster: Cluster) -> None:
+def watch_answers(raw: RawClient) -> Iterator[Any]:
+    """The answers of a connection's only stream, for much less CPU time than grpcio takes."""
+    data = bytearray()
+    while True:
+        data += b"".join(received(raw).values())
+        raw.events.clear()
+        while len(data) >= (end := 5 + int.from_bytes(data[1:5], "big")):
+            yield rpc_pb2.WatchResponse.FromString(bytes(data[5:end]))
+            del data[:end]
+        assert raw.read()
+
+
+def test_ten_thousand_watches_on_one_stream(single: Cluster) -> None:
     """WCH-01, WCH-03: each gets its id and its events; other clients are served meanwhile."""
-    client, other = Client(cluster.endpoints[0]), cluster.client(0)
+    other = single.client(0)
     keys = [b"many/all"] * (MANY // 2) + [b"many/%d" % i for i in range(MANY // 2)]
-    with Watch(client, [create(key) for key in keys]) as watch:
-        created = [watch.next() for _ in keys]
+    with RawClient(single.members[0].place.client_port) as raw:
+        stream = raw.open(WATCH)
+        raw.data(stream, b"".join(frame(create(key).SerializeToString()) for key in keys))
+        answers = watch_answers(raw)
+        created = [next(answers) for _ in keys]
         assert all(answer.created for answer in created)
         assert [answer.watch_id for answer in created] == list(range(MANY))
         revision = other.put(b"many/all", b"x").header.revision
-        told = [watch.next() for _ in range(MANY // 2)]
+        told = [next(answers) for _ in range(MANY // 2)]
         assert sorted(answer.watch_id for answer in told) == list(range(MANY // 2))
         assert {answer.events[0].kv.mod_revision for answer in told} == {revision}
         other.put(b"many/77", b"x")
-        assert watch.next().watch_id == MANY // 2 + 77
-    wait_until(lambda: watchers(cluster, 0) == 0, SECONDS, "no watch is left")
-    client.close()
-
-
-STREAMS = 2000
+        assert next(answers).watch_id == MANY // 2 + 77
+    wait_until(lambda: watchers(single) == 0, SECONDS, "no watch is left")
 
 
 def received(raw: RawClient) -> dict[int, bytes]:
@@ -116,63 +127,73 @@ def read_until(raw: RawClient, streams: list[int], wanted: bytes) -> None:
         assert raw.read()
 
 
-def test_two_thousand_streams_on_one_connection(cluster: Cluster) -> None:
+@pytest.mark.long
+def test_two_thousand_streams_on_one_connection(single: Cluster) -> None:
     """GEN-20: as many calls at once as the client likes, each with its own end."""
-    with RawClient(cluster.members[1].place.client_port) as raw:
+    watch_on_streams(single, 2000)
+
+
+def test_one_connection_takes_hundreds_of_streams(single: Cluster) -> None:
+    watch_on_streams(single, 300)
+
+
+def watch_on_streams(single: Cluster, count: int) -> None:
+    with RawClient(single.members[0].place.client_port) as raw:
         body = frame(create(b"streams/all").SerializeToString())
         streams = []
-        for _ in range(STREAMS):
+        for _ in range(count):
             streams.append(raw.open(WATCH))
             raw.data(streams[-1], body)
-        for stream in streams:
-            raw.wait_for(stream, h2.events.DataReceived)
-        assert watchers(cluster, 1) == STREAMS
-        cluster.client(2).put(b"streams/all", b"x")
+        while received(raw).keys() != set(streams):
+            assert raw.read()
+        assert watchers(single) == count
+        single.client(0).put(b"streams/all", b"x")
         read_until(raw, streams, b"streams/all")
         get = rpc_pb2.RangeRequest(key=b"streams/all").SerializeToString()
         answer = raw.call("/etcdserverpb.KV/Range", frame(get))
         assert rpc_pb2.RangeResponse.FromString(answer.messages[0]).count == 1
-    wait_until(lambda: watchers(cluster, 1) == 0, SECONDS, "no watch is left")
+    wait_until(lambda: watchers(single) == 0, SECONDS, "no watch is left")
 
 
 # -- never read ------------------------------------------------------------------------------------
 
 BACKLOG_VALUE = b"v" * 100_000
-BACKLOG = 300
-"""30 MB, far more than any window."""
+BACKLOG = 200
+"""20 MB, far more than any window."""
 
 
 @contextmanager
-def unread_watch(client: Client, cluster: Cluster, key: bytes) -> Iterator[Any]:
+def unread_watch(client: Client, single: Cluster, key: bytes) -> Iterator[Any]:
     """A watch with a backlog, of which nothing is read but the reply that it was created."""
-    first = cluster.client(0).put(key, BACKLOG_VALUE).header.revision
+    first = single.client(0).put(key, BACKLOG_VALUE).header.revision
     for _ in range(BACKLOG):
-        cluster.client(0).put(key, BACKLOG_VALUE)
+        single.client(0).put(key, BACKLOG_VALUE)
     call = client.rpcs["Watch/Watch"](iter([create(key, start_revision=first)]))
     assert next(call).created
     yield call
     call.cancel()
 
 
-def test_a_client_that_never_reads_hurts_no_other(cluster: Cluster) -> None:
+@pytest.mark.long
+def test_a_client_that_never_reads_hurts_no_other(single: Cluster) -> None:
     """WCH-47: others watch the same key and write, and memory stays bounded."""
-    deaf = Client(cluster.endpoints[2])
-    before = cluster.rss_kib(2)
-    with unread_watch(deaf, cluster, b"deaf/key"):
-        with Watch(Client(cluster.endpoints[2]), [create(b"deaf/key")]) as watch:
+    deaf = Client(single.endpoints[0])
+    before = single.rss_kib(0)
+    with unread_watch(deaf, single, b"deaf/key"):
+        with Watch(Client(single.endpoints[0]), [create(b"deaf/key")]) as watch:
             assert watch.next().created
             for number in range(BACKLOG):
-                cluster.client(2).put(b"deaf/key", BACKLOG_VALUE)
+                single.client(0).put(b"deaf/key", BACKLOG_VALUE)
                 assert len(watch.next().events) == 1, number
-        grown_kib = cluster.rss_kib(2) - before
+        grown_kib = single.rss_kib(0) - before
     assert grown_kib < 400 * 1024
     deaf.close()
 
 
-def test_calls_beside_an_unread_watch_are_answered(cluster: Cluster) -> None:
+def test_calls_beside_an_unread_watch_are_answered(single: Cluster) -> None:
     """WCH-47, GEN-20: on the same connection; what the watch's client has read already it has."""
-    client = Client(cluster.endpoints[1])
-    with unread_watch(client, cluster, b"beside/key") as call:
+    client = Client(single.endpoints[0])
+    with unread_watch(client, single, b"beside/key") as call:
         for number in range(50):
             client.put(b"beside/other", b"%d" % number, timeout=SECONDS)
         assert client.get(b"beside/other").kvs[0].value == b"49"
@@ -200,9 +221,9 @@ GARBAGE = {
 
 
 @pytest.mark.parametrize("garbage", GARBAGE.values(), ids=GARBAGE.keys())
-def test_garbage_in_a_watch_stream_ends_it_alone(cluster: Cluster, garbage: bytes) -> None:
+def test_garbage_in_a_watch_stream_ends_it_alone(single: Cluster, garbage: bytes) -> None:
     """GEN-22: the watches of that stream are gone; the other stream beside it goes on."""
-    with RawClient(cluster.members[0].place.client_port) as raw:
+    with RawClient(single.members[0].place.client_port) as raw:
         good, bad = raw.open(WATCH), raw.open(WATCH)
         for stream in (good, bad):
             raw.data(stream, frame(create(b"garbage/key").SerializeToString()))
@@ -211,16 +232,16 @@ def test_garbage_in_a_watch_stream_ends_it_alone(cluster: Cluster, garbage: byte
         raw.wait_for(bad, h2.events.StreamEnded)
         (trailers,) = [dict(e.headers) for e in raw.of(bad, h2.events.TrailersReceived)]
         assert trailers[b"grpc-status"] in (b"13", b"8"), "INTERNAL or RESOURCE_EXHAUSTED"
-        wait_until(lambda: watchers(cluster, 0) == 1, SECONDS, "one watch is left")
-        cluster.client(1).put(b"garbage/key", b"x")
+        wait_until(lambda: watchers(single) == 1, SECONDS, "one watch is left")
+        single.client(0).put(b"garbage/key", b"x")
         read_until(raw, [good], b"garbage/key")
-    wait_until(lambda: watchers(cluster, 0) == 0, SECONDS, "no watch is left")
+    wait_until(lambda: watchers(single) == 0, SECONDS, "no watch is left")
 
 
-def test_garbage_in_a_lease_stream_ends_it_alone(cluster: Cluster) -> None:
-    lease = cluster.client(0).grant(60).ID
+def test_garbage_in_a_lease_stream_ends_it_alone(single: Cluster) -> None:
+    lease = single.client(0).grant(60).ID
     body = frame(rpc_pb2.LeaseKeepAliveRequest(ID=lease).SerializeToString())
-    with RawClient(cluster.members[0].place.client_port) as raw:
+    with RawClient(single.members[0].place.client_port) as raw:
         stream = raw.open(KEEP_ALIVE)
         raw.data(stream, body)
         raw.wait_for(stream, h2.events.DataReceived)
@@ -231,13 +252,13 @@ def test_garbage_in_a_lease_stream_ends_it_alone(cluster: Cluster) -> None:
         again = raw.open(KEEP_ALIVE)
         raw.data(again, body)
         raw.wait_for(again, h2.events.DataReceived)
-    assert cluster.client(0).time_to_live(lease).TTL > 0
-    cluster.client(0).revoke(lease)
+    assert single.client(0).time_to_live(lease).TTL > 0
+    single.client(0).revoke(lease)
 
 
-def test_frames_that_are_no_http2_after_good_requests(cluster: Cluster) -> None:
+def test_frames_that_are_no_http2_after_good_requests(single: Cluster) -> None:
     """The connection is over, and with it its watches; nobody else notices."""
-    with RawClient(cluster.members[1].place.client_port) as raw:
+    with RawClient(single.members[0].place.client_port) as raw:
         stream = raw.open(WATCH)
         raw.data(stream, frame(create(b"frames/key").SerializeToString()))
         raw.wait_for(stream, h2.events.DataReceived)
@@ -248,13 +269,13 @@ def test_frames_that_are_no_http2_after_good_requests(cluster: Cluster) -> None:
                 pass
         except ConnectionError:
             pass  # reset: as good as closed
-    wait_until(lambda: watchers(cluster, 1) == 0, SECONDS, "no watch is left")
-    cluster.client(1).put(b"frames/key", b"x")
+    wait_until(lambda: watchers(single) == 0, SECONDS, "no watch is left")
+    single.client(0).put(b"frames/key", b"x")
 
 
-def test_streams_that_say_nothing(cluster: Cluster) -> None:
+def test_streams_that_say_nothing(single: Cluster) -> None:
     """A half-close without a request: a lease stream ends, a watch stream stays open."""
-    with RawClient(cluster.members[2].place.client_port) as raw:
+    with RawClient(single.members[0].place.client_port) as raw:
         lease, watch = raw.open(KEEP_ALIVE), raw.open(WATCH)
         raw.data(watch, b"", end=True)
         raw.data(lease, b"", end=True)

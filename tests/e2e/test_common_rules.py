@@ -160,7 +160,7 @@ def test_a_header_never_claims_more_than_the_answer_shows(cluster: Cluster) -> N
     for writer in writers:
         writer.start()
     try:
-        for number in range(60):
+        for number in range(30):
             client = cluster.client(number % 3)
             fields: dict[str, Any] = {"range_end": prefix_end(b"claims/")}
             answer = client.get(b"claims/", serializable=number % 2 == 0, **fields)

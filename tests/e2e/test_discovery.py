@@ -52,7 +52,11 @@ def members(service: Cluster, folder: Path, size: int, *flags: str) -> Discovere
     return Discovered(size, folder, flags=all_flags)
 
 
-@pytest.mark.parametrize("program", [PROGRAM, (distro_binary("etcd"),)], ids=["ours", "etcd"])
+@pytest.mark.parametrize(
+    "program",
+    [PROGRAM, pytest.param((distro_binary("etcd"),), marks=pytest.mark.long)],
+    ids=["ours", "etcd"],
+)
 def test_a_cluster_forms_under_a_token_and_later_starts_need_it_no_more(
     tmp_path: Path, program: tuple[str, ...]
 ) -> None:
@@ -146,6 +150,7 @@ def test_users_and_passwords_are_sent_to_the_service(tmp_path: Path) -> None:
             assert "secret" not in cluster.members[0].log_path.read_text()
 
 
+@pytest.mark.usefixtures("real_starts")
 def test_the_service_may_want_certificates(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "certificates")
     (cert, key), (own_cert, own_key) = authority.sign("service"), authority.sign("member")

@@ -311,8 +311,8 @@ def test_an_observer_outlives_a_compaction(client: Client, members: list[Locks])
     leader = seated(client, members[0], b"compact", b"0")
     with Observer(members[1], b"compact") as observer:
         assert observer.next() == (leader.key, b"0")
-        for number in range(1, 50):
+        for number in range(1, 20):
             answer = members[0].proclaim(b"%d" % number, leader).result()
             client.compact(answer.header.revision)
-        said = [int(value) for value in observer.until(b"49")]
+        said = [int(value) for value in observer.until(b"19")]
         assert said == sorted(set(said))

@@ -88,6 +88,8 @@ def fruit(cluster: Cluster) -> Cluster:
     for key, value in [("b", "3"), ("a", "2"), ("d", "1"), ("c", "4"), ("a", "5"), ("a", "2")]:
         ok(cluster.etcdctl("put", f"fruit/{key}", value))
     ok(cluster.etcdctl("put", "fruit/b", "3"))
+    for number in range(3):  # a linearizable read brings every member up to date, so that
+        cluster.client(number).get(b"fruit/a")  # a serializable one has it all
     return cluster
 
 
@@ -110,8 +112,6 @@ def fruit(cluster: Cluster) -> Cluster:
 )
 @BOTH_ETCDCTLS
 def test_get_prefix_sorts_and_limits(fruit: Cluster, flags: list[str], keys: str) -> None:
-    for endpoint in fruit.endpoints:  # a linearizable read brings every member up to date, so
-        ok(fruit.etcdctl("get", "fruit/a", endpoints=[endpoint]))  # a serializable one has it all
     out = ok(fruit.etcdctl("get", "fruit/", "--prefix", "--keys-only", *flags))
     assert out.split() == [f"fruit/{key}" for key in keys]
 
@@ -228,7 +228,7 @@ def test_del_counts_and_prints_what_it_removed(cluster: Cluster) -> None:
 )
 @BOTH_ETCDCTLS
 def test_txn_compares(cluster: Cluster, compare: str, outcome: str) -> None:
-    if not ok(cluster.etcdctl("get", "txn/cmp")):
+    if not cluster.client(0).get(b"txn/cmp").count:
         ok(cluster.etcdctl("put", "txn/cmp", "v1"))
         ok(cluster.etcdctl("put", "txn/cmp", "v2"))
     text = f"{compare.format(k='txn/cmp')}\n\nget txn/cmp\n\nget txn/cmp --print-value-only\n\n"

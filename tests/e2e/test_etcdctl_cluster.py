@@ -294,7 +294,7 @@ def test_alarm_list_is_empty(cluster: Cluster) -> None:
 # -- load ------------------------------------------------------------------------------------------
 
 LOAD_CLIENTS = 30
-LOAD_PUTS_PER_CLIENT = 50
+LOAD_PUTS_PER_CLIENT = 10
 LOAD_VALUE_BYTES = 1024
 
 

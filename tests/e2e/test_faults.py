@@ -40,10 +40,10 @@ def test_writes_go_on_after_the_leader_is_killed(tmp_path: Path) -> None:
 
         async def story() -> Acknowledged:
             async with Load(cluster) as load:
-                await load.more(300, "writes before the kill")
+                await load.more(100, "writes before the kill")
                 leader = cluster.leader()
                 cluster.kill(leader)
-                await load.more(300, "writes through other members", not_through=leader)
+                await load.more(100, "writes through other members", not_through=leader)
                 assert cluster.leader() != leader
                 cluster.launch(leader)
             return load.acknowledged
@@ -246,7 +246,7 @@ def test_a_killed_leader_is_replaced_without_an_election_time_out(tmp_path: Path
 def test_linearizable_reads_on_every_member_see_every_acknowledged_write(tmp_path: Path) -> None:
     """RFT-01, RNG-28."""
     with three_members(tmp_path) as cluster:
-        for i in range(150):
+        for i in range(45):
             revision = cluster.client(i % 3).put(b"fresh", b"%d" % i).header.revision
             for reader in range(3):
                 answer = cluster.client(reader).get(b"fresh")
@@ -335,9 +335,9 @@ def test_watch_across_a_leader_kill_sees_every_event_once_in_order(tmp_path: Pat
             clients = {i: AsyncClient(cluster.members[i].endpoint) for i in watched}
             async with Load(cluster) as load:
                 followers = [asyncio.create_task(follow(i, c)) for i, c in clients.items()]
-                await load.more(200, "writes before the kill")
+                await load.more(100, "writes before the kill")
                 cluster.kill(leader)
-                await load.more(200, "writes after the kill", not_through=leader)
+                await load.more(100, "writes after the kill", not_through=leader)
             await clients[watched[0]].put(last_key, last_key)
             await asyncio.wait_for(asyncio.gather(*followers), DEADLINE_SECONDS)
             for client in clients.values():

@@ -6,14 +6,13 @@ import base64
 import contextlib
 import re
 import socket
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from kvstore.testing.processes import PROGRAM, free_ports, wait_until
+from kvstore.testing.processes import free_ports, wait_until
 from tests.front.service import RawClient
 from tests.harness.cluster import OURS_ONLY, Cluster, reference_under_test
 from tests.harness.http_client import Answer, LineStream, ask
@@ -514,12 +513,10 @@ def test_the_gateway_can_be_switched_off(tmp_path: Path) -> None:
 )  # fmt: skip
 def test_bad_flags_are_named(tmp_path: Path, flags: list[str], why: str) -> None:
     """A member that cannot do what a flag says does not start."""
-    done = subprocess.run(
-        [*PROGRAM, f"--data-dir={tmp_path}/d", *flags],
-        capture_output=True, text=True, timeout=60, check=False,
-    )  # fmt: skip
-    assert done.returncode != 0
-    assert why in done.stdout + done.stderr
+    with Cluster(1, tmp_path, flags=flags) as cluster:
+        cluster.launch(0)
+        assert cluster.members[0].wait_exit() != 0
+        assert why in cluster.members[0].log_tail()
 
 
 def test_a_taken_metrics_port_is_named(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import urllib.request
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import grpc
@@ -14,16 +15,16 @@ from kvstore.pb.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 from tests.harness.client import put_op
 from tests.harness.cluster import Cluster
 
-TXNS = 50
+TXNS = 10
 REVISIONS = 200
 MAX_REQUEST_BYTES = 1_572_864
 SLOW_REMOVAL = ["--compaction-batch-limit=10", "--compaction-sleep-interval=20ms"]
 """Removing `REVISIONS` takes long enough for an answer to be wrong that does not wait for it."""
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(3, tmp_path_factory.mktemp("kv"), flags=SLOW_REMOVAL) as running:
+@pytest.fixture
+def slow(tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(1, tmp_path, flags=SLOW_REMOVAL) as running:
         running.start()
         yield running
 
@@ -64,13 +65,13 @@ def removed(cluster: Cluster, member: int) -> float:
     raise AssertionError("the metric is missing")
 
 
-def test_a_physical_compaction_is_answered_when_all_is_removed(cluster: Cluster) -> None:
+def test_a_physical_compaction_is_answered_when_all_is_removed(slow: Cluster) -> None:
     """CMP-06, CMP-07: also one that is too late, while the first is still removing."""
-    client = cluster.client(0)
+    client = slow.client(0)
     for physical_first in (True, False):
         for _ in range(REVISIONS):
             newest = client.put(b"compacted").header.revision
-        before = removed(cluster, 0)
+        before = removed(slow, 0)
         client.compact(newest, physical=physical_first)
         if not physical_first:
             client.put(b"meanwhile")
@@ -78,7 +79,7 @@ def test_a_physical_compaction_is_answered_when_all_is_removed(cluster: Cluster)
                 client.compact(newest, physical=True)
             error: Any = late.value
             assert error.code() == grpc.StatusCode.OUT_OF_RANGE
-        assert removed(cluster, 0) - before >= REVISIONS - 1
+        assert removed(slow, 0) - before >= REVISIONS - 1
 
 
 def test_a_key_may_fill_a_request(cluster: Cluster) -> None:

@@ -25,8 +25,10 @@ def wait_logged(member, text, count=1):
 
 @pytest.mark.parametrize("abstract", [False, True])
 def test_a_member_reports_ready_once_it_has_a_quorum(
-    tmp_path, tmp_path_factory, monkeypatch, abstract
+    tmp_path, tmp_path_factory, monkeypatch, request, abstract
 ):
+    if not abstract:
+        request.getfixturevalue("real_starts")
     name = str(tmp_path_factory.mktemp("s") / "n")  # addresses have at most 108 bytes
     monkeypatch.setenv("NOTIFY_SOCKET", f"@{name}" if abstract else name)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as init, Cluster(2, tmp_path) as cluster:

@@ -190,7 +190,7 @@ def test_a_waiter_on_a_member_brought_back_by_a_snapshot_gets_its_turn(tmp_path:
         Locks(client).unlock(held.key).result()
         Locks(client).proclaim(b"1", leader).result()
         # More than is on its way to it already (256 messages), and than the log still holds.
-        for i in range(1000):
+        for i in range(400):
             client.put(b"filler", b"%d" % i)
         cluster.lose_log(cluster.leader(), client.status().raftIndex)
         client.compact(client.put(b"filler", b"").header.revision)

@@ -395,8 +395,7 @@ def test_a_lock_in_a_line_of_foreign_keys(client: Client, members: list[Locks], 
         client.txn([], older[first : first + 125])
     call = members[1].lock(b"foreign", lease)
     wait_for_line(client, b"foreign", FOREIGN + 1)
-    for i in range(100):
-        client.put(b"foreign/later-%d" % i, b"")
+    client.txn([], [put_op(b"foreign/later-%d" % i, b"") for i in range(100)])
     last = b"foreign/%05d" % (FOREIGN - 1)
     client.delete(b"foreign/0", range_end=last)
     assert not call.done()

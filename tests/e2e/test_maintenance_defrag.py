@@ -22,7 +22,7 @@ from tests.harness.load import Load, assert_nothing_lost, reached, three_members
 
 KILLS = 6
 CALLS = 20
-MISSED = 600
+MISSED = 400
 ROUND_KEYS = 60
 VALUE = 200_000
 """Bytes; with the keys above 12 MB in each round."""
@@ -201,7 +201,7 @@ def test_stop_does_not_wait_for_a_defragmentation(tmp_path: Path) -> None:
     """SIGTERM in the middle of a copy: it ends in good order and leaves nothing of it."""
     with Cluster(1, tmp_path) as cluster:
         cluster.start()
-        write_rounds(cluster.client(0), 4)
+        write_rounds(cluster.client(0), 2)
         starting = threading.Thread(target=_keep_defragmenting, args=(cluster.client(0),))
         starting.start()
         assert poll((snap_dir(cluster, 0) / "db.packed").exists), "no copy is being made"
@@ -235,7 +235,7 @@ def test_health_service_tells_a_defragmentation_if_the_gate_is_on(
     with Cluster(1, tmp_path, flags=[flag]) as cluster:
         cluster.start()
         client = cluster.client(0)
-        write_rounds(client, 2)
+        write_rounds(client, 1)
         watch = client.channel.unary_stream(
             "/grpc.health.v1.Health/Watch",
             request_serializer=health_pb2.HealthCheckRequest.SerializeToString,

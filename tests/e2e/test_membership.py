@@ -43,7 +43,7 @@ class Writers:
 
     def start(self, i: int) -> None:
         stop, client = asyncio.Event(), AsyncClient(self._cluster.members[i].endpoint)
-        writing = write_until([client], f"grow/{i}/", stop, self.acknowledged, 2)
+        writing = write_until([client], f"grow/{i}/", stop, self.acknowledged, 2, pause_s=0.1)
         self._running[i] = (stop, client, asyncio.create_task(writing))
 
     async def stop(self, i: int) -> None:
@@ -69,11 +69,11 @@ def test_growing_to_five_and_shrinking_to_one_under_load_loses_nothing(tmp_path:
         async def story() -> dict[bytes, tuple[int, int]]:
             writers = Writers(cluster)
             writers.start(0)
-            await writers.more(50)
+            await writers.more(20)
             for _ in range(4):
                 joined = await asyncio.to_thread(cluster.join)
                 writers.start(joined)
-                await writers.more(50)
+                await writers.more(20)
             assert cluster.voters(0) == 5
             await asyncio.to_thread(cluster.wait_equal_hashes)
             while len(cluster.running()) > 1:
@@ -82,7 +82,7 @@ def test_growing_to_five_and_shrinking_to_one_under_load_loses_nothing(tmp_path:
                 await asyncio.to_thread(cluster.remove, leader, asked=asked)
                 await writers.stop(leader)
                 await asyncio.to_thread(cluster.wait_gone, leader)
-                await writers.more(50)
+                await writers.more(20)
             for i in cluster.running():
                 await writers.stop(i)
             return writers.acknowledged

@@ -8,6 +8,7 @@ from __future__ import annotations
 import time
 import urllib.request
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import grpc
@@ -15,14 +16,16 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.server.metric_table import SPECS
-from kvstore.testing.processes import wait_until
+from kvstore.testing import processes
 from tests.harness.client import put_op
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.etcdctl import distro_binary, ok
 from tests.harness.prometheus import Scrape, increase, scrape
 
 PATIENCE_S = 60
-SNAPSHOT_COUNT = 200
+SNAPSHOT_COUNT = 50
+wait_until = partial(processes.wait_until, poll_s=0.1)
+"""Most conditions take a scrape."""
 
 pytestmark = pytest.mark.skipif(
     reference_under_test(), reason="the reference, etcd 3.5.1, has fewer metrics"
@@ -248,8 +251,7 @@ def test_the_health_check_counts_its_answers(cluster: Cluster) -> None:
 
 def test_round_trips_to_each_peer_are_measured(cluster: Cluster) -> None:
     name = "etcd_network_peer_round_trip_time_seconds_count"
-    for i in range(3):
-        before = at(cluster, i)
+    for i, before in enumerate([at(cluster, i) for i in range(3)]):
         for peer in {0, 1, 2} - {i}:
             to = member_id(cluster, peer)
             wait_until(

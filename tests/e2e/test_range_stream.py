@@ -14,7 +14,7 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
-from tests.harness.client import Client, prefix_end
+from tests.harness.client import Client, prefix_end, put_op
 from tests.harness.cluster import Cluster, reference_under_test
 
 pytestmark = pytest.mark.skipif(reference_under_test(), reason="etcd 3.5 has no RangeStream")
@@ -23,6 +23,7 @@ DEADLINE_SECONDS = 60.0
 VALUE = b"v" * 50_000
 KEYS = 400
 """20 MB, many times what may wait unread between the member and a client."""
+BATCH = 10
 SLOW = [("grpc.http2.bdp_probe", 0)]
 """A slow reader takes 64 KB at most until they are read. By default gRPC lets come what the line
 seems to hold: on a slow machine that was all of the 20 MB."""
@@ -51,23 +52,24 @@ def ended(parts: Any) -> tuple[grpc.StatusCode, str, int]:
     raise AssertionError(f"it ended well, after {count} keys")
 
 
-def fill(client: Client, prefix: bytes) -> dict[str, bytes]:
+def fill(client: Client, prefix: bytes, keys: int = KEYS) -> dict[str, bytes]:
     """Write the keys; the fields of a request for them."""
-    for n in range(KEYS):
-        client.put(prefix + b"%05d" % n, VALUE)
+    for first in range(0, keys, BATCH):
+        client.txn([], [put_op(prefix + b"%05d" % n, VALUE) for n in range(first, first + BATCH)])
     return {"key": prefix, "range_end": prefix_end(prefix)}
 
 
 def test_parts_merge_to_the_answer_of_range(cluster: Cluster) -> None:
     """RST-01, RST-03, RST-05, RST-08: on every member, for requests of all kinds."""
-    interval = fill(cluster.client(0), b"merge/")
+    keys = 100  # more than grpc takes in one message
+    interval = fill(cluster.client(0), b"merge/", keys)
     requests: list[dict[str, Any]] = [
         interval,
         {**interval, "limit": 7},
-        {**interval, "limit": KEYS},
+        {**interval, "limit": keys},
         {**interval, "keys_only": True},
         {**interval, "count_only": True},
-        {**interval, "revision": cluster.client(0).get(b"x").header.revision - 10},
+        {**interval, "revision": cluster.client(0).get(b"x").header.revision - 1},
         {"key": b"merge/00007"},
         {"key": b"merge/nothing"},
         {"key": b"z", "range_end": b"a"},
@@ -85,9 +87,9 @@ def test_parts_merge_to_the_answer_of_range(cluster: Cluster) -> None:
             assert max(part.ByteSize() for part in parts) < 4 << 20, "grpc's own default limit"
 
 
-def test_bad_requests_are_refused_before_anything_is_sent(cluster: Cluster) -> None:
+def test_bad_requests_are_refused_before_anything_is_sent(single: Cluster) -> None:
     """RST-01, RST-02: with Range's errors, and Unimplemented for what it does not do."""
-    client = cluster.client(1)
+    client = single.client(0)
     target, order = rpc_pb2.RangeRequest.CREATE, rpc_pb2.RangeRequest.ASCEND
     refusals: list[tuple[dict[str, Any], grpc.StatusCode, str]] = [
         ({}, grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: key is not provided"),
@@ -116,12 +118,12 @@ def test_bad_requests_are_refused_before_anything_is_sent(cluster: Cluster) -> N
         assert ended(stream(client, **fields)) == (code, text, 0)
 
 
-def test_writes_behind_a_slow_reader_are_not_seen(cluster: Cluster) -> None:
+def test_writes_behind_a_slow_reader_are_not_seen(single: Cluster) -> None:
     """RST-04: header and content are of the moment when it began."""
-    client = cluster.client(1)
+    client = single.client(0)
     interval = fill(client, b"slow/")
-    began = cluster.client(2).get(b"x").header.revision
-    slow = Client(cluster.endpoints[2], SLOW)
+    began = single.client(0).get(b"x").header.revision
+    slow = Client(single.endpoints[0], SLOW)
     parts = stream(slow, **interval)
     first = next(parts).range_response
     for n in range(0, KEYS, 7):
@@ -138,11 +140,11 @@ def test_writes_behind_a_slow_reader_are_not_seen(cluster: Cluster) -> None:
     assert (last.header.revision, last.count, last.more) == (began, KEYS, False)
 
 
-def test_a_compaction_ends_a_slow_reader(cluster: Cluster) -> None:
+def test_a_compaction_ends_a_slow_reader(single: Cluster) -> None:
     """RST-06: after part of the data, and the compaction does not wait for it."""
-    client = cluster.client(0)
+    client = single.client(0)
     interval = fill(client, b"compact/")
-    slow = Client(cluster.endpoints[1], SLOW)
+    slow = Client(single.endpoints[0], SLOW)
     parts = stream(slow, **interval)
     next(parts)
     client.compact(client.put(b"x", b"").header.revision, physical=True)
@@ -155,18 +157,18 @@ def test_a_compaction_ends_a_slow_reader(cluster: Cluster) -> None:
     assert count < KEYS
 
 
-def test_readers_that_do_not_read_cost_little_and_hinder_nobody(cluster: Cluster) -> None:
+def test_readers_that_do_not_read_cost_little_and_hinder_nobody(single: Cluster) -> None:
     """RST-07: a hundred streams of 20 MB each, of which nothing but the first part is taken."""
-    client = cluster.client(1)
+    client = single.client(0)
     interval = fill(client, b"idle/")
-    before = cluster.rss_kib(1)
-    clients = [Client(cluster.endpoints[1]) for _ in range(20)]
+    before = single.rss_kib(0)
+    clients = [Client(single.endpoints[0], SLOW) for _ in range(20)]
     streams = [stream(one, **interval) for one in clients for _ in range(5)]
     for parts in streams:
         next(parts)
     assert client.put(b"others", b"go on", timeout=DEADLINE_SECONDS).header.revision
     assert len(client.get(**interval, timeout=DEADLINE_SECONDS).kvs) == KEYS
-    grown_kib = cluster.rss_kib(1) - before
+    grown_kib = single.rss_kib(0) - before
     assert grown_kib < 100 * 5 * 1024, "about 2 MB for a stream, never its 20"
     for parts in streams:
         parts.cancel()

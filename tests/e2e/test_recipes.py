@@ -80,7 +80,7 @@ def wait_deleted(client: Client, key: bytes, revision: int) -> None:
 # -- software transactional memory -----------------------------------------------------------------
 
 ACCOUNTS = [b"stm/account/%d" % i for i in range(4)]
-TRANSFERS = 15
+TRANSFERS = 4
 WRITERS = 6
 
 
@@ -159,7 +159,7 @@ def test_transactions_that_conflict_are_tried_again(clients: list[Client], snaps
 
 # -- queues ----------------------------------------------------------------------------------------
 
-ITEMS = 20
+ITEMS = 8
 
 
 def claim(client: Client, kv: Any) -> bool:

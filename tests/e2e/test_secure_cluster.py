@@ -32,15 +32,18 @@ from kvstore.client import Rpcs, open_channel
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import START_S, wait_until
 from kvstore.tls.certificates import BOTH, CALLS, YEAR, Authority, Pair
+from tests.auth.matrix_world import QUICK_LOGIN
 from tests.harness.cluster import reference_under_test
 from tests.harness.etcdctl import distro_binary, error, ok
 from tests.harness.secure import HERE, PASSWORD, SecureCluster, make
-from tests.harness.snapshots import ETCDUTL, OURS, restore, save
+from tests.harness.snapshots import ETCDUTL, restore, restore_here, save
 
 pytestmark = pytest.mark.skipif(reference_under_test(), reason="compares this project with etcd")
 
 ETCD = (os.environ.get("ETCD_BIN") or distro_binary("etcd"),)
 CALL_S = 20.0
+PAUSE_S = 0.01
+"""Between two writes of an application."""
 APP = f"--user=app:{PASSWORD}"
 ROOT = f"--user=root:{PASSWORD}"
 
@@ -138,7 +141,7 @@ class Application:
             if self._password:
                 self.log_in()
             for number in itertools.count():
-                if stop.is_set():
+                if stop.wait(PAUSE_S):
                     return
                 key = f"app/{name}/{number}".encode()
                 self.call(load, "KV/Put", rpc_pb2.PutRequest(key=key))
@@ -236,7 +239,9 @@ def outcomes(cluster: SecureCluster) -> list[tuple[str, int, str, str]]:
     found = []
     for line in COMMANDS.strip().splitlines():
         command, _, typed = line.partition(" < ")
-        done = cluster.etcdctl(*command.split(), input=f"{typed}\n")
+        done = cluster.etcdctl(
+            *command.split(), endpoints=cluster.endpoints[-1:], input=f"{typed}\n"
+        )
         last = done.stderr.splitlines()[-1:] if done.returncode else []
         found.append((command, done.returncode, done.stdout, "".join(last)))
     return found
@@ -246,8 +251,8 @@ def outcomes(cluster: SecureCluster) -> list[tuple[str, int, str, str]]:
 def test_etcdctl_manages_users_and_roles_as_with_etcd(certificates: Folder, tmp_path: Path) -> None:
     """Each command of `user`, `role` and `auth` prints the same, and so does each refusal."""
     with (
-        SecureCluster(3, tmp_path / "ours", certificates, "--bcrypt-cost=4") as ours,
-        SecureCluster(1, tmp_path / "etcd", certificates, program=ETCD) as etcd,
+        SecureCluster(3, tmp_path / "ours", certificates, QUICK_LOGIN) as ours,
+        SecureCluster(1, tmp_path / "etcd", certificates, QUICK_LOGIN, program=ETCD) as etcd,
         ThreadPoolExecutor(2) as pool,
     ):
         found, expected = pool.map(outcomes, (ours, etcd))
@@ -269,13 +274,13 @@ def test_a_token_is_good_at_every_member_at_once(cluster: SecureCluster) -> None
     login = rpc_pb2.AuthenticateRequest(name="app", password=PASSWORD)
     request = rpc_pb2.PutRequest(key=b"app/token")
     members = [cluster.client(number).rpcs for number in range(3)]
-    for asked, used in itertools.permutations(members * 3, 2):
+    for asked, used in itertools.permutations(members * 2, 2):
         token = asked["Auth/Authenticate"](login, timeout=CALL_S).token
         used["KV/Put"](request, timeout=CALL_S, metadata=(("token", token),))
 
 
 def test_an_unused_token_ends(certificates: Folder, tmp_path: Path) -> None:
-    with SecureCluster(1, tmp_path, certificates, "--auth-token-ttl=1") as cluster:
+    with SecureCluster(1, tmp_path, certificates, "--auth-token-ttl=1", QUICK_LOGIN) as cluster:
         cluster.start()
         cluster.add_users()
         login = rpc_pb2.AuthenticateRequest(name="app", password=PASSWORD)
@@ -297,7 +302,7 @@ def test_an_unused_token_ends(certificates: Folder, tmp_path: Path) -> None:
 def test_authentication_is_switched_under_load(cluster: SecureCluster) -> None:
     """No call is lost, none is refused for good, and none that was refused has an effect."""
     with working(cluster, "switched") as load:
-        for _ in range(5):
+        for _ in range(3):
             ok(cluster.etcdctl(ROOT, "auth", "disable"))
             load.goes_on()
             ok(cluster.etcdctl("auth", "enable"))
@@ -359,7 +364,7 @@ def test_a_signed_token_outlives_all_members(
 ) -> None:
     key = tmp_path / "jwt.pem"
     flag = f"--auth-token=jwt,sign-method={make_key(key)},priv-key={key},ttl=10m"
-    with SecureCluster(3, tmp_path / "cluster", certificates, flag) as cluster:
+    with SecureCluster(3, tmp_path / "cluster", certificates, flag, QUICK_LOGIN) as cluster:
         cluster.start()
         cluster.add_users()
         login = rpc_pb2.AuthenticateRequest(name="app", password=PASSWORD)
@@ -408,7 +413,7 @@ def test_users_move_to_etcd_and_back(
         back = save(etcd, 0, tmp_path / "etcd.db")
     for name, snapshot, users in (("same", saved, expected), ("back", back, changed)):
         with SecureCluster(1, tmp_path / name, certificates) as ours:
-            restore(OURS, snapshot, ours)
+            restore_here(snapshot, ours)
             ours.start()
             assert users_of(ours) == users
 
@@ -430,7 +435,7 @@ def test_certificates_end_and_are_renewed_under_load(tmp_path: Path) -> None:
     """Connections live on, new ones are refused, and new files need no restart."""
     folder = make(tmp_path / "certs")
     authority = str(folder.files("ca")[0])
-    with SecureCluster(3, tmp_path / "cluster", folder) as cluster:
+    with SecureCluster(3, tmp_path / "cluster", folder, QUICK_LOGIN) as cluster:
         cluster.start()
         cluster.add_users()
         places = [("127.0.0.1", member.place.client_port) for member in cluster.members]

@@ -196,7 +196,7 @@ def test_the_first_election_may_be_made_to_wait(tmp_path: Path) -> None:
             assert now.sum("etcd_server_has_leader") == 0
             return time.time() - now.sum("process_start_time_seconds") > 2
 
-        wait_until(up_for_two_seconds, PATIENCE_S, "two seconds without an election")
+        wait_until(up_for_two_seconds, PATIENCE_S, "two seconds without an election", poll_s=0.2)
         assert cluster.stop(0) == 0
     again = tmp_path / "again"
     again.mkdir()
@@ -230,6 +230,7 @@ def test_log_lines_are_as_many_and_as_shaped_as_asked_for(tmp_path: Path) -> Non
         assert path.read_text() == told
 
 
+@pytest.mark.usefixtures("real_starts")
 def test_a_config_file_stands_alone(tmp_path: Path) -> None:
     """Flags beside it are ignored, as in etcd, but for the one that names it."""
     with Cluster(1, tmp_path) as cluster:

@@ -11,9 +11,10 @@ import grpc
 import pytest
 
 from kvstore.bbolt.reader import Database
+from kvstore.cli.main import main
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.etcdctl import ok
-from tests.harness.snapshots import ETCD, OURS, View, fill, restore, run, save, view
+from tests.harness.snapshots import ETCD, View, fill, restore_here, save, view
 
 if reference_under_test():
     pytest.skip("these move data from etcd to this project", allow_module_level=True)
@@ -57,7 +58,7 @@ def buckets(path: Path, *names: bytes) -> dict[bytes, dict[bytes, object]]:
 def test_our_cluster_goes_on_where_etcd_was(expected: View, snapshot: Path, tmp_path: Path) -> None:
     """Every member shows every revision, the history, the leases and the hash that etcd showed."""
     with Cluster(3, tmp_path, token="moved") as ours:
-        restore(OURS, snapshot, ours)
+        restore_here(snapshot, ours)
         ours.start()
         for i in range(3):
             assert view(ours.client(i), expected.revision) == expected
@@ -85,7 +86,7 @@ def test_a_member_that_lags_behind_the_restored_ones_catches_up(
     """The restored members agree on the log's beginning, so an ordinary start brings the third in;
     and a kill -9 of all loses nothing of what was restored."""
     with Cluster(3, tmp_path) as ours:
-        restore(OURS, snapshot, ours)
+        restore_here(snapshot, ours)
         ours.launch(0)
         ours.launch(1)
         ours.wait_ready()
@@ -99,16 +100,17 @@ def test_a_member_that_lags_behind_the_restored_ones_catches_up(
         ours.wait_equal_hashes()
 
 
-def test_a_copy_of_etcd_s_file_has_no_digest(etcd: Cluster, expected: View, tmp_path: Path) -> None:
+def test_a_copy_of_etcd_s_file_has_no_digest(
+    etcd: Cluster, expected: View, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """As `--skip-hash-check` is meant for; the cluster's own snapshots have one."""
     etcd.stop(0)
     copy = tmp_path / "db"
     shutil.copyfile(etcd.members[0].data_dir / "member" / "snap" / "db", copy)
     etcd.start()
     with Cluster(1, tmp_path) as ours:
-        done = run(*OURS, "restore", copy, "--data-dir", tmp_path / "none")
-        assert done.returncode == 1
-        assert "snapshot missing hash but --skip-hash-check=false" in done.stderr
-        restore(OURS, copy, ours, "--skip-hash-check")
+        assert main(["snapshot", "restore", str(copy), f"--data-dir={tmp_path}/none"]) == 1
+        assert "snapshot missing hash but --skip-hash-check=false" in capsys.readouterr().err
+        restore_here(copy, ours, "--skip-hash-check")
         ours.start()
         assert view(ours.client(0), expected.revision) == expected

@@ -161,18 +161,18 @@ def files_held(cluster: Cluster, i: int) -> list[str]:
     return [path for path in (*held, *there) if path.startswith(str(snap)) and path not in own]
 
 
-def test_a_client_that_goes_away_leaves_no_file(ours: Cluster) -> None:
+def test_a_client_that_goes_away_leaves_no_file(single: Cluster) -> None:
     """MNT-25: a slow client is a file without a name in the data directory, and nothing more."""
-    client = Client(ours.members[2].endpoint)
+    client = Client(single.members[0].endpoint)
     for i in range(12):
         client.put(b"big/%d" % i, os.urandom(1_000_000))
-    assert files_held(ours, 2) == []
+    assert files_held(single, 0) == []
     call = client.snapshot()
     assert next(call).remaining_bytes > 10_000_000
-    assert len(files_held(ours, 2)) == 1
+    assert len(files_held(single, 0)) == 1
     call.cancel()
-    wait_until(lambda: files_held(ours, 2) == [], 30, "the file is gone")
+    wait_until(lambda: files_held(single, 0) == [], 30, "the file is gone")
     call = client.snapshot()
     next(call)
     client.close()
-    wait_until(lambda: files_held(ours, 2) == [], 30, "the file is gone")
+    wait_until(lambda: files_held(single, 0) == [], 30, "the file is gone")

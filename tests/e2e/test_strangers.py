@@ -88,6 +88,7 @@ def test_no_secret_is_in_a_log_a_metric_a_page_or_an_error(tmp_path: Path) -> No
         assert "$2b$" not in text, "a hash of a password"
 
 
+@pytest.mark.long
 def test_a_storm_of_logins_delays_neither_heartbeats_nor_other_clients(tmp_path: Path) -> None:
     """Each takes much of a processor's time. Others are answered before the last of them, and the
     leader stays."""
