@@ -6,6 +6,7 @@ from playwright.sync_api import expect
 
 from kvstore.client import Put
 from tests.monitor.shell import HOSTILE, paste
+from tests.ui.dashboards import ON_ONE_SERVER
 
 
 def button(scope, name):
@@ -49,6 +50,7 @@ def test_the_tree_is_browsed_searched_and_follows_changes(ui, client, visit):
     expect(value(page)).to_have_text("changed elsewhere")
 
 
+@ON_ONE_SERVER
 def test_values_are_shown_as_text_json_and_hex(ui, client, visit):
     raw = '{"id":12345678901234567890,"a":[],"s":"x, y:"}'
     client.put("json", raw)
@@ -184,6 +186,7 @@ def test_a_compaction_is_noticed_without_a_write(ui, client, visit):
     expect(page.get_by_text(f"{revision:,}: compacted before this")).to_be_visible()
 
 
+@ON_ONE_SERVER
 def test_a_link_opens_its_folders_and_leaving_closes_a_dialog(ui, client, visit):
     client.txn(then=[Put(name, "x") for name in ("top", "a/b/leaf", "a/other")])
     page = visit(ui, "keys?key=top")
@@ -196,6 +199,7 @@ def test_a_link_opens_its_folders_and_leaving_closes_a_dialog(ui, client, visit)
     expect(page.locator("dialog")).to_have_count(0)
 
 
+@ON_ONE_SERVER
 def test_the_command_for_a_draft_saves_it(ui, client, visit, tmp_path):
     client.put("key", "old")
     page = visit(ui, "keys?key=key")
@@ -220,6 +224,7 @@ def test_a_deleted_key_is_found_and_restored(ui, client, visit):
     assert client.value(b"gone") == b"\xff precious"
 
 
+@ON_ONE_SERVER
 def test_any_bytes_stay_text_and_survive_an_edit(ui, client, visit, tmp_path):
     page = visit(ui, "keys")
     for data in HOSTILE:
@@ -245,6 +250,7 @@ def test_any_bytes_stay_text_and_survive_an_edit(ui, client, visit, tmp_path):
     assert page.locator("main img, main script").count() == 0
 
 
+@ON_ONE_SERVER
 def test_the_keyboard_is_enough(ui, client, visit):
     client.txn(then=[Put(name, name) for name in ("a/1", "a/2", "b")])
     page = visit(ui)

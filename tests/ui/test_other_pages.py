@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 from kvstore.client import Put
 from kvstore.testing import Cluster
 from tests.monitor.shell import HOSTILE, WAIT_S, paste
-from tests.ui.dashboards import dashboard_of
+from tests.ui.dashboards import ON_ONE_SERVER, dashboard_of
 
 
 def test_events_are_listed_filtered_and_paused(ui, client, visit):
@@ -67,6 +67,7 @@ def test_a_lease_counts_down(ui, client, visit):
     expect(page.get_by_role("heading", name="0 leases")).to_be_visible()
 
 
+@ON_ONE_SERVER
 def test_pages_fit_a_phone_and_follow_dark_mode(ui, client, visit):
     client.put("folder/" + "long" * 100, '{"a": "%s"}' % ("wide" * 100))
     client.lock("long" * 100, ttl=600)
