@@ -168,6 +168,7 @@ def test_a_bad_snapshot_changes_nothing(cluster, monkeypatch):
     assert set(cluster.directory.iterdir()) == files
 
 
+@pytest.mark.long
 def test_signals_that_miss_the_server_fail_loudly(tmp_path):
     pid = tmp_path / "pid"
     script = f'(set -m; {shlex.join(PROGRAM)} "$@" &>/dev/null & echo $! >{pid}); sleep 600'

@@ -107,14 +107,16 @@ def test_the_next_start_finishes_a_migration_that_was_killed_at_any_step(data: P
     copies: list[Path] = []
     migrate(data, lambda: copies.append(shutil.copytree(data, data.with_name(str(len(copies))))))
     assert len(copies) > 20
+    expected = stored(data)
     for copy in copies:
         migrate(copy)
-        assert stored(copy) == stored(data), copy.name
+        assert stored(copy) == expected, copy.name
 
 
 def test_nothing_is_lost_whichever_write_fails(original: Path, data: Path) -> None:
     steps = count()
     migrate(data, steps.__next__)
+    expected = stored(data)
     for step in range(next(steps)):
         copy, calls = shutil.copytree(original, data.with_name(str(step))), count(-step)
 
@@ -125,7 +127,7 @@ def test_nothing_is_lost_whichever_write_fails(original: Path, data: Path) -> No
         with pytest.raises(DataDirError, match=r"No space left on device.*No data is lost"):
             migrate(copy, fail)
         migrate(copy)
-        assert stored(copy) == stored(data), step
+        assert stored(copy) == expected, step
 
 
 def test_only_our_own_files_are_removed(data: Path) -> None:
