@@ -5,7 +5,7 @@
 
 import pytest
 
-from tests.jepsen.programs import EXAMPLES, FAULT_OF, chaos, example
+from tests.jepsen.programs import EXAMPLES, FAULT_OF, chaos_here, example
 
 SYMPTOMS = {
     "deposit": "but the balance is",
@@ -25,7 +25,7 @@ def test_every_example_is_tested():
 @pytest.mark.parametrize("name", FAULT_OF)
 def test_the_bug_is_found(tmp_path, name):
     options = ["--seed=1", "--size=1", "--seconds=120", f"--faults={FAULT_OF[name]}"]
-    code, output = chaos(tmp_path, *options, *example(name, "bug"), 120)
+    code, output = chaos_here(tmp_path, *options, *example(name, "bug"), 120)
     assert code == 1, output
     assert SYMPTOMS[name] in output
     assert f"the fault {FAULT_OF[name]}" in output
@@ -34,5 +34,5 @@ def test_the_bug_is_found(tmp_path, name):
 @pytest.mark.parametrize("name", FAULT_OF)
 def test_the_twin_passes(tmp_path, name):
     options = ["--seed=1", "--size=1", "--timeout=120", f"--faults={FAULT_OF[name]}"]
-    code, output = chaos(tmp_path, *options, "--seconds=8", *example(name, "fixed"), 15)
+    code, output = chaos_here(tmp_path, *options, "--seconds=8", *example(name, "fixed"), 15)
     assert code == 0, output

@@ -17,10 +17,10 @@ from jepsen.chaos.program import schedule, shrink
 from kvstore.testing import wait_until
 from kvstore.testing.faults.catalogue import CATALOGUE
 from tests.harness.etcdctl import distro_binary
-from tests.jepsen.programs import ENVIRONMENT, HANG_S, chaos, start
+from tests.jepsen.programs import ENVIRONMENT, HANG_S, chaos, chaos_here, start
 
 SMALL = ("--seed=1", "--size=1", "--fault-seconds=0.3", "--pause-seconds=0.1")
-SERVICE = ("--", "sh", "-c", "while :; do etcdctl put alive $KVSTORE_COPY; sleep 0.05; done")
+SERVICE = ("--", "sh", "-c", "while :; do etcdctl put alive $KVSTORE_COPY; sleep 0.2; done")
 
 
 def left_behind(directory):
@@ -92,14 +92,14 @@ def test_wrong_options_are_explained(words, said, capsys):
     ],
 )
 def test_a_missing_program_is_named_before_anything_starts(tmp_path, words, said):
-    code, output = chaos(tmp_path / "run", *words)
+    code, output = chaos_here(tmp_path / "run", *words)
     assert (code, said in output, (tmp_path / "run").exists()) == (2, True, False), output
 
 
 def test_a_script_that_the_system_refuses_is_named(tmp_path):
     (script := tmp_path / "script").write_text("true\n")
     script.chmod(0o755)
-    code, output = chaos(tmp_path / "run", *SMALL, "--", script)
+    code, output = chaos_here(tmp_path / "run", *SMALL, "--", script)
     assert code == 2
     assert output.endswith("a script needs a #! line\n")
 
@@ -151,7 +151,7 @@ def test_a_check_judges_a_service_once_it_has_recovered(tmp_path):
 
 def test_a_check_that_keeps_failing_is_invalid(tmp_path):
     words = [*SMALL, "--steps=1", "--faults=pause", "--timeout=5", "--check=echo wrong; exit 4"]
-    code, output = chaos(tmp_path, *words, *SERVICE)
+    code, output = chaos_here(tmp_path, *words, *SERVICE)
     assert code == 1, output
     assert not list(tmp_path.glob("members/*.etcd"))
     assert "  wrong\n\nInvalid: the check exited with code 4, after 1 fault." in output
@@ -172,7 +172,7 @@ def test_a_fault_that_was_asked_for_must_hit(tmp_path, faults, said):
         "--fault-seconds=2",
         "--check=etcdctl get a",
     ]
-    code, output = chaos(tmp_path, *words, *SERVICE)
+    code, output = chaos_here(tmp_path, *words, *SERVICE)
     assert code == 3, output
     assert said in output
 
@@ -183,7 +183,7 @@ def test_a_program_may_enable_authentication_itself(tmp_path, password, code):
         etcdctl auth enable && sleep 600"""
     check = f"--check=etcdctl --user=root:{password} put a 1"
     options = ["--size=1", "--steps=1", "--faults=nospace", "--pause-seconds=8", check]
-    got, output = chaos(tmp_path, *options, "--", "sh", "-c", script)
+    got, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
     assert got == code, output
     assert ("give root the password 'root'" in output) == bool(code)
 
@@ -224,7 +224,7 @@ def test_a_loop_gets_tls_and_a_login_instead_of_the_shells_own(tmp_path):
 
 def test_a_flood_of_output_is_bounded(tmp_path):
     script = "etcdctl get a; yes | head -c 30000000; head -c 9000000 /dev/zero; exit 1"
-    code, output = chaos(tmp_path, *SMALL, "--faults=pause", "--", "sh", "-c", script)
+    code, output = chaos_here(tmp_path, *SMALL, "--faults=pause", "--", "sh", "-c", script)
     assert (code, "The report omits" in output) == (1, True), output
     assert (tmp_path / "report.html").stat().st_size < 5_000_000
     assert len(output) < 20_000
@@ -232,10 +232,10 @@ def test_a_flood_of_output_is_bounded(tmp_path):
 
 def test_the_shrunk_command_repeats_the_failure(tmp_path):
     script = """etcdctl get a
-        for _ in $(seq 100); do etcdctl alarm list | grep NOSPACE && exit 1; sleep 0.1; done"""
+        for _ in $(seq 40); do etcdctl alarm list | grep NOSPACE && exit 1; sleep 0.3; done"""
     options = ["--seed=1", "--size=1", "--faults=pause,nospace", "--pause-seconds=0.1", "--shrink"]
     assert next(schedule.steps(1, ("pause", "nospace"), 1, 1)).name == "pause"
-    code, output = chaos(tmp_path, *options, "--", "sh", "-c", script)
+    code, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
     assert code == 1, output
     assert re.search(r"fewest faults: nospace \(step 2\); failed in [1-5] of 5 runs", output)
     again = subprocess.run(
@@ -259,12 +259,13 @@ def test_the_whole_catalogue_hits_a_program_on_etcd(tmp_path):
                 with etcd.mirror("a"), etcd.lease() as lease:
                     while True:
                         etcd.put("a", "1", lease=lease)
-                        time.sleep(0.05)
+                        time.sleep(0.1)
+            time.sleep(0.1)
     """
     etcd = os.environ.get("ETCD_BIN") or distro_binary("etcd")
     steps = ",".join(map(str, range(1, 2 * len(CATALOGUE) + 1)))
     options = [f"--binary={etcd}", "--user=app:secret", f"--faults={','.join(CATALOGUE)}"]
     options += ["--seed=1", f"--steps={steps}", "--fault-seconds=0.5", "--check=etcdctl get a"]
-    code, output = chaos(tmp_path, *options, "--", sys.executable, "-c", program)
+    code, output = chaos_here(tmp_path, *options, "--", sys.executable, "-c", program)
     assert code == 0, output
     assert f"of {len(CATALOGUE)} kinds" in output
