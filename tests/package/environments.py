@@ -23,6 +23,8 @@ from kvstore.testing.processes import wait_until
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
+UV = (sys.executable, "-m", "uv", "pip", "install", "--compile-bytecode", "--link-mode=copy")
+"""It copies, as making links read-only would change its cache."""
 LIMIT_S = 600
 NOBODY = 65534
 UNPRIVILEGED: dict[str, Any] = (
@@ -104,9 +106,16 @@ class Environment:
         if UNPRIVILEGED:
             os.chown(self.home, NOBODY, NOBODY)
 
-    def install(self, *requirements: str | Path) -> None:
+    def install(self, *requirements: str | Path, pip: bool = False) -> None:
+        """Install with uv, which takes a quarter of the time, unless `pip` is set."""
         run("chmod", "-R", "u+w", self.prefix)
-        run(*PIP, "--python", self.python, "install", *requirements)
+        if not pip:
+            try:
+                run(*UV, "--python", self.python, *requirements)
+            except AssertionError:  # uv is missing, or only pip's configuration names a mirror
+                pip = True
+        if pip:
+            run(*PIP, "--python", self.python, "install", *requirements)
         run("chmod", "-R", "a-w", self.prefix)
 
     def write(self, name: str, text: str) -> None:
@@ -151,13 +160,13 @@ class Environment:
 
 
 @contextlib.contextmanager
-def installed(python: str, *requirements: str | Path) -> Iterator[Environment]:
+def installed(python: str, *requirements: str | Path, pip: bool = False) -> Iterator[Environment]:
     """Yield a new environment. It is not in `tmp_path`, which only its owner can enter."""
     with tempfile.TemporaryDirectory(prefix="installed-") as name:
         os.chmod(name, 0o755)
         environment = Environment(Path(name), python)
         try:
-            environment.install(*requirements)
+            environment.install(*requirements, pip=pip)
             yield environment
         finally:
             run("chmod", "-R", "u+w", environment.prefix)

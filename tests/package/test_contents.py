@@ -11,6 +11,8 @@ pytestmark = pytest.mark.long
 
 PACKAGES = ("jepsen", "kvstore", "raft")
 NOT_SHIPPED = ("jepsen/results/", "raft/README.md")
+QUICKLY = ("--no-deps", "--no-compile", "--no-build-isolation")
+"""The `wheel` fixture builds in isolation, which shows that the build's requirements suffice."""
 
 
 def files(root: Path) -> set[str]:
@@ -38,7 +40,7 @@ def test_every_kind_of_installation_is_complete(wheel: Path, tmp_path: Path) -> 
     expected = {name for name in files(source) if not name.startswith(NOT_SHIPPED)}
     for kind, origin in {"wheel": wheel, "git": git_url(source), "sdist": sdist(source)}.items():
         target = tmp_path / kind
-        run(*PIP, "install", "--no-deps", "--no-compile", "--target", target, origin)
+        run(*PIP, "install", *QUICKLY, "--target", target, origin)
         assert files(target) == expected, kind
         assert {path.name for path in target.iterdir() if not path.suffix} == {"bin", *PACKAGES}
         assert (target / "bin/kvstore").is_file()

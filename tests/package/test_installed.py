@@ -51,7 +51,7 @@ def run_application(user: Environment) -> None:
 
 
 def test_every_command_works_or_names_what_it_needs(wheel: Path) -> None:
-    with installed(find_python(), wheel) as user:
+    with installed(find_python(), wheel, pip=True) as user:
         user.write("import_all.py", IMPORT_ALL)
         assert set(user.run("python import_all.py").split()) == {"atheris", "pytest"}
         commands.use_the_store(user)
