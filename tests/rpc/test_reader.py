@@ -67,7 +67,6 @@ class Desk:
         assert max(self.open.values(), default=0) <= PLACES_OF_A_CLIENT
 
 
-@settings(max_examples=100, deadline=None)
 @example([(client, 30) for client in "abcd" * 6])
 @example([("a", 2), "install"])
 @given(
