@@ -6,6 +6,7 @@ word, without argparse, which only our own subcommands use.
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections.abc import Sequence
@@ -14,6 +15,9 @@ from typing import Final
 
 from kvstore.cli.spelling import did_you_mean, meant
 from kvstore.version import version_lines
+
+GC_OBJECTS: Final = 50_000
+"""New objects between two collections. With the default of 700, they take a fifth of a start."""
 
 NOT_HERE: Final = {
     "gateway": "a TCP forwarder; use any TCP load balancer, or give clients several endpoints",
@@ -116,6 +120,8 @@ def _unknown_command(words: Sequence[str]) -> str:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command; return its exit code."""
+    if arguments is None:  # the process is ours
+        gc.set_threshold(GC_OBJECTS)
     words = list(sys.argv[1:] if arguments is None else arguments)
     as_etcd = arguments is None and os.path.basename(sys.argv[0]) == "etcd"
     if as_etcd or (words and _is_server_flag(words[0])):
