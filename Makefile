@@ -13,8 +13,8 @@ MINUTES ?= 30
 DAYS ?= 1
 START ?= 0
 BINARY ?=
-# A worker that runs out of tests takes over half of another worker's.
-PYTEST := $(BIN)/python -m pytest -n auto --dist worksteal
+# A module stays on one worker, so that its shared cluster starts only once.
+PYTEST := $(BIN)/python -m pytest -n auto --dist loadfile --no-loadscope-reorder
 CORE := $(addprefix tests/,raft storage mvcc apply lease membership node watch)
 # Tests start thousands of processes. Each starts in half the time if modules stay compiled.
 unexport PYTHONDONTWRITEBYTECODE

@@ -13,6 +13,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from kvstore.testing import processes
+from kvstore.testing.lifetimes import Pool
 from tests.harness.launcher import Launcher
 
 pytest_plugins = ["tests.harness.cpu_times"]
@@ -31,16 +32,16 @@ settings.register_profile(
 settings.register_profile("thorough", settings.get_profile("quick"), max_examples=300)
 settings.load_profile("quick")
 LONGEST = (
-    "test_under_all_faults_and_all_workloads_every_promise_is_kept",
-    "test_promises_hold_under_faults",
+    *("sim/test_simulator.py", "jepsen/test_chaos.py", "package/test_installed.py"),
+    *("upgrade/test_upgrade.py", "kube/test_apiserver.py", "client/test_faults.py"),
 )
-"""They take minutes, so each is the first test of a worker."""
+"""Modules that take minutes in a long run. They begin first."""
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers() -> int:
-    """Two workers a core: tests of real processes mostly wait."""
-    return 2 * (os.cpu_count() or 1)
+    """Three workers a core: tests of real processes mostly wait."""
+    return 3 * (os.cpu_count() or 1)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -57,10 +58,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
         if str(item.path).startswith(folders):
             item.add_marker(pytest.mark.long)
     yield
-    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1))
-    for number, item in enumerate([item for item in items if item.name in LONGEST]):
-        items.remove(item)
-        items.insert(number * (len(items) // workers), item)  # where a worker's share begins
+    longest = {TESTS / module for module in LONGEST}
+    items.sort(key=lambda item: item.path not in longest)
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -69,6 +68,13 @@ def launcher() -> Iterator[Launcher]:
     with contextlib.closing(Launcher()) as launcher, pytest.MonkeyPatch.context() as patch:
         patch.setattr(processes, "ProcessGroup", launcher)
         yield launcher
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _no_idle_clusters(_etcd_pool: Pool) -> Iterator[None]:
+    """Let only the tests of one module share clusters: an idle one costs more than a fork."""
+    yield
+    _etcd_pool.close()
 
 
 @pytest.fixture

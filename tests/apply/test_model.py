@@ -332,5 +332,5 @@ class TestLongerInMemory(InMemory.TestCase):
 
 TestInFile = InFile.TestCase
 TestInFile.settings = settings(
-    max_examples=20, stateful_step_count=25, deadline=None, suppress_health_check=CHECKS
+    max_examples=settings().max_examples // 10, stateful_step_count=25, suppress_health_check=CHECKS
 )

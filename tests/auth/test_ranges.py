@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import assume, given, settings
+from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from kvstore.auth.ranges import FROM_KEY, Ranges
@@ -24,7 +24,6 @@ def contains(interval: tuple[bytes, bytes], wanted: bytes) -> bool:
 
 
 @given(st.lists(intervals, max_size=8), key)
-@settings(max_examples=200)
 def test_a_key_is_covered_if_one_permission_has_it(
     granted: list[tuple[bytes, bytes]], wanted: bytes
 ) -> None:
@@ -46,7 +45,6 @@ def covered_step_by_step(granted: list[tuple[bytes, bytes]], start: bytes, end: 
 
 
 @given(st.lists(intervals, max_size=8), key, st.one_of(key, st.just(FROM_KEY)))
-@settings(max_examples=200)
 def test_an_interval_is_covered_if_permissions_lead_through_it_without_a_gap(
     granted: list[tuple[bytes, bytes]], start: bytes, end: bytes
 ) -> None:

@@ -38,6 +38,7 @@ SMALL = write(
 CONTENT = read(SMALL)
 
 
+@pytest.mark.long
 def test_every_flipped_byte_is_an_error_or_only_other_content() -> None:
     """Each byte of a small database inverted: no other exception, and the read always ends.
 

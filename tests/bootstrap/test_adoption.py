@@ -164,6 +164,7 @@ def test_a_stopped_single_member_continues_and_can_go_back(etcd: Cluster) -> Non
         assert view(client, before.revision) == expected
 
 
+@pytest.mark.long
 def test_a_log_that_is_ahead_of_its_database_is_refused(etcd: Cluster, tmp_path: Path) -> None:
     """The database is put back by one request, as a kill before its commit would leave it."""
     folder, client = etcd.members[0].data_dir, etcd.client(0)
@@ -247,6 +248,7 @@ def test_a_log_on_another_disk_is_moved_aside_there(saved: Saved, tmp_path: Path
         assert files(disk / "wal/member.etcd") == before
 
 
+@pytest.mark.long
 def test_a_full_disk_leaves_etcds_files_as_they_were(saved: Saved, tmp_path: Path) -> None:
     with mounted_tmpfs(tmp_path / "disk", "size=150m") as disk:
         config = restored(saved, disk / "data")

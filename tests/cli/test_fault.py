@@ -119,6 +119,7 @@ def test_without_a_cluster_the_places_that_were_tried_are_named() -> None:
     assert "no cluster runs in .." in fault("--data-dir=.", "list", code=1)
 
 
+@pytest.mark.long
 def test_faults_on_a_plain_cluster_prove_their_effect_or_fail() -> None:
     with serving("--size=1") as cluster, connect(cluster.port) as client:
         assert "kvstore local --faults" in fault("lose-answer", code=1)

@@ -60,6 +60,7 @@ def test_chaos_does_not_overwrite_results(tmp_path: Path, name: str) -> None:
     assert (tmp_path / name).read_text() == "mine"
 
 
+@pytest.mark.long
 def test_soak_works_beside_earlier_results(tmp_path: Path) -> None:
     (tmp_path / "summary.txt").write_text("mine")
     done = run(sys.executable, "-m", "jepsen", "soak", "--minutes=1e-12", f"--out={tmp_path}")

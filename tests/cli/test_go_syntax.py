@@ -125,7 +125,6 @@ def test_a_duration_is_the_sum_of_its_pieces(
 
 
 @given(st.text(max_size=12))
-@settings(max_examples=150)
 def test_any_text_is_a_value_or_one_of_the_two_errors(text: str) -> None:
     for parse in (parse_bool, parse_int, parse_uint, parse_duration_ns):
         try:

@@ -193,6 +193,7 @@ def test_a_port_that_the_dashboard_cannot_have_is_named(
             assert f"--ui-port {port}: {why}" in capsys.readouterr().err
 
 
+@pytest.mark.long
 def test_a_page_in_a_browser_on_this_machine_cannot_use_the_cluster(tmp_path: Path) -> None:
     """Neither one of another origin, nor one whose name was rebound to this machine."""
     with local(tmp_path, "--size=1", "--ephemeral") as cluster:
@@ -209,6 +210,7 @@ def test_a_page_in_a_browser_on_this_machine_cannot_use_the_cluster(tmp_path: Pa
         assert refused.status == 403
 
 
+@pytest.mark.long
 def test_with_tls_the_lines_shown_work_and_nobody_gets_in_without_a_certificate(
     tmp_path: Path,
 ) -> None:
@@ -249,6 +251,7 @@ def test_a_cluster_that_is_stopped_while_it_starts_says_only_that(tmp_path: Path
     assert "Traceback" not in cluster.printed
 
 
+@pytest.mark.long
 def test_an_ephemeral_cluster_with_logs_and_no_dashboard_shows_just_that_and_leaves_nothing(
     tmp_path: Path,
 ) -> None:
@@ -262,6 +265,7 @@ def test_an_ephemeral_cluster_with_logs_and_no_dashboard_shows_just_that_and_lea
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 def test_a_killed_member_is_started_again_as_the_hint_says(tmp_path: Path) -> None:
     with local(tmp_path, "--size=2", "--ephemeral") as cluster:
         pids = [int(cluster.read_until(rf"^infra{i} .* (\d+) +\w+$")[1]) for i in (1, 2)]

@@ -247,6 +247,7 @@ def test_a_stream_that_cannot_be_paused_goes_on_and_the_child_is_told(run):
     assert parent == "b'seen'"
 
 
+@pytest.mark.long
 def test_without_fork_support_only_the_programs_own_channels_are_an_obstacle(run):
     script = """
         etcd.put("k", "stored")
@@ -263,6 +264,7 @@ def test_without_fork_support_only_the_programs_own_channels_are_an_obstacle(run
 @pytest.mark.parametrize(
     "patch", ["", pytest.param(GEVENT, marks=pytest.mark.long)], ids=["threads", "gevent"]
 )
+@pytest.mark.long
 def test_a_child_may_close_all_descriptors(run, patch):
     script = """
         import subprocess
@@ -326,6 +328,7 @@ def test_greenlets_take_turns_although_threads_are_not_patched(run):
 @pytest.mark.parametrize(
     "when", ["first", pytest.param("after the first call", marks=pytest.mark.long)]
 )
+@pytest.mark.long
 def test_many_greenlets_watch_and_take_turns(run, when):
     script = f"""
         {"" if when == "first" else "etcd.put('early'); " + GEVENT}
@@ -377,6 +380,7 @@ def test_under_eventlet_calls_work_and_streams_are_refused(run):
         pytest.param("gthread", ["--preload", "--threads=4"], "", marks=pytest.mark.long),
     ],
 )
+@pytest.mark.long
 def test_gunicorn_serves_replaces_workers_and_stops(shared_etcd, tmp_path, worker, options, config):
     (tmp_path / "config.py").write_text(
         config + "def post_worker_init(worker): worker.log.info('worker is ready')"

@@ -51,6 +51,7 @@ def assert_writes_are_refused(client: Client) -> None:
     assert caught.value.details() == "etcdserver: corrupt cluster"
 
 
+@pytest.mark.long
 def test_member_that_differs_does_not_start_and_after_a_compaction_it_is_named(
     tmp_path: Path,
 ) -> None:
@@ -142,6 +143,7 @@ def test_defragmentation_that_meets_a_flipped_bit_raises_the_alarm(tmp_path: Pat
         assert alarmed(client) == [member_id(cluster, 0)]
 
 
+@pytest.mark.long
 def test_scenario_34_flipped_bit_is_never_served(tmp_path: Path) -> None:
     """Scenario 34: on a running member the read fails and the member is named; it does not start
     again on the damaged file; the others serve the value."""

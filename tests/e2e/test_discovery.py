@@ -116,6 +116,7 @@ def test_a_token_without_a_size_is_refused(
         assert text in cluster.members[0].log_tail()
 
 
+@pytest.mark.long
 def test_a_service_that_is_down_is_waited_for(service: Cluster, tmp_path: Path) -> None:
     service.client(0).put(SIZE_KEY, b"1")
     service.stop(0)
@@ -129,6 +130,7 @@ def test_a_service_that_is_down_is_waited_for(service: Cluster, tmp_path: Path) 
         cluster.wait_ready(timeout_s=PATIENCE_S)
 
 
+@pytest.mark.long
 def test_users_and_passwords_are_sent_to_the_service(tmp_path: Path) -> None:
     with discovery_service(tmp_path / "service", (distro_binary("etcd"),)) as service:
         for words in (

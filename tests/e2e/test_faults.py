@@ -115,6 +115,7 @@ def test_no_write_through_other_members_fails_while_the_leader_is_restarted(tmp_
         assert sum(asyncio.run(restart_leader(number)) for number in range(3)) > 100
 
 
+@pytest.mark.long
 def test_a_follower_whose_disk_lost_the_end_of_its_log_comes_back(tmp_path: Path) -> None:
     """Without a change of leader; both sides say which disk did not keep what it had confirmed."""
     # The backend commits nothing, else it would be ahead of the log, which refuses to start.
@@ -221,6 +222,7 @@ def test_stopping_the_leader_hands_leadership_over(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(reference_under_test(), reason="etcd waits for its election time-out")
+@pytest.mark.long
 def test_a_killed_leader_is_replaced_without_an_election_time_out(tmp_path: Path) -> None:
     """Its kernel closes its connections and refuses new ones, which says enough."""
     slow = f"--election-timeout={SLOW_ELECTION_SECONDS * 1000}"

@@ -157,6 +157,7 @@ def test_a_compaction_ends_a_slow_reader(single: Cluster) -> None:
     assert count < KEYS
 
 
+@pytest.mark.long
 def test_readers_that_do_not_read_cost_little_and_hinder_nobody(single: Cluster) -> None:
     """RST-07: a hundred streams of 20 MB each, of which nothing but the first part is taken."""
     client = single.client(0)

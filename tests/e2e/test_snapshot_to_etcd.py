@@ -161,6 +161,7 @@ def files_held(cluster: Cluster, i: int) -> list[str]:
     return [path for path in (*held, *there) if path.startswith(str(snap)) and path not in own]
 
 
+@pytest.mark.long
 def test_a_client_that_goes_away_leaves_no_file(single: Cluster) -> None:
     """MNT-25: a slow client is a file without a name in the data directory, and nothing more."""
     client = Client(single.members[0].endpoint)

@@ -10,11 +10,12 @@ from pathlib import Path
 
 def running_nodes(tree: ast.AST) -> Iterator[ast.AST]:
     """All nodes but those under ``if TYPE_CHECKING``, which never run."""
-    for node in ast.iter_child_nodes(tree):
-        if isinstance(node, ast.If) and "TYPE_CHECKING" in ast.unparse(node.test):
-            continue
-        yield node
-        yield from running_nodes(node)
+    pending = [tree]
+    while pending:
+        node = pending.pop()
+        if not (isinstance(node, ast.If) and "TYPE_CHECKING" in ast.unparse(node.test)):
+            yield node
+            pending += ast.iter_child_nodes(node)
 
 
 def imported(tree: ast.AST) -> set[str]:
@@ -26,7 +27,7 @@ def imported(tree: ast.AST) -> set[str]:
         elif isinstance(node, ast.ImportFrom) and node.module and node.level == 0:
             names.add(node.module)
             names.update(f"{node.module}.{alias.name}" for alias in node.names)
-        elif isinstance(node, ast.Call) and ast.unparse(node.func) == "open":
+        elif isinstance(node, ast.Call) and getattr(node.func, "id", "") == "open":
             names.add("open()")
     return names
 

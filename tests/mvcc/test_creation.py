@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.mvcc.creation import created, first_created_steps, last_created_before_steps
@@ -26,7 +26,6 @@ def live(member: KvMember) -> list[tuple[int, bytes]]:
     return sorted((kv.create_revision, kv.key) for kv in kvs)
 
 
-@settings(max_examples=80, deadline=None)
 @given(
     history=st.lists(st.tuples(st.integers(0, 8), st.booleans()), max_size=40),
     back=st.integers(0, 40),

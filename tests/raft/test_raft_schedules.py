@@ -139,6 +139,6 @@ class ChaosMachine(RuleBasedStateMachine):
 
 
 ChaosMachine.TestCase.settings = settings(
-    max_examples=60, stateful_step_count=60, deadline=None, print_blob=True
+    max_examples=settings().max_examples // 3, stateful_step_count=60, print_blob=True
 )
 TestChaos = ChaosMachine.TestCase

@@ -118,6 +118,7 @@ async def child() -> int:
 
 
 @NO_ROOM_IS_LONG
+@pytest.mark.long
 def test_an_image_is_of_one_point_in_time(tmp_path: Path) -> None:
     """MNT-25: everything is overwritten and the file is packed meanwhile; the image shows none of
     it, and commits do not wait for its end."""

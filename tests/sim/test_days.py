@@ -24,6 +24,7 @@ def test_an_hour_of_calm_sees_schedules_and_long_leases() -> None:
     assert outcome.counts["LeaseGrant"] > 0
 
 
+@pytest.mark.long
 def test_a_slow_leak_of_tasks_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     tick, leaked = Member.tick, list[asyncio.Future[None]]()
 

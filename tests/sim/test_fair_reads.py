@@ -38,6 +38,7 @@ from kvstore.rpc.kv import QUICK_BYTES
 from kvstore.rpc.reader import PLACES_OF_A_CLIENT, Read
 from kvstore.rpcs import find_rpc
 from kvstore.scheduling.scheduler import BUDGET_S
+from tests.harness.sampling import rest_long
 from tests.harness.story import Story
 from tests.harness.story_users import change
 
@@ -135,7 +136,7 @@ class Readers(Story):
         return answers
 
 
-@pytest.mark.parametrize("name", READS)
+@pytest.mark.parametrize("name", rest_long(READS, after=3))
 def test_one_read_overtakes_the_many_of_another_client(name: str) -> None:
     story = Readers()
     story.ask("greedy", READS[name], MANY)
@@ -170,7 +171,7 @@ def test_a_full_queue_refuses_only_clients_that_wait_in_it(monkeypatch: pytest.M
     assert story.core.reader.refused == 10
 
 
-@pytest.mark.parametrize("name", READS)
+@pytest.mark.parametrize("name", rest_long(READS, after=3))
 def test_a_client_with_many_unread_answers_gets_more_once_it_reads(name: str) -> None:
     story = Readers()
     story.client("slow").backed_up = True
@@ -182,7 +183,7 @@ def test_a_client_with_many_unread_answers_gets_more_once_it_reads(name: str) ->
     assert story.answered()[3:] == [("slow", OK)] * 3
 
 
-@pytest.mark.parametrize("name", READS)
+@pytest.mark.parametrize("name", rest_long(READS, after=3))
 def test_nothing_is_read_or_kept_for_a_client_that_has_left(name: str) -> None:
     story = Readers()
     before, client = story.core.store.ranges, story.client("slow")

@@ -21,7 +21,6 @@ from kvstore.errors import Status
 from kvstore.pb import election_pb2, lock_pb2
 from kvstore.rpc import places
 from kvstore.scheduling.scheduler import BUDGET_S
-from tests.harness.sampling import rest_long
 from tests.harness.story import Story
 from tests.harness.story_leases import grant, revoke
 
@@ -354,7 +353,8 @@ def test_a_place_that_others_wrote_is_written_again_before_it_is_granted(story: 
 # At random.
 
 
-@pytest.mark.parametrize("seed", rest_long(range(8)))
+@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.long
 def test_a_granted_lock_stays_until_it_is_unlocked(seed: int) -> None:
     """CON-04, CON-05, CON-06."""
     story, random = Story(seed), Random(seed)

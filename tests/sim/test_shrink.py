@@ -61,6 +61,7 @@ def test_the_printed_command_repeats_the_plan() -> None:
     assert plans(shlex.split(Plan(3).command())[4:]) == [Plan(3)]
 
 
+@pytest.mark.long
 def test_leaving_a_fault_out_keeps_the_others() -> None:
     """Else dropping faults one by one would be a search among unrelated runs."""
     plan = Plan(3, members=3, clients=1, watchers=0, chaos_s=10.0, changes=False)
@@ -69,6 +70,7 @@ def test_leaving_a_fault_out_keeps_the_others() -> None:
     assert whole.outcome.trace_hash != less.outcome.trace_hash
 
 
+@pytest.mark.long
 def test_failing_seeds_are_printed_small_with_their_command(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

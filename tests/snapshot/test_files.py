@@ -57,6 +57,7 @@ def test_the_status_is_etcdutl_s(tmp_path: Path, seed: int) -> None:
     assert found.version == "3.6.0"
 
 
+@pytest.mark.long
 def test_every_flipped_byte_is_found_by_the_digest(tmp_path: Path) -> None:
     """MNT-26: each byte of a small file, of the database or of the digest itself."""
     path = saved(tmp_path / "db", write({b"key": {}, b"meta": {b"a": b"b"}}))

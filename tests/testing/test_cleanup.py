@@ -98,6 +98,7 @@ def test_a_surviving_fork_does_not_delay_the_clean_up(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("more", [(), ("timeout", "600")], ids=["one group", "two groups"])
+@pytest.mark.long
 def test_signals_reach_a_server_behind_a_wrapper(tmp_path: Path, more: tuple[str, ...]) -> None:
     def silent() -> bool:
         try:

@@ -236,6 +236,7 @@ def test_a_client_that_resets_its_connection_harms_no_other(certificates: Certif
     asyncio.run(run())
 
 
+@pytest.mark.long
 def test_many_clients_at_once_do_not_delay_others(certificates: Certificates) -> None:
     raise_limit()
     hello = client_hello(certificates)

@@ -19,6 +19,7 @@ from kvstore.tls.contexts import ClientTls, ServerTls, shown_by
 from kvstore.tls.settings import TlsSettings
 from kvstore.tls.verify import Refused, check_revoked
 from tests.harness.etcdctl import distro_binary
+from tests.harness.sampling import rest_long
 from tests.tls import oddities
 from tests.tls.forge import Cert, bundle, encoded
 from tests.tls.handshakes import connect, showing, verdict, verdicts_on
@@ -64,9 +65,14 @@ def with_other_cipher(directory: Path) -> ssl.SSLContext:
     return client
 
 
-@pytest.mark.parametrize("name", ACCEPTED)
+@pytest.mark.parametrize("name", rest_long(ACCEPTED, after=20))
 def test_an_odd_chain_that_etcd_accepts_is_accepted(member: Member, name: str) -> None:
     assert member.verdicts(ACCEPTED[name]) == ["", ""]
+
+
+@pytest.mark.parametrize("name", rest_long(REFUSED, after=20))
+def test_an_odd_chain_that_etcd_refuses_fails_both_handshakes(member: Member, name: str) -> None:
+    assert all(member.verdicts(REFUSED[name][0]))
 
 
 @pytest.mark.parametrize("name", REFUSED)
@@ -74,7 +80,6 @@ def test_an_odd_chain_that_etcd_refuses_is_refused_with_its_cause(
     member: Member, name: str
 ) -> None:
     certificate, why = REFUSED[name]
-    assert all(member.verdicts(certificate))
     sent = [encoded(each) for each in (*certificate.chain[:-1], *certificate.extra)]
     with pytest.raises(Refused, match=why):
         member.server.context().trust.check(sent, None)

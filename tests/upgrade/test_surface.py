@@ -77,6 +77,7 @@ def test_only_changes_that_break_a_call_are_reported(now: str, works: bool) -> N
     assert broken({("m", "f(a,b=,*,c)")}, {("m", now)}) == (set() if works else {"m: f"})
 
 
+@pytest.mark.long
 def test_a_plain_install_has_every_package_that_the_code_imports() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     declared = {canonicalize_name(Requirement(text).name) for text in project["dependencies"]}
