@@ -14,9 +14,7 @@ import socket
 import sys
 from typing import Any
 
-import kvstore.cli.server
-import kvstore.server.process  # noqa: F401 - importing it is most of a real start
-from kvstore.cli.main import main
+from kvstore.cli.main import GC_OBJECTS, main
 
 MAX_REQUEST_BYTES = 1 << 20
 
@@ -57,6 +55,10 @@ def become_member(request: dict[str, Any], descriptors: list[int]) -> None:
 
 
 if __name__ == "__main__":
+    gc.set_threshold(GC_OBJECTS)
+    import kvstore.cli.server
+    import kvstore.server.process  # noqa: F401 - importing it is most of a real start
+
     gc.freeze()  # or a member's first collection would copy every page
     with socket.socket(fileno=int(sys.argv[1])) as connection:
         become_member(*serve(connection))

@@ -136,7 +136,7 @@ class Readers(Story):
         return answers
 
 
-@pytest.mark.parametrize("name", rest_long(READS, after=3))
+@pytest.mark.parametrize("name", rest_long(READS, after=2))
 def test_one_read_overtakes_the_many_of_another_client(name: str) -> None:
     story = Readers()
     story.ask("greedy", READS[name], MANY)
@@ -171,7 +171,7 @@ def test_a_full_queue_refuses_only_clients_that_wait_in_it(monkeypatch: pytest.M
     assert story.core.reader.refused == 10
 
 
-@pytest.mark.parametrize("name", rest_long(READS, after=3))
+@pytest.mark.parametrize("name", rest_long(READS, after=2))
 def test_a_client_with_many_unread_answers_gets_more_once_it_reads(name: str) -> None:
     story = Readers()
     story.client("slow").backed_up = True
@@ -183,7 +183,7 @@ def test_a_client_with_many_unread_answers_gets_more_once_it_reads(name: str) ->
     assert story.answered()[3:] == [("slow", OK)] * 3
 
 
-@pytest.mark.parametrize("name", rest_long(READS, after=3))
+@pytest.mark.parametrize("name", rest_long(READS, after=2))
 def test_nothing_is_read_or_kept_for_a_client_that_has_left(name: str) -> None:
     story = Readers()
     before, client = story.core.store.ranges, story.client("slow")
