@@ -34,7 +34,7 @@ help:
 	@echo "Test:"
 	@echo "  make lint          run ruff, mypy and the import contracts"
 	@echo "  make quick         lint, then run the core's tests"
-	@echo "  make test          lint, then run all tests not marked long (ARGS='tests/raft -k vote')"
+	@echo "  make test          lint, and run all tests not marked long (ARGS='tests/raft -k vote')"
 	@echo "  make test-long     run the long tests: mixed faults, more seeds and examples, other clients"
 	@echo "  make test-upgrade  check data, names and rolling upgrades of earlier releases"
 	@echo "  make test-kube     run kube-apiserver on a cluster (KUBE_APISERVER=/path/to/it)"
@@ -83,9 +83,11 @@ $(VENV)/installed-clients: tests/clients/install.py | $(VENV)/installed-test
 	@$(BIN)/python tests/clients/install.py
 	@touch $@
 
-# Compile the tests once, while mypy runs, and not in every worker. The real run reports errors.
+# Compile the tests once, on two cores, and not in every worker. The real run reports errors.
 $(VENV)/compiled: | $(VENV)/installed-test
-	@$(BIN)/python -m pytest --collect-only -qq -m 'not long' >/dev/null || true
+	@for others in a-h i-z; do \
+		$(BIN)/python -m pytest --collect-only -m 'not long' --ignore-glob="tests/[$$others]*" >/dev/null & \
+	done; wait
 	@touch $@
 
 cluster: $(VENV)/installed
@@ -96,9 +98,11 @@ tools: $(VENV)/installed-test $(VENV)/installed-clients
 quick: lint
 	$(PYTEST) -m 'not long' $(CORE) $(ARGS)
 
-test: $(VENV)/installed-test
-	@$(MAKE) --no-print-directory --jobs=2 lint $(VENV)/compiled
-	$(PYTEST) -m 'not long' $(ARGS)
+# Lint gets the time in which all tests wait.
+test: $(VENV)/installed-test $(VENV)/compiled
+	@nice -n 19 $(MAKE) --no-print-directory lint >$(VENV)/lint.log 2>&1 & lint=$$!; \
+		$(PYTEST) -m 'not long' $(ARGS); tests=$$?; \
+		wait $$lint || { cat $(VENV)/lint.log; exit 1; }; echo "Lint has passed."; exit $$tests
 
 test-long: $(VENV)/installed-test $(VENV)/installed-clients
 	$(PYTEST) -m 'long or hypothesis' --hypothesis-profile=thorough $(ARGS)

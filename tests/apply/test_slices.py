@@ -22,6 +22,7 @@ from kvstore.pb.rpc_pb2 import (
 )
 from kvstore.storage.backend.lmdb import LmdbBackend
 from tests.harness.kv_member import ALL, KvMember, lmdb_member
+from tests.harness.sampling import rest_long
 
 KEYS = 2 * SLICE_KEYS + 1
 
@@ -63,16 +64,19 @@ def finish(member: KvMember, steps: Steps[tuple[int, bytes]]) -> tuple[int, Rang
 
 @pytest.mark.parametrize(
     "fields",
-    [
-        {},
-        {"limit": SLICE_KEYS + 7},
-        {"keys_only": True},
-        {"sort_target": RangeRequest.MOD, "sort_order": RangeRequest.DESCEND},
-        {"sort_target": RangeRequest.VALUE},
-        {"sort_target": RangeRequest.VERSION, "limit": 5},
-        {"sort_order": RangeRequest.DESCEND},
-        {"min_mod_revision": 100, "max_create_revision": 1500, "limit": 600},
-    ],
+    rest_long(
+        [
+            {},
+            {"limit": SLICE_KEYS + 7},
+            {"keys_only": True},
+            {"sort_target": RangeRequest.MOD, "sort_order": RangeRequest.DESCEND},
+            {"sort_target": RangeRequest.VALUE},
+            {"sort_target": RangeRequest.VERSION, "limit": 5},
+            {"sort_order": RangeRequest.DESCEND},
+            {"min_mod_revision": 100, "max_create_revision": 1500, "limit": 600},
+        ],
+        after=4,
+    ),
 )
 @pytest.mark.parametrize("past", [False, True])
 def test_a_sliced_range_is_one_snapshot(

@@ -219,6 +219,7 @@ def test_keys_of_the_v2_api_are_not_dropped(etcd: Cluster, later_puts: int) -> N
 
 
 @pytest.mark.parametrize("offset", [40, 150, 100_000])
+@pytest.mark.long
 def test_a_damaged_log_is_refused(saved: Saved, tmp_path: Path, offset: int) -> None:
     restored(saved, tmp_path / "data")
     with next(tmp_path.glob("data/member/wal/*.wal")).open("r+b") as file:

@@ -181,6 +181,7 @@ def test_a_watch_prints_history_as_etcdctl_does(
 
 
 @pytest.mark.etcd(links=False, environment=False)
+@pytest.mark.long
 def test_a_watch_misses_nothing_while_its_member_is_away(etcd_cluster: Cluster) -> None:
     cluster = etcd_cluster
     with (

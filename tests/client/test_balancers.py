@@ -27,6 +27,7 @@ def balancer():
         yield balancer
 
 
+@pytest.mark.long
 def test_everything_leaves_a_frozen_backend_and_no_channel_stays(
     backends, balancer, connect, background
 ):

@@ -163,6 +163,7 @@ def test_a_child_renews_its_own_leases_and_not_its_parents(run):
 @pytest.mark.parametrize(
     "method", ["fork", "forkserver", pytest.param("spawn", marks=pytest.mark.long)]
 )
+@pytest.mark.long
 def test_the_workers_of_a_pool_take_turns_while_the_parent_holds_a_lock(run, tmp_path, method):
     (tmp_path / "work.py").write_text(
         textwrap.dedent("""
@@ -212,6 +213,7 @@ def test_a_child_of_an_open_async_client_gets_an_error_and_a_later_child_works(r
     assert later == "stored"
 
 
+@pytest.mark.long
 def test_an_async_watch_outlasts_forks_and_crashes_no_child(run):
     script = """
         async def main():
@@ -298,6 +300,7 @@ def test_under_gevent_an_interrupted_call_and_a_real_thread_do_no_harm(run):
     assert child == call == "stored" and "in a real thread" in stream
 
 
+@pytest.mark.long
 def test_patching_while_a_lease_is_renewed_is_named(run):
     script = f"""
         etcd.lease(600)
@@ -311,6 +314,7 @@ def test_patching_while_a_lease_is_renewed_is_named(run):
     assert "patch_all() first" in refusal
 
 
+@pytest.mark.long
 def test_greenlets_take_turns_although_threads_are_not_patched(run):
     script = """
         import gevent

@@ -18,6 +18,7 @@ def terminal(tmp_path: Path) -> Terminal:
     return Terminal(tmp_path)
 
 
+@pytest.mark.long
 def test_the_readme_works(terminal: Terminal) -> None:
     start, *commands, _chaos = blocks("README.md", "sh")
     with terminal.running(start.splitlines()[0], ready="Ctrl-C stops"):

@@ -10,6 +10,8 @@ import json
 import re
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import error, ok
 from tests.harness.fixtures import BOTH_ETCDCTLS
@@ -298,6 +300,7 @@ LOAD_PUTS_PER_CLIENT = 10
 LOAD_VALUE_BYTES = 1024
 
 
+@pytest.mark.long
 def test_small_load_like_check_perf(cluster: Cluster) -> None:
     """JEP-04: as ``etcdctl check perf`` (which takes a minute): all answered, all there."""
     value = b"x" * LOAD_VALUE_BYTES

@@ -312,6 +312,7 @@ class Requests:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.long
 def test_random_requests_are_answered_the_same(ports: Ports, seed: int) -> None:
     """HTP-09, HTP-10, HTP-12: whatever both gateways take; the seed repeats a failure."""
     requests = Requests(seed)

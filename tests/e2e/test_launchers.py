@@ -74,6 +74,7 @@ def test_elections_and_snapshots_are_logged_in_etcds_words(tmp_path):
         assert wait_logged(lagging, "applied snapshot")
 
 
+@pytest.mark.long
 def test_the_log_follows_a_database_that_fills_up_and_is_emptied(tmp_path):
     quota, warning = 4 * 2**20, "80% of its quota"
     with Cluster(1, tmp_path, flags=[f"--quota-backend-bytes={quota}"]) as cluster:

@@ -391,6 +391,7 @@ def test_member_whose_disk_is_lost_is_replaced_and_not_before(tmp_path: Path) ->
         assert cluster.voters(lost) == 3
 
 
+@pytest.mark.long
 def test_member_moves_to_another_peer_url_while_another_is_away(tmp_path: Path) -> None:
     """CLU-12: everybody finds it there; the one that was away is found by it."""
     with GrowingCluster(3, tmp_path) as cluster:

@@ -250,6 +250,7 @@ def test_an_image_that_has_no_room_is_sent_while_it_is_made(
     run(work())
 
 
+@pytest.mark.long
 def test_an_image_ends_when_the_member_needs_its_space(
     tmp_path: Path, left: Callable[[], set[int]]
 ) -> None:

@@ -16,7 +16,6 @@ from jepsen.sim.simulator import Simulation
 from jepsen.sim.surroundings import Surroundings
 from kvstore.errors import PERMISSION_DENIED, REQUEST_TOO_MANY_REQUESTS, EtcdError, Status
 from kvstore.pb import rpc_pb2
-from tests.harness.sampling import rest_long
 from tests.harness.story import Story
 from tests.harness.story_users import KEY, change, log_in
 
@@ -26,7 +25,8 @@ Range, Put, Delete = rpc_pb2.RangeRequest, rpc_pb2.PutRequest, rpc_pb2.DeleteRan
 Op = rpc_pb2.RequestOp
 
 
-@pytest.mark.parametrize("http2", rest_long([True, False]))
+@pytest.mark.parametrize("http2", [False, True])
+@pytest.mark.long
 def test_users_are_judged_and_a_run_is_a_function_of_its_seed(http2: bool) -> None:
     plan = Plan(4, members=3, clients=5, transactors=1, watchers=1, chaos_s=20.0, changes=False)
     around = Surroundings(users=True, http2=http2)

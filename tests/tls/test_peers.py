@@ -186,6 +186,7 @@ def test_a_new_authority_is_used_without_a_restart(cluster: Cluster, certificate
     cluster.wait_equal_hashes()
 
 
+@pytest.mark.long
 def test_members_join_and_leave_over_tls(cluster: Cluster) -> None:
     cluster.client(0).put(b"before", b"it joined")
     added = cluster.add_member()

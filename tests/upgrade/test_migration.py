@@ -102,6 +102,7 @@ def files(data: Path) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in data.rglob("*") if path.is_file()}
 
 
+@pytest.mark.long
 def test_the_next_start_finishes_a_migration_that_was_killed_at_any_step(data: Path) -> None:
     """A copy taken between two system calls is what a kill there leaves."""
     copies: list[Path] = []

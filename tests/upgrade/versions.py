@@ -7,11 +7,9 @@ environment of its own, which takes half a minute and a package index.
 
 from __future__ import annotations
 
-import io
 import shutil
 import subprocess
 import sys
-import tarfile
 import tomllib
 import venv
 from dataclasses import dataclass
@@ -102,6 +100,6 @@ def unpack(release: str, folder: Path) -> Version:
         pytest.skip(
             f"commit {commit:.12} is needed, and this is no clone with its history: {reason}"
         )
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(folder, filter="data")
+    folder.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["tar", "-x", "-C", str(folder)], input=archive.stdout, check=True)
     return Version(f"release {release}", folder)
