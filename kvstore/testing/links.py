@@ -342,7 +342,8 @@ class Links:
                     if connection.tls is None:
                         writer.write_eof()
                     else:  # asyncio's TLS cannot close one direction
-                        writer.close()
+                        if not writer.is_closing():  # it cannot abort after a second close
+                            writer.close()
                         await writer.wait_closed()
                 return
             connection.answered |= not forward
