@@ -39,9 +39,10 @@ LONGEST = (
 
 
 @pytest.hookimpl(optionalhook=True)
-def pytest_xdist_auto_num_workers() -> int:
-    """Three workers a core: tests of real processes mostly wait."""
-    return 3 * (os.cpu_count() or 1)
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
+    """Short tests of real processes mostly wait. In a long run, the simulator fills the gaps."""
+    cores = os.cpu_count() or 1
+    return 3 * cores if config.getoption("markexpr") == "not long" else 2 * cores + 1
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

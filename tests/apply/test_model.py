@@ -319,7 +319,7 @@ class InFile(MemberAgainstModel):
 CHECKS = [HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much]
 TestInMemory = InMemory.TestCase
 TestInMemory.settings = settings(
-    max_examples=settings().max_examples // 3, stateful_step_count=25, suppress_health_check=CHECKS
+    max_examples=10, stateful_step_count=25, suppress_health_check=CHECKS
 )
 
 

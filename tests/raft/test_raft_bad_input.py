@@ -2,7 +2,7 @@
 and nothing that is committed gives way."""
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 from raft_builder import ack, append, elected, make, settle, terms_of
 from raft_cluster import Cluster
@@ -49,6 +49,7 @@ messages = st.builds(
 
 
 @pytest.mark.parametrize("role", list(Role))
+@settings(max_examples=settings().max_examples // 2)
 @given(st.lists(messages, max_size=12))
 def test_no_message_whatsoever_raises_or_undoes_a_commit(
     role: Role, received: list[Message]

@@ -1,4 +1,4 @@
-"""Membership changes under faults, and the one situation in which a removed member is needed."""
+"""Rare situations while members change. The seeds of `test_simulator` change them under faults."""
 
 from __future__ import annotations
 
@@ -10,29 +10,12 @@ from jepsen.sim.calm import Calm
 from jepsen.sim.membership import LOOK_S
 from jepsen.sim.node import Node
 from jepsen.sim.plan import Plan
-from jepsen.sim.simulator import Simulation, run
+from jepsen.sim.simulator import Simulation
 from kvstore.membership import changes
 from kvstore.membership.cluster import MemberInfo
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
 from kvstore.node.retirement import Retirement
-
-
-@pytest.mark.long
-def test_changes_of_members_do_occur_and_keep_all_promises() -> None:
-    """CLU-09, CLU-11, CLU-14, CLU-15: members and learners are added, promoted, updated, removed
-    and replaced while faults come and go; every answer is the truth."""
-    counts: dict[str, int] = {}
-    for seed in range(6):
-        for what, count in run(Plan(seed, changes=True)).counts.items():
-            counts[what] = counts.get(what, 0) + count
-    expected = {
-        "member added", "learner added", "learner promoted", "member removed", "member updated",
-        "member started", "disk lost", "removed member stopped (applied)",
-        "removed member stopped (told)",
-        "learner added: etcdserver: too many learner members in cluster",
-    }  # fmt: skip
-    assert expected <= counts.keys()
 
 
 class Two(Simulation):
