@@ -90,7 +90,11 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
+@pytest.hookimpl(trylast=True)  # after Hypothesis has loaded its profile
 def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("hypothesis_seed") is not None:
+        settings.register_profile("seeded", settings(), derandomize=False)
+        settings.load_profile("seeded")
     gc.set_threshold(50_000)  # as in a command
     # Started in the background by a shell they ignore Ctrl-C, and so would all that they start.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
