@@ -80,9 +80,9 @@ def use_the_store(user: Environment) -> None:
 
 
 def inject_faults(user: Environment) -> None:
-    """Run a simulation and a real member under faults."""
+    """Run a simulation and a real cluster under faults."""
     assert "failed: none" in user.run(f"{SHORT_SIM} --seeds=2 --jobs=2 --ledger=ledger.tsv")
-    faults = "--size=1 --seconds=2 --fault-seconds=0.5 --pause-seconds=0.5 --faults=kill"
+    faults = "--seconds=2 --fault-seconds=0.5 --pause-seconds=0.5 --faults=kill"
     user.run(f"kvstore chaos --seed=1 {faults} --workloads=register --out=run", *VALID_OR_UNKNOWN)
     assert "linearizable" in (user.home / "run/report.html").read_text()
     program = f"--loop --out=program -- kvstore put {PATIENT} a 1"
@@ -95,7 +95,7 @@ def use_the_other_tools(user: Environment) -> None:
     assert "linearizable" in (user.home / "again.html").read_text()
     assert "0 of 1 found" in user.run(f"{JEPSEN} hunts --only=CVE-2023-32082 --json=hunts.json")
     assert "Found: 0 in kvstore" in user.run(f"{JEPSEN} hunts --table --json=hunts.json")
-    soak = user.run(f"{JEPSEN} soak --seed=3 --minutes=0.03 --chaos-seconds=2", *VALID_OR_UNKNOWN)
+    soak = user.run(f"{JEPSEN} soak --seed=1 --minutes=0.03 --chaos-seconds=2", *VALID_OR_UNKNOWN)
     assert "left out: power cuts" in soak
     assert "chaos: 1 runs" in soak
 

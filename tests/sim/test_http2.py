@@ -18,7 +18,7 @@ RANGE, PUT, WATCH = (f"/etcdserverpb.{name}" for name in ("KV/Range", "KV/Put", 
 HTTP2 = Surroundings(http2=True)
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(3))
 @pytest.mark.long
 def test_a_run_is_a_function_of_its_seed(seed: int) -> None:
     """No promise is broken on the way through the port, and the same happens each time."""

@@ -353,7 +353,7 @@ def test_a_place_that_others_wrote_is_written_again_before_it_is_granted(story: 
 # At random.
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(8))
 @pytest.mark.long
 def test_a_granted_lock_stays_until_it_is_unlocked(seed: int) -> None:
     """CON-04, CON-05, CON-06."""
