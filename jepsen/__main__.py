@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import gc
 import re
 import signal
 import sys
 
+from kvstore.cli.main import GC_OBJECTS
 from kvstore.cli.spelling import did_you_mean, meant
 
 _USAGE = """Usage:
@@ -70,6 +72,7 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    gc.set_threshold(GC_OBJECTS)
     try:
         sys.exit(main())
     except KeyboardInterrupt:

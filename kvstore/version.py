@@ -7,7 +7,6 @@ suffix. It stands for the supported API. `own_version` is the version of this co
 from __future__ import annotations
 
 import platform
-from importlib import metadata
 from typing import Final
 
 VERSION: Final = "3.6.8"
@@ -23,6 +22,8 @@ _ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64", "i686": "386"}
 
 def own_version() -> str:
     """Return the version of the installed distribution, or ``unknown`` if it is not installed."""
+    from importlib import metadata  # slow, and few commands need it
+
     try:
         return metadata.version(DISTRIBUTION)
     except metadata.PackageNotFoundError:

@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from kvstore.cli.parser import Parser
+from kvstore.cli.table import table
 from kvstore.client import Tls
 from kvstore.tls.certificates import (
     BOTH,
@@ -273,15 +274,6 @@ Then connect as {users[0]}:
 def _pasted(flags: Sequence[str], command: str = "") -> str:
     """Return a command and its flags for a shell, each flag on its own line."""
     return " \\\n    ".join([*filter(None, [command]), *map(shlex.quote, flags)])
-
-
-def table(rows: Sequence[Sequence[str]]) -> str:
-    """Return rows of text in aligned columns."""
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return "\n".join(
-        "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
-        for row in rows
-    )
 
 
 def _arguments(arguments: Sequence[str]) -> argparse.Namespace:

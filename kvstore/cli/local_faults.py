@@ -14,9 +14,9 @@ from typing import Final
 import grpc
 
 from kvstore import errors
-from kvstore.cli.certs import table
 from kvstore.cli.fault_socket import Answer, Request
 from kvstore.cli.local_cluster import LocalCluster
+from kvstore.cli.table import table
 from kvstore.testing.faults.catalogue import CATALOGUE
 from kvstore.testing.faults.injection import HIT_S, FaultMissed, FaultUnavailable, Injection
 from kvstore.testing.rpc_errors import needs_login

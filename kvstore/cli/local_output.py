@@ -11,9 +11,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, TextIO
 
-from kvstore.cli.certs import table
 from kvstore.cli.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR
 from kvstore.cli.local_cluster import LocalCluster, has_data
+from kvstore.cli.table import table
 from kvstore.testing.processes import Member
 from kvstore.testing.security import ROOT
 

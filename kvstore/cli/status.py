@@ -11,10 +11,10 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Final
 
-from kvstore.cli.certs import table
 from kvstore.cli.connection import add_flags, settings_of
 from kvstore.cli.parser import Parser
 from kvstore.cli.printable import printable
+from kvstore.cli.table import table
 from kvstore.client import InvalidSetting
 from kvstore.client.settings import Settings
 from kvstore.monitor.cluster import FRESH_S, ClusterMonitor

@@ -22,8 +22,8 @@ from kvstore.problems import Problems
 from kvstore.scheduling.scheduler import Work
 from kvstore.sockets import end_sending, peer_of
 from kvstore.tls.contexts import ServerTls, Session, shown_by
+from kvstore.tls.failures import describe
 from kvstore.tls.stream import RECORD_BYTES, SecureTransport
-from kvstore.tls.trust import describe
 from kvstore.tls.verify import Refused
 
 if TYPE_CHECKING:

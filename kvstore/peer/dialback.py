@@ -19,7 +19,7 @@ from kvstore.peer import codec
 from kvstore.peer.dial import DIAL_TIMEOUT_S
 from kvstore.peer.handshake import Purpose
 from kvstore.peer.streams import Incoming, Outgoing
-from kvstore.tls.trust import describe
+from kvstore.tls.failures import describe
 from kvstore.tls.verify import Refused
 
 if TYPE_CHECKING:

@@ -22,10 +22,10 @@ from kvstore.peer.resolver import Resolver
 from kvstore.peer.streams import HANDSHAKE_S, Incoming
 from kvstore.sockets import end_sending, peer_of
 from kvstore.tls.contexts import ClientTls, ServerTls, shown_by
+from kvstore.tls.failures import describe
 from kvstore.tls.reasons import BAD_CERTIFICATE
 from kvstore.tls.settings import TlsSettings
 from kvstore.tls.stream import TlsProtocol
-from kvstore.tls.trust import describe
 from kvstore.tls.verify import Identity, Refused, identify, is_for, names_to_look_up
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.config.config import Config
-from kvstore.tls.certificates import EXPIRES_SOON, OWN_CERTIFICATE, valid_until
+from kvstore.tls.settings import OWN_CERTIFICATE
 
 DAY_S: Final = 86_400.0
 
@@ -42,6 +42,8 @@ def seconds_left(files: Mapping[str, Path]) -> dict[str, float]:
     """
     now, found = datetime.now(UTC), {}
     for name, path in files.items():
+        from kvstore.tls.certificates import valid_until  # `cryptography` is slow to import
+
         try:
             found[name] = (valid_until(path.read_bytes()) - now).total_seconds()
         except (OSError, ValueError):
@@ -52,6 +54,8 @@ def seconds_left(files: Mapping[str, Path]) -> dict[str, float]:
 def warn_of_expiry(files: Mapping[str, Path]) -> None:
     """Log a line for each certificate that expires soon, or has expired."""
     for name, left_s in seconds_left(files).items():
+        from kvstore.tls.certificates import EXPIRES_SOON
+
         if left_s < EXPIRES_SOON.total_seconds():
             log.warning(
                 "a certificate %s: renew it; a running server uses the new file without a restart",

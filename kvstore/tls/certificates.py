@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvstore.system.files import sync_directory, sync_file
+from kvstore.tls.settings import OWN_CERTIFICATE
 
 AUTHORITY_YEARS: Final = 10
 EXPIRES_SOON: Final = timedelta(days=30)
@@ -30,9 +31,6 @@ EXPIRES_SOON: Final = timedelta(days=30)
 CLOCK_SKEW: Final = timedelta(hours=1)
 """How long ago a new certificate becomes valid, for machines whose clocks are behind."""
 YEAR: Final = timedelta(days=365)
-
-OWN_CERTIFICATE: Final = "cert.pem"
-"""Name of the certificate file of ``--auto-tls``."""
 
 CALLED: Final = (ExtendedKeyUsageOID.SERVER_AUTH,)
 CALLS: Final = (ExtendedKeyUsageOID.CLIENT_AUTH,)

@@ -16,13 +16,12 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from kvstore.tls import der
-from kvstore.tls.certificates import own_certificate
+from kvstore.tls.failures import NotVerified
 from kvstore.tls.reasons import FAILURES
 from kvstore.tls.settings import CIPHERS, TlsSettings
-from kvstore.tls.trust import Context, NotVerified, Trust
 from kvstore.tls.verify import (
     Refused,
     check_names,
@@ -31,6 +30,9 @@ from kvstore.tls.verify import (
     names_to_look_up,
     read_revoked,
 )
+
+if TYPE_CHECKING:
+    from kvstore.tls.trust import Trust
 
 VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 
@@ -41,6 +43,12 @@ _Made = TypeVar("_Made")
 _Stamp = tuple[tuple[int, int, int], ...]
 
 log = logging.getLogger(__name__)
+
+
+class Context(ssl.SSLContext):
+    """A context that knows the verifier of its handshakes, if it verifies the other end."""
+
+    trust: Trust
 
 
 class TlsError(OSError):
@@ -121,6 +129,8 @@ def with_own_certificate(
     """
     if not settings.auto or settings.cert_file:
         return settings
+    from kvstore.tls.certificates import own_certificate  # `cryptography` is slow to import
+
     try:
         cert, key = own_certificate(directory, sorted(set(hosts)), settings.auto_years)
     except (OSError, ValueError) as error:
@@ -348,6 +358,8 @@ def _trusting(
     else:
         context.load_default_certs()
     trusted = _read(settings.trusted_ca_file) if settings.trusted_ca_file else _machine_roots()
+    from kvstore.tls.trust import Trust  # `cryptography` is slow to import
+
     return Trust(context, trusted, blank, settings, revoked).context(_read(cert_file))
 
 

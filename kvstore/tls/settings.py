@@ -6,6 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+OWN_CERTIFICATE: Final = "cert.pem"
+"""Name of the certificate file of ``--auto-tls``."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsSettings:

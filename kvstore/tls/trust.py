@@ -21,14 +21,17 @@ import ssl
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.system.files import readable_once
 from kvstore.tls import der, reasons
 from kvstore.tls.chain import Anchors, issuers_of, left_to_openssl, verify_chain
 from kvstore.tls.der import Certificate
 from kvstore.tls.settings import TlsSettings
-from kvstore.tls.verify import Refused, check_host, check_names, check_revoked, failure, identify
+from kvstore.tls.verify import Refused, check_host, check_names, check_revoked, identify
+
+if TYPE_CHECKING:
+    from kvstore.tls.contexts import Context
 
 MAX_CHAIN_BYTES: Final = 32 * 1024
 MAX_CHAIN_LENGTH: Final = 16
@@ -43,32 +46,6 @@ _OWN_ALERT: Final = (reasons.EXPIRED, reasons.WRONG_USAGE)
 """Refusals for which OpenSSL sends a better alert than "unknown CA" if it sees the chain."""
 _CALLBACK: Final[Any] = getattr(ssl.SSLContext.__base__, "_msg_callback", None)
 """The attribute itself. `ssl.SSLContext` wraps it in slow conversions to enums."""
-
-
-class Context(ssl.SSLContext):
-    """A context that knows the verifier of its handshakes, if it verifies the other end."""
-
-    trust: Trust
-
-
-class NotVerified(ssl.SSLCertVerificationError):
-    """A refused certificate, with etcd's text."""
-
-    def __init__(self, problem: str, code: int = 1) -> None:
-        super().__init__(ssl.SSL_ERROR_SSL, reasons.NOT_VERIFIED + problem)
-        self.reason = "CERTIFICATE_VERIFY_FAILED"
-        self.verify_code, self.verify_message = code, problem
-
-
-def describe(error: Exception) -> str:
-    """Return why a connection failed, for the log. TLS errors get etcd's words."""
-    if not isinstance(error, ssl.SSLError) or isinstance(error, NotVerified):
-        return str(error) or type(error).__name__
-    code = getattr(error, "verify_code", 0)
-    text = failure(getattr(error, "reason", None), code)
-    if isinstance(error, ssl.SSLCertVerificationError) and code not in reasons.VERIFY_CODES:
-        text += f": {error.verify_message}; reissue the certificate"
-    return text
 
 
 class Trust:

@@ -11,8 +11,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from cryptography import x509
-
 from kvstore.tls import der, reasons
 
 _PEM: Final = b"-----BEGIN X509 CRL-----"
@@ -66,6 +64,8 @@ def _address(address: str | bytes) -> str:
 
 def read_revoked(data: bytes) -> frozenset[int]:
     """Return the serials in all revocation lists of a PEM or DER file. Raises ValueError."""
+    from cryptography import x509  # slow to import
+
     try:
         lists = [x509.load_pem_x509_crl(_PEM + block) for block in data.split(_PEM)[1:]]
         lists = lists or [x509.load_der_x509_crl(data)]

@@ -1,13 +1,14 @@
 """A process that has imported the server, and forks a member for each request of `launcher`.
 
 It runs as a script and imports nothing of the tests, so that a member has the modules that it has
-after a real start. Requests arrive on a socket, whose descriptor is the only argument. The process
-ends when the other side closes that socket.
+after a real start with TLS. Requests arrive on a socket, whose descriptor is the only argument. The
+process ends when the other side closes that socket.
 """
 
 from __future__ import annotations
 
 import gc
+import importlib
 import json
 import os
 import socket
@@ -17,6 +18,11 @@ from typing import Any
 from kvstore.cli.main import GC_OBJECTS, main
 
 MAX_REQUEST_BYTES = 1 << 20
+PRELOADED = (
+    *("importlib.metadata", "kvstore.cli.server", "kvstore.server.process"),
+    *("kvstore.tls.certificates", "kvstore.tls.trust"),
+)
+"""Importing these is most of a real start."""
 
 
 def serve(requests: socket.socket) -> tuple[dict[str, Any], list[int]]:
@@ -56,8 +62,8 @@ def become_member(request: dict[str, Any], descriptors: list[int]) -> None:
 
 if __name__ == "__main__":
     gc.set_threshold(GC_OBJECTS)
-    import kvstore.cli.server
-    import kvstore.server.process  # noqa: F401 - importing it is most of a real start
+    for module in PRELOADED:
+        importlib.import_module(module)
 
     gc.freeze()  # or a member's first collection would copy every page
     with socket.socket(fileno=int(sys.argv[1])) as connection:

@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import ctypes
+import gc
 import pickle
 import signal
 import sys
@@ -15,6 +16,7 @@ from typing import Final
 
 from jepsen.chaos.faults import FAULTS
 from jepsen.chaos.runner import Plan, Result, run, shuffled
+from kvstore.cli.main import GC_OBJECTS
 
 MIX: Final = Plan(
     seed=4,
@@ -40,6 +42,7 @@ def read(directory: Path) -> tuple[Result, list[str]]:
 def main() -> None:
     # If the tests are killed, it is as if it was interrupted: members and mounts go.
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGINT)
+    gc.set_threshold(GC_OBJECTS)  # as in `kvstore chaos`
     directory, said = Path(sys.argv[1]), list[str]()
     result = run(replace(MIX, directory=directory / "run"), said.append)
     (directory / RESULT).write_bytes(pickle.dumps((result, said)))

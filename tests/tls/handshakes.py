@@ -6,8 +6,8 @@ import contextlib
 import ssl
 
 from kvstore.tls.contexts import ClientTls, ServerTls, shown_by
+from kvstore.tls.failures import describe
 from kvstore.tls.settings import TlsSettings
-from kvstore.tls.trust import describe
 from kvstore.tls.verify import identify
 
 

@@ -13,7 +13,6 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from kvstore.snapshot.file import is_etcd_database
 from kvstore.testing.faults.injection import Injection
 from kvstore.testing.faults.members import kill_together, require_silence, start_again
 from kvstore.testing.processes import PROGRAM, Member, NotInTime
@@ -111,6 +110,8 @@ def _restore(cluster: Cluster, number: int, snapshot: Path, directory: Path) -> 
 
 def _restore_tool(member: Member, program: Sequence[str]) -> Sequence[str]:
     """Return the tool that writes the kind of data directory that a member has."""
+    from kvstore.snapshot.file import is_etcd_database  # it imports most of the server
+
     if not is_etcd_database(member.data_dir / "member" / "snap" / "db"):
         return PROGRAM[:-1]
     beside = str(Path(shutil.which(program[0]) or program[0]).parent)

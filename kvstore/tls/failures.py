@@ -1,0 +1,28 @@
+"""The error of a refused certificate, and failed handshakes in etcd's words."""
+
+from __future__ import annotations
+
+import ssl
+
+from kvstore.tls import reasons
+from kvstore.tls.verify import failure
+
+
+class NotVerified(ssl.SSLCertVerificationError):
+    """A refused certificate, with etcd's text."""
+
+    def __init__(self, problem: str, code: int = 1) -> None:
+        super().__init__(ssl.SSL_ERROR_SSL, reasons.NOT_VERIFIED + problem)
+        self.reason = "CERTIFICATE_VERIFY_FAILED"
+        self.verify_code, self.verify_message = code, problem
+
+
+def describe(error: Exception) -> str:
+    """Return why a connection failed, for the log. TLS errors get etcd's words."""
+    if not isinstance(error, ssl.SSLError) or isinstance(error, NotVerified):
+        return str(error) or type(error).__name__
+    code = getattr(error, "verify_code", 0)
+    text = failure(getattr(error, "reason", None), code)
+    if isinstance(error, ssl.SSLCertVerificationError) and code not in reasons.VERIFY_CODES:
+        text += f": {error.verify_message}; reissue the certificate"
+    return text
