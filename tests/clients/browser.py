@@ -15,7 +15,9 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
+PROGRAMS = ("chromium-headless-shell", "chromium", "google-chrome")
+"""The first is the same browser without its user interface, and needs far less CPU time."""
+CHROMIUM = next(filter(None, map(shutil.which, PROGRAMS)), None)
 TIME_LIMIT_S = 60
 FLAGS = (
     "--headless",

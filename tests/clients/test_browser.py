@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.clients.browser import Browser
+from tests.clients.browser import CHROMIUM, Browser
 from tests.harness.cluster import Cluster, reference_under_test
 
 pytestmark = pytest.mark.skipif(
     reference_under_test(), reason="Chromium refuses etcd's certificate"
 )
 
-CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
 
 PUT_AND_RANGE = """(async () => {
   const call = async (path, body) =>

@@ -73,7 +73,11 @@ class Program:
         """Start it and return at once."""
         with self.log_path.open("ab") as log:
             self._process = subprocess.Popen(
-                self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT
+                self.command,
+                env={"GOGC": "400", **os.environ},  # spend memory to save CPU time
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=subprocess.STDOUT,
             )
 
     def check_running(self) -> None:

@@ -8,8 +8,9 @@ from playwright.sync_api import expect
 from kvstore.testing import Cluster
 from kvstore.testing.processes import PROGRAM
 from tests.client.peers import etcd_binary
+from tests.clients.browser import CHROMIUM
 from tests.monitor.shell import WAIT_S
-from tests.ui.dashboards import CHROMIUM, chromium, dashboard_of
+from tests.ui.dashboards import chromium, dashboard_of
 
 expect.set_options(timeout=WAIT_S * 1000)
 

@@ -4,7 +4,6 @@ import contextlib
 import http.client
 import json
 import re
-import shutil
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -12,9 +11,9 @@ from dataclasses import dataclass
 import pytest
 
 from kvstore.testing.processes import wait_until
+from tests.clients.browser import CHROMIUM
 from tests.monitor.shell import WAIT_S, environment
 
-CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
 ON_ONE_SERVER = pytest.mark.parametrize("program", ["kvstore"], indirect=True)
 """For a test of the page alone, whose calls other tests make against both servers."""
 _ADDRESS = re.compile(r"Dashboard: (http://127\.0\.0\.1:(\d+)/\?token=(\S+))\n.*Ctrl-C", re.DOTALL)
