@@ -56,12 +56,12 @@ def test_names_variables_and_config_keys_are_unique() -> None:
     assert len(BY_CONFIG_KEY) == sum(flag.config_key is not None for flag in FLAGS)
 
 
-@pytest.mark.parametrize("flag", FLAGS, ids=lambda flag: flag.name)
-def test_every_flag_takes_its_own_default(flag: Flag) -> None:
-    line = parse_command_line([f"--{flag.name}={flag.default}"]) if flag.default else None
-    values = {flag.name: default_value(flag)} if line is None else dict(line.values)
-    refuse_missing(Settings(values, {flag.name: f"--{flag.name}"}))
-    assert values[flag.name] == default_value(flag)
+def test_every_flag_takes_its_own_default() -> None:
+    for flag in FLAGS:
+        line = parse_command_line([f"--{flag.name}={flag.default}"]) if flag.default else None
+        values = {flag.name: default_value(flag)} if line is None else dict(line.values)
+        refuse_missing(Settings(values, {flag.name: f"--{flag.name}"}))
+        assert values[flag.name] == default_value(flag), flag.name
 
 
 @pytest.mark.parametrize(
@@ -109,20 +109,22 @@ def test_a_removed_flag_names_its_successor() -> None:
         parse_command_line(["--ca-file", "a"])
 
 
-@pytest.mark.parametrize("flag", FLAGS, ids=lambda flag: flag.name)
-def test_exactly_flags_that_are_not_implemented_have_a_reason(flag: Flag) -> None:
-    assert bool(flag.reason) == (flag.status is not Status.IMPLEMENTED)
-    assert flag.name in help_text()
-    assert flag.reason in help_text()
+def test_exactly_flags_that_are_not_implemented_have_a_reason() -> None:
+    text = help_text()
+    for flag in FLAGS:
+        assert bool(flag.reason) == (flag.status is not Status.IMPLEMENTED), flag.name
+        assert flag.name in text
+        assert flag.reason in text
 
 
 def test_no_reason_is_left_behind() -> None:
     assert set(REASONS) <= {flag.name for flag in FLAGS}
 
 
-@pytest.mark.parametrize("flag", FLAGS, ids=lambda flag: flag.name)
-def test_every_flag_is_in_the_help(flag: Flag) -> None:
-    assert f"  --{flag.name} '{flag.default}'" in help_text()
+def test_every_flag_is_in_the_help() -> None:
+    text = help_text()
+    for flag in FLAGS:
+        assert f"  --{flag.name} '{flag.default}'" in text
 
 
 def test_the_reference_is_up_to_date() -> None:

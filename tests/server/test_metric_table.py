@@ -45,9 +45,9 @@ OWN = "kvstore_"
 METRICS = {metric.name: metric for metric in map(read, LINES)}
 
 
-@pytest.mark.parametrize("name", METRICS)
-def test_every_metric_of_etcd_is_exposed_or_has_a_reason(name: str) -> None:
-    assert (name in SPECS) != bool(NOT_EXPOSED.get(name, "").strip())
+def test_every_metric_of_etcd_is_exposed_or_has_a_reason() -> None:
+    for name in METRICS:
+        assert (name in SPECS) != bool(NOT_EXPOSED.get(name, "").strip()), name
 
 
 def test_nothing_is_exposed_or_excused_that_etcd_does_not_have() -> None:
@@ -61,10 +61,10 @@ def test_what_dashboards_and_alerts_use_is_exposed() -> None:
     assert used - {"up"} <= set(SPECS)
 
 
-@pytest.mark.parametrize("name", [name for name in SPECS if not name.startswith(OWN)])
-def test_type_labels_and_buckets_are_etcds(name: str) -> None:
-    spec, metric = SPECS[name], METRICS[name]
-    assert spec.kind == metric.kind
-    assert set(spec.labels) == metric.labels
-    assert spec.buckets == pytest.approx(metric.buckets)
-    assert spec.help.endswith(".")
+def test_type_labels_and_buckets_are_etcds() -> None:
+    for name in (name for name in SPECS if not name.startswith(OWN)):
+        spec, metric = SPECS[name], METRICS[name]
+        assert spec.kind == metric.kind, name
+        assert set(spec.labels) == metric.labels, name
+        assert spec.buckets == pytest.approx(metric.buckets), name
+        assert spec.help.endswith("."), name
