@@ -19,7 +19,7 @@ from tests.harness.launcher import Launcher
 pytest_plugins = ["tests.harness.cpu_times"]
 
 TESTS = Path(__file__).parent
-LONG_FOLDERS = ("clients", "jepsen", "kube", "ui")
+LONG_FOLDERS = ("clients", "jepsen", "kube", "scenarios", "ui")
 """All that is in them is marked as long."""
 # No result may depend on chance, or on how busy a machine is. `make test-long` is thorough.
 settings.register_profile(
@@ -31,18 +31,20 @@ settings.register_profile(
 )
 settings.register_profile("thorough", settings.get_profile("quick"), max_examples=300)
 settings.load_profile("quick")
-LONGEST = (
-    *("sim/test_simulator.py", "jepsen/test_chaos.py", "package/test_installed.py"),
-    *("upgrade/test_upgrade.py", "kube/test_apiserver.py", "client/test_faults.py"),
+FIRST = (
+    *("client/test_faults.py", "jepsen/test_chaos.py", "jepsen/test_program.py"),
+    *("kube/test_apiserver.py", "package/test_installed.py", "upgrade/test_upgrade.py"),
 )
-"""Modules that take minutes in a long run. They begin first."""
+"""Modules that take minutes in a long run."""
+LAST = "sim/test_simulator.py"
+"""Its 200 seeds use both cores while the other workers finish. Beside all other tests, they would
+take a third more CPU time."""
 
 
 @pytest.hookimpl(optionalhook=True)
-def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Short tests of real processes mostly wait. In a long run, the simulator fills the gaps."""
-    cores = os.cpu_count() or 1
-    return 3 * cores if config.getoption("markexpr") == "not long" else 2 * cores + 1
+def pytest_xdist_auto_num_workers() -> int:
+    """Tests of real processes mostly wait."""
+    return 3 * (os.cpu_count() or 1)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -53,14 +55,14 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
-    """Mark the long folders; once tests are chosen by their marks, put the longest ones first."""
+    """Mark the long folders; once tests are chosen by their marks, order the modules."""
     folders = tuple(f"{TESTS / folder}{os.sep}" for folder in LONG_FOLDERS)
     for item in items:
         if str(item.path).startswith(folders):
             item.add_marker(pytest.mark.long)
     yield
-    longest = {TESTS / module for module in LONGEST}
-    items.sort(key=lambda item: item.path not in longest)
+    ranks = {TESTS / module: -1 for module in FIRST} | {TESTS / LAST: 1}
+    items.sort(key=lambda item: ranks.get(item.path, 0))
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -78,6 +80,13 @@ def _no_idle_clusters(_etcd_pool: Pool) -> Iterator[None]:
     _etcd_pool.close()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _no_dead_calls() -> Iterator[None]:
+    """Collect finished gRPC calls: each keeps its closed channel dialling, five times a second."""
+    yield
+    _collect_and_freeze()
+
+
 @pytest.fixture
 def real_starts(launcher: Launcher, monkeypatch: pytest.MonkeyPatch) -> None:
     """Start members as a user does, in a test of starting or of upgrades."""
@@ -85,7 +94,11 @@ def real_starts(launcher: Launcher, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Hide the collected tests from the garbage collector, or it takes a quarter of the time."""
+    _collect_and_freeze()
+
+
+def _collect_and_freeze() -> None:
+    """Hide what lives on from the garbage collector, or it takes a quarter of the time."""
     gc.collect()
     gc.freeze()
 

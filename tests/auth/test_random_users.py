@@ -135,6 +135,7 @@ def call(draw: random.Random) -> tuple[str, dict[str, Any]]:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.long
 def test_random_users_get_the_same_from_etcd_and_from_us(seed: int, tmp_path: Path) -> None:
     """AUT-01, AUT-03 to AUT-05, AUT-07 to AUT-12, AUT-14, AUT-17, AUT-21 to AUT-25."""
     with ExitStack() as stack:

@@ -228,6 +228,7 @@ def test_a_damaged_log_is_refused(saved: Saved, tmp_path: Path, offset: int) -> 
     assert_refused(tmp_path / "data", "torn or damaged")
 
 
+@pytest.mark.long
 def test_a_second_restore_keeps_earlier_files_and_the_users(saved: Saved, tmp_path: Path) -> None:
     folder = tmp_path / "data"
     config = replace(restored(saved, folder, f"--wal-dir={tmp_path}/w"), wal_dir=f"{tmp_path}/w")

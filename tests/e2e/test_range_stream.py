@@ -140,6 +140,7 @@ def test_writes_behind_a_slow_reader_are_not_seen(single: Cluster) -> None:
     assert (last.header.revision, last.count, last.more) == (began, KEYS, False)
 
 
+@pytest.mark.long
 def test_a_compaction_ends_a_slow_reader(single: Cluster) -> None:
     """RST-06: after part of the data, and the compaction does not wait for it."""
     client = single.client(0)

@@ -71,6 +71,7 @@ def test_a_target_may_be_a_whole_url(server: Running, target: str) -> None:
         assert b"200 OK" in answers(client, 1)
 
 
+@pytest.mark.long
 def test_requests_in_advance_wait_in_the_socket(server: Running) -> None:
     """They are answered in their order, but only so many bytes of them are read before."""
     request = GET[:-2] + b"X-Long: %s\r\n\r\n" % (b"x" * 1000)
@@ -264,6 +265,7 @@ def test_the_client_that_leaves_most_answers_unread_loses_its_connection() -> No
             assert b"\nkvstore_http2_unread_connections_total 1\n" in page.read()
 
 
+@pytest.mark.long
 def test_deadlines_of_calls_that_have_ended_cost_little() -> None:
     """Whatever deadlines clients choose: calls that end soon need no timer, and others share a few
     thousand."""

@@ -499,6 +499,7 @@ def test_new_peer_url_is_dialed() -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.long
 def test_a_proposal_of_more_than_64_mib_arrives() -> None:
     """--max-request-bytes allows it, and what one member has accepted must reach all."""
 

@@ -8,15 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import grpc
-import pytest
 
 from jepsen.hunts.processes import PATIENCE_S, Processes, until_answered
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
 from tests.harness.client import Client, put_op
 from tests.harness.locks import Locks, status_of
-
-pytestmark = pytest.mark.long
 
 SHORT_TTL = 2
 """The shortest there is with an election time-out of 1 s."""

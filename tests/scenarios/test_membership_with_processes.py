@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from kvstore.testing.processes import wait_until
 from tests.harness.growing import GrowingCluster, rejected
-
-pytestmark = pytest.mark.long
 
 IN_SYNC = "etcdserver: can only promote a learner member which is in sync with leader"
 

@@ -108,7 +108,6 @@ def test_scenario_14893_a_leader_comes_whatever_terms_and_logs_there_are() -> No
         assert story.simulation.loop.now - began < 10 * ELECTION_S
 
 
-@pytest.mark.long
 def test_scenario_9586_a_real_member_that_comes_back_has_no_larger_term(three: Processes) -> None:
     """Scenario 36: it asks before it votes, so its term stays while it is alone."""
     away, other = three.followers()
@@ -123,7 +122,6 @@ def test_scenario_9586_a_real_member_that_comes_back_has_no_larger_term(three: P
     three.wait_revision(away, written)
 
 
-@pytest.mark.long
 def test_scenario_20418_a_real_leader_paused_between_a_read_and_its_repetition(
     tmp_path: Path,
 ) -> None:

@@ -20,8 +20,6 @@ from kvstore.server.process import FATAL_EXIT
 from kvstore.testing.processes import wait_until
 from tests.harness.client import put_op
 
-pytestmark = pytest.mark.long
-
 KILLS = 3
 CUTS = 4
 KEYS = 1500

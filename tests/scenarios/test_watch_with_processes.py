@@ -7,13 +7,10 @@ import threading
 from functools import partial
 
 import grpc
-import pytest
 
 from jepsen.hunts.processes import PATIENCE_S, Processes, events_of, watch_call
 from kvstore.testing.processes import wait_until
 from tests.harness.client import Client
-
-pytestmark = pytest.mark.long
 
 WRITES = 400
 SOON = 20

@@ -227,6 +227,7 @@ def test_who_gives_up_ends_the_process(tmp_path: Path, left: Callable[[], set[in
 
 
 @pytest.mark.parametrize("room", [False], ids=["no room"], indirect=True)
+@pytest.mark.long
 def test_an_image_that_has_no_room_is_sent_while_it_is_made(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -65,6 +65,7 @@ def test_a_backup_needs_no_space_and_small_writes_do_not_take_any(disk: Path) ->
     run_member(disk, story)
 
 
+@pytest.mark.long
 def test_a_backup_ends_before_it_makes_the_database_fill_the_disk(disk: Path) -> None:
     """The writes fit only if the database reuses the pages that the backup keeps."""
 

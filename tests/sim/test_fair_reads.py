@@ -147,6 +147,7 @@ def test_one_read_overtakes_the_many_of_another_client(name: str) -> None:
 
 
 @pytest.mark.parametrize("request_", [LONG, in_txn(LONG)], ids=["range", "transaction"])
+@pytest.mark.long
 def test_a_long_read_gets_the_next_place_beside_a_client_that_waits_for_many(
     request_: Message,
 ) -> None:

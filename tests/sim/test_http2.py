@@ -45,6 +45,7 @@ def test_a_bulk_load_waits_for_a_slow_log(monkeypatch: pytest.MonkeyPatch) -> No
     assert ends == [OK] * 30
 
 
+@pytest.mark.long
 def test_long_messages_cross_small_windows() -> None:
     """Both ways, whatever window a client draws."""
     story = Story(0, around=HTTP2)

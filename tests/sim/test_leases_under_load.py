@@ -74,6 +74,7 @@ def test_repeated_stalls_keep_no_lease_alive(story):
     assert not story.leader.lessor.exists(1)
 
 
+@pytest.mark.long
 def test_more_leases_expire_in_a_second_than_its_ticks_take():
     story = Story(0)
     leases = grant_many(story, 13 * EXPIRED_LIMIT, MIN_TTL_S)

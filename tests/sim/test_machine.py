@@ -78,6 +78,7 @@ def test_values_up_to_the_request_limit(streams: bool) -> None:
     assert outcome.counts["probe"] > 0
 
 
+@pytest.mark.long
 def test_hundreds_of_leases_live_on_one_stream() -> None:
     """LSE-05: answered in order; the judge knows which of them may be gone."""
     counts = simulate(Surroundings(leases=MANY_LEASES)).counts

@@ -44,6 +44,7 @@ def restart(story: Story, node: Node) -> list[Result]:
     return [answer for [answer] in answers]
 
 
+@pytest.mark.long
 def test_no_write_fails_while_members_are_restarted_one_by_one(story: Story) -> None:
     """MNT-30, RFT-07: `Node.terminate` checks that a member has answered and stored everything."""
     for node in (story.leader, *story.followers):

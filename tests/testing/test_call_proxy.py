@@ -35,6 +35,7 @@ def connect(cluster):
     return socket.create_connection((host, int(port)), DEADLINE_S)
 
 
+@pytest.mark.long
 def test_many_large_calls_share_a_connection(cluster):
     client = cluster.client(timeout_s=DEADLINE_S)
 
