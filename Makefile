@@ -34,7 +34,7 @@ help:
 	@echo "Test:"
 	@echo "  make lint          run ruff, mypy and the import contracts"
 	@echo "  make quick         lint, then run the core's tests"
-	@echo "  make test          lint, and run all tests not marked long (ARGS='tests/raft -k vote')"
+	@echo "  make test          run all tests not marked long (ARGS='tests/raft -k vote')"
 	@echo "  make test-long     run the long tests: mixed faults, more seeds and examples, other clients"
 	@echo "  make test-upgrade  check data, names and rolling upgrades of earlier releases"
 	@echo "  make test-kube     run kube-apiserver on a cluster (KUBE_APISERVER=/path/to/it)"
@@ -98,11 +98,8 @@ tools: $(VENV)/installed-test $(VENV)/installed-clients
 quick: lint
 	$(PYTEST) -m 'not long' $(CORE) $(ARGS)
 
-# Lint gets the time in which all tests wait.
 test: $(VENV)/installed-test $(VENV)/compiled
-	@nice -n 19 $(MAKE) --no-print-directory lint >$(VENV)/lint.log 2>&1 & lint=$$!; \
-		$(PYTEST) -m 'not long' $(ARGS); tests=$$?; \
-		wait $$lint || { cat $(VENV)/lint.log; exit 1; }; echo "Lint has passed."; exit $$tests
+	$(PYTEST) -m 'not long' $(ARGS)
 
 test-long: $(VENV)/installed-test $(VENV)/installed-clients
 	$(PYTEST) -m 'long or hypothesis' --hypothesis-profile=thorough $(ARGS)
