@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import shlex
 import shutil
@@ -22,6 +23,7 @@ from kvstore.testing.processes import wait_until
 
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
+PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
 UV = (sys.executable, "-m", "uv", "pip", "install", "--compile-bytecode", "--link-mode=copy")
 """It copies, as making links read-only would change its cache."""
@@ -71,15 +73,19 @@ def build_wheel(directory: Path) -> Path:
     return wheel
 
 
-def find_python(version: str = "") -> str:
-    """Return a Python that an unprivileged user can run, or skip the test."""
-    version = version or f"{sys.version_info.major}.{sys.version_info.minor}"
-    for directory in (Path(sys.base_prefix, "bin"), *os.get_exec_path()):
+def find_python(*versions: str) -> str:
+    """Return a Python that an unprivileged user can run, or skip the test.
+
+    It has the first of the versions that is installed; by default, that of this process.
+    """
+    versions = versions or (PYTHON_VERSION,)
+    directories = (Path(sys.base_prefix, "bin"), *os.get_exec_path())
+    for version, directory in itertools.product(versions, directories):
         python = os.path.realpath(Path(directory, f"python{version}"))
         with contextlib.suppress(OSError, subprocess.CalledProcessError):
             subprocess.run([python, "-c", ""], capture_output=True, check=True, **UNPRIVILEGED)
             return python
-    pytest.skip(f"PATH has no python{version} that an unprivileged user can run")
+    pytest.skip(f"PATH has no python{versions[-1]} that an unprivileged user can run")
 
 
 class Environment:
@@ -115,7 +121,8 @@ class Environment:
             except AssertionError:  # uv is missing, or only pip's configuration names a mirror
                 pip = True
         if pip:
-            run(*PIP, "--python", self.python, "install", *requirements)
+            run(self.python, "-m", "ensurepip")  # our own pip may be too old for that Python
+            run(self.python, *PIP[1:], "install", *requirements)
         run("chmod", "-R", "a-w", self.prefix)
 
     def write(self, name: str, text: str) -> None:

@@ -9,7 +9,15 @@ from pathlib import Path
 import pytest
 
 from tests.package import commands
-from tests.package.environments import ROOT, Environment, find_python, floors, installed, run
+from tests.package.environments import (
+    PYTHON_VERSION,
+    ROOT,
+    Environment,
+    find_python,
+    floors,
+    installed,
+    run,
+)
 
 pytestmark = pytest.mark.long
 
@@ -51,7 +59,8 @@ def run_application(user: Environment) -> None:
 
 
 def test_every_command_works_or_names_what_it_needs(wheel: Path) -> None:
-    with installed(find_python(), wheel, pip=True) as user:
+    """On Python 3.14 where it is installed, as in CI. The other tests use older ones."""
+    with installed(find_python("3.14", PYTHON_VERSION), wheel, pip=True) as user:
         user.write("import_all.py", IMPORT_ALL)
         assert set(user.run("python import_all.py").split()) == {"atheris", "pytest"}
         commands.use_the_store(user)
@@ -63,6 +72,8 @@ def test_every_command_works_or_names_what_it_needs(wheel: Path) -> None:
         assert {"kvstore del", "kvstore snapshot status", "python -m jepsen sim"} <= advertised
         for command in advertised:
             assert any(line.startswith(f"{command} ") for line in tried), f"not tried: {command}"
+        user.install("pytest")
+        run_application(user)
 
 
 def test_the_declared_floors_work(wheel: Path, tmp_path: Path) -> None:
@@ -72,13 +83,6 @@ def test_the_declared_floors_work(wheel: Path, tmp_path: Path) -> None:
         run_application(user)
         user.install(f"pytest=={pytest.__version__}", "hypothesis")
         run(user.python, "-m", "pytest", f"--basetemp={tmp_path}", *LIBRARY_TESTS, cwd=ROOT)
-
-
-def test_python_3_14_works(wheel: Path) -> None:
-    with installed(find_python("3.14"), wheel, "pytest") as user:
-        commands.use_the_store(user)
-        commands.inject_faults(user)
-        run_application(user)
 
 
 def test_it_fits_into_a_users_project(wheel: Path) -> None:
