@@ -14,10 +14,10 @@ import sys
 from collections.abc import Iterator
 
 from kvstore.cli.local import client_ports
-from kvstore.testing.processes import free_ports
 from tests.bench.frames import run_load
 from tests.bench.servers import machine
 from tests.bench.workloads import BenchFailed, put_bodies
+from tests.harness.ports import free_base_port
 
 OUTSTANDING = (1, 64)
 WARM_UP_S = 0.5
@@ -26,8 +26,7 @@ WARM_UP_S = 0.5
 @contextlib.contextmanager
 def local(*options: str) -> Iterator[list[str]]:
     """Run three members, and yield their endpoints."""
-    free = set(free_ports(60))
-    base = min(port for port in free if free.issuperset(range(port, port + 22)))
+    base = free_base_port()
     command = [sys.executable, "-m", "kvstore", "local", "--ephemeral", f"--base-port={base}"]
     with subprocess.Popen([*command, *options], stdout=subprocess.PIPE, text=True) as process:
         try:

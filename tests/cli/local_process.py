@@ -10,23 +10,10 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from kvstore.cli.local import (
-    LocalError,
-    check_ports,
-)
-from kvstore.testing.processes import free_ports
+from tests.harness.ports import free_base_port
 
 ROOT = Path(__file__).parents[2]
 COMMAND = (sys.executable, "-m", "kvstore", "local")
-
-
-def free_base_port() -> int:
-    """A free port with a free one behind it."""
-    for port in free_ports(50):
-        with contextlib.suppress(LocalError):
-            check_ports([port])
-            return port
-    raise OSError("no two free ports side by side on 127.0.0.1")
 
 
 class Local:

@@ -24,9 +24,10 @@ from kvstore.cli.fault_socket import SOCKET_FILE
 from kvstore.client import Client, Tls
 from kvstore.pb import rpc_pb2
 from kvstore.testing.faults.catalogue import CATALOGUE
-from kvstore.testing.processes import free_ports, wait_until
+from kvstore.testing.processes import wait_until
 from kvstore.testing.security import User, enable_auth
 from tests.cli.local_process import ROOT, Local, local
+from tests.harness.ports import free_base_port
 
 HANG_S = 60
 LEADS = r"^(infra\d) \(pid (\d+)\) leads now\.$"
@@ -50,15 +51,9 @@ def fault(*words: str, code: int = 0) -> str:
     return printed.getvalue()
 
 
-def base_port() -> int:
-    """Return a port that has room for three members."""
-    free = set(free_ports(60))
-    return min(port for port in free if free.issuperset(range(port, port + 22)))
-
-
 @contextlib.contextmanager
 def serving(*options: str, port: int = 0) -> Iterator[Local]:
-    with local(Path.cwd(), *options, port=port or base_port()) as cluster:
+    with local(Path.cwd(), *options, port=port) as cluster:
         cluster.read_until("Ctrl-C stops")
         yield cluster
 
@@ -263,7 +258,10 @@ def test_a_rollback_asks_first_and_keeps_a_backup(tmp_path: Path) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("tls", [False, True])
 def test_a_data_directory_works_with_and_without_proxies_in_turn(tls: bool) -> None:
-    port, files = base_port(), Folder(Path(".kvstore/tls/certs")).of_user("root") if tls else None
+    port, files = (
+        free_base_port(),
+        Folder(Path(".kvstore/tls/certs")).of_user("root") if tls else None,
+    )
     for run, proxies in enumerate([(), ("--faults",), ()]):
         options = ("--size=2", *proxies, *(["--tls"] if tls else []))
         with serving(*options, port=port) as cluster, connect(port + 10, files) as client:

@@ -30,8 +30,9 @@ from kvstore.cli.local_output import Printer
 from kvstore.client import Client
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
-from tests.cli.local_process import ROOT, free_base_port, local
+from tests.cli.local_process import ROOT, local
 from tests.harness.http_client import ask
+from tests.harness.ports import free_base_port
 
 
 def test_up_to_three_members_have_the_ports_of_etcds_example() -> None:

@@ -12,7 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kvstore.cli.local import DEFAULT_BASE_PORT, client_ports
-from kvstore.testing.processes import free_ports, wait_until
+from kvstore.testing.processes import wait_until
+from tests.harness.ports import free_base_port
 
 ROOT = Path(__file__).parents[2]
 BIN = Path(sys.executable).parent
@@ -43,8 +44,7 @@ class Terminal:
         (directory / ".venv/bin").symlink_to(BIN)
         for stamp in ("created", "installed", "installed-test", "installed-clients"):
             (directory / ".venv" / stamp).touch()
-        free = set(free_ports(50))
-        base = next(port for port in free if free.issuperset(cluster_ports(port)))
+        base = free_base_port()
         self._ports = dict(zip(cluster_ports(DEFAULT_BASE_PORT), cluster_ports(base), strict=True))
         self._environment = {
             "PATH": f"{BIN}:{os.environ['PATH']}",

@@ -7,7 +7,7 @@ import re
 import urllib.request
 from collections.abc import Iterator
 
-from kvstore.testing.processes import free_ports
+from tests.harness.ports import free_base_port
 from tests.package.environments import PROJECT, Environment
 
 JEPSEN = "python -m jepsen"
@@ -32,8 +32,7 @@ def advertised(user: Environment) -> Iterator[str]:
 def use_the_store(user: Environment) -> None:
     """Write to a local cluster, back it up, and serve the backup. Both use TLS."""
     assert f"kvstore Version: {PROJECT['project']['version']}" in user.run("kvstore version")
-    ports = free_ports(20)
-    port = next(port for port in ports if port + 1 in ports)
+    port = free_base_port()
     url, peer_url = f"https://127.0.0.1:{port}", f"http://127.0.0.1:{port + 1}"
 
     def flags(certs: str) -> str:
@@ -116,7 +115,7 @@ def ask_for_the_impossible(user: Environment) -> None:
     for line in (
         "kvstore certs --dir={}",
         "kvstore snapshot restore backup.db --data-dir={}/new",
-        f"kvstore local --size=1 --base-port={free_ports(2)[0]} --data-dir={{}}/new",
+        f"kvstore local --size=1 --base-port={free_base_port()} --data-dir={{}}/new",
         "kvstore chaos --out={}",
         JEPSEN + " soak --out={}",
         JEPSEN + " sim --ledger={}/new",

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.testing.processes import free_ports
+from tests.harness.ports import free_base_port
 from tests.system.without_linux import python, run
 
 LINUX_FAULTS = {"wall-clock", "clock-drift", "slow-sync", "failing-sync", "full-disk"}
@@ -42,8 +42,7 @@ def test_a_proxy_that_decrypts_admits_nobody_whom_the_member_refuses(tmp_path: P
 
 @pytest.mark.long
 def test_local_serves_over_tls_defragments_and_takes_snapshots(tmp_path: Path) -> None:
-    free = free_ports(60)
-    base = next(port for port in free if all(port + i in free for i in (1, 10, 11, 20, 21)))
+    base = free_base_port()
     command = python(
         "-m", "kvstore", "local", "--tls", f"--base-port={base}", f"--data-dir={tmp_path}/d"
     )

@@ -7,16 +7,16 @@ import pytest
 from playwright.sync_api import expect
 
 from kvstore.client import Client
-from kvstore.testing.processes import free_ports, wait_until
+from kvstore.testing.processes import wait_until
 from kvstore.ui.probe import PREFIX
+from tests.harness.ports import free_base_port
 from tests.monitor.shell import WAIT_S, paste
 from tests.ui.dashboards import started
 
 
 @pytest.fixture
 def base():
-    free = set(free_ports(60))
-    return next(port for port in free if free.issuperset(range(port, port + 22)))
+    return free_base_port()
 
 
 def local(directory, base, *flags):

@@ -17,6 +17,7 @@ from kvstore.client import PermissionDenied
 from kvstore.pb.rpc_pb2 import NOSPACE, AlarmRequest
 from kvstore.testing import Cluster, User
 from kvstore.testing.processes import free_ports, wait_until
+from tests.harness.ports import free_base_port
 from tests.upgrade.contents import (
     CALM,
     LOG_ONLY,
@@ -137,8 +138,7 @@ def local(version: Version, folder: Path, port: int) -> Iterator[str]:
 
 @pytest.mark.long
 def test_a_folder_of_kvstore_local_opens(tmp_path: Path, release: Version) -> None:
-    ports = free_ports(10)
-    port = next(port for port in ports if port + 1 in ports)
+    port = free_base_port()
     with local(release, tmp_path, port) as endpoint:
         fill(endpoint)
         written = contents(endpoint)
