@@ -17,9 +17,10 @@ from jepsen.chaos.runner import HISTORY
 from jepsen.history import BadHistory, Op, Record
 from jepsen.options import output_file
 from jepsen.report import html
-from jepsen.verdict import Validity, worst
+from jepsen.verdict import worst
 from jepsen.workloads import WORKLOADS
 from kvstore.cli.parser import Parser
+from kvstore.report.records import Validity
 from kvstore.version import own_version
 
 EXIT_CODES: Final = {Validity.VALID: 0, Validity.INVALID: 1, Validity.UNKNOWN: 3}

@@ -18,10 +18,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, TypeAlias
+
+from kvstore.report.records import Fault, Sample
 
 
 class Outcome(StrEnum):
@@ -55,32 +57,6 @@ class Op:
     """The member that got the request."""
     error: str = ""
     """``CODE: text`` of the error that the client got, if any."""
-
-
-@dataclass(slots=True)
-class Fault:
-    """A fault in the cluster, from ``start`` to ``end`` (equal if it was instantaneous).
-
-    ``effect`` counts what the fault hit: dropped bytes, failed fsyncs, killed processes. A fault
-    without effect tests nothing, and the run reports it. ``may_miss`` says that this depends on the
-    machine: a fast disk cannot be slowed down.
-    """
-
-    name: str
-    targets: list[str]
-    start: int
-    end: int
-    detail: str = ""
-    effect: int = 0
-    may_miss: bool = False
-
-
-@dataclass(slots=True)
-class Sample:
-    """State of the members at one moment: name -> fields of Status, or an error."""
-
-    time: int
-    members: dict[str, dict[str, Any]] = field(default_factory=dict)
 
 
 Record: TypeAlias = Op | Fault | Sample

@@ -4,22 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from enum import StrEnum
 from typing import Final
 
 from jepsen.history import Op
+from kvstore.report.records import Validity
 
 MAX_FINDINGS: Final = 20
 """Findings kept for each checker. All are counted, but nobody reads more."""
-
-
-class Validity(StrEnum):
-    """Whether a history keeps a promise. UNKNOWN does not mean valid: the check ran out of budget,
-    or there were too few operations."""
-
-    VALID = "valid"
-    INVALID = "invalid"
-    UNKNOWN = "unknown"
 
 
 @dataclass(slots=True)

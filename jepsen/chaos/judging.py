@@ -9,11 +9,12 @@ from collections import Counter
 from collections.abc import Sequence
 
 from jepsen.checkers import durability, monotonic
-from jepsen.history import Fault, Op, Outcome, Record
+from jepsen.history import Op, Outcome, Record
 from jepsen.report import headline
-from jepsen.report.words import printable
-from jepsen.verdict import Validity, Verdict, worst
+from jepsen.verdict import Verdict, worst
 from jepsen.workloads import Workload
+from kvstore.report.records import Fault, Validity
+from kvstore.report.words import printable
 
 MOST_HARMLESS = 0.1
 """Share of the kinds of injected faults that may have had no effect."""

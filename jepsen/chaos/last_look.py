@@ -7,7 +7,8 @@ from collections.abc import Sequence
 
 from jepsen.chaos.client import Connection, Failed
 from jepsen.chaos.faults import Done
-from jepsen.verdict import Finding, Validity, Verdict
+from jepsen.verdict import Finding, Verdict
+from kvstore.report.records import Validity
 from kvstore.testing import Cluster
 
 _CRASH = re.compile(

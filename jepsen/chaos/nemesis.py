@@ -14,13 +14,14 @@ from typing import Any, Final
 
 import grpc
 
-from jepsen import history
 from jepsen.chaos.faults import Done, Fault, cluster_options
 from jepsen.chaos.faults.base import NothingToHit
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.recorder import Recorder
-from jepsen.verdict import Finding, Validity, Verdict
+from jepsen.verdict import Finding, Verdict
 from kvstore import errors
+from kvstore.report import records
+from kvstore.report.records import Validity
 from kvstore.storage.errors import StorageError
 from kvstore.testing import Cluster, FaultMissed, MemberEnded, NotInTime
 from kvstore.testing.namespaces import NamespaceError
@@ -108,7 +109,7 @@ class Nemesis:
                 possible.append(kind)
         return possible
 
-    async def inject(self, fault: Fault, seconds: float) -> history.Fault:
+    async def inject(self, fault: Fault, seconds: float) -> records.Fault:
         """Begin a fault, hold it for `seconds`, end it, and wait until the members serve.
 
         Returns its record, at once if there was nothing to hit.

@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from jepsen.chaos.client import Failed
-from jepsen.history import Fault, Op, Outcome, Record
+from jepsen.history import Op, Outcome, Record
+from kvstore.report.records import Fault
 
 
 class Recorder:

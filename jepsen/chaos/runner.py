@@ -26,8 +26,9 @@ from jepsen.chaos.nemesis import Nemesis, NotStarted, start_cluster
 from jepsen.chaos.progress import LinesOnly, Progress
 from jepsen.chaos.recorder import Recorder
 from jepsen.chaos.sampling import sample_forever
-from jepsen.verdict import Finding, Validity, Verdict, worst
+from jepsen.verdict import Finding, Verdict, worst
 from jepsen.workloads import WORKLOADS, Workload
+from kvstore.report.records import Validity
 from kvstore.testing import Cluster
 from kvstore.testing.processes import PROGRAM
 

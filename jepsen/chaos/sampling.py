@@ -10,7 +10,7 @@ import grpc
 
 from jepsen.chaos.client import failed
 from jepsen.chaos.recorder import Recorder
-from jepsen.history import Sample
+from kvstore.report.records import Sample
 from kvstore.testing import Cluster
 
 SAMPLE_S: Final = 0.5

@@ -13,7 +13,8 @@ from jepsen.chaos.progress import Progress
 from jepsen.chaos.runner import HISTORY, Plan, Result, run
 from jepsen.mutants.registry import Chaos, Mutant, mutants
 from jepsen.report import glossary, html
-from jepsen.verdict import Validity, Verdict
+from jepsen.verdict import Verdict
+from kvstore.report.records import Validity
 from kvstore.testing import unshare
 
 TERMS: Final = """\

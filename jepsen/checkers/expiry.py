@@ -16,7 +16,8 @@ from typing import Final
 
 from jepsen.checkers.leases import NS_PER_S
 from jepsen.history import Op, Outcome
-from jepsen.verdict import Finding, Findings, Validity, Verdict
+from jepsen.verdict import Finding, Findings, Verdict
+from kvstore.report.records import Validity
 
 EXPIRY: Final = "expiry"
 TTL_S: Final = 2

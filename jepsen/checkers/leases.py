@@ -20,7 +20,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from jepsen.history import Op, Outcome
-from jepsen.verdict import Finding, Findings, Validity, Verdict
+from jepsen.verdict import Finding, Findings, Verdict
+from kvstore.report.records import Validity
 
 LEASE: Final = "lease"
 LOCK: Final = "lock"

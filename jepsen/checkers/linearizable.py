@@ -32,7 +32,8 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from jepsen.history import Op, Outcome
-from jepsen.verdict import Finding, Validity, Verdict
+from jepsen.verdict import Finding, Verdict
+from kvstore.report.records import Validity
 
 CHECKER: Final = "linearizable"
 BUDGET: Final = 2_000_000

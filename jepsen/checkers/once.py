@@ -17,7 +17,8 @@ from itertools import islice
 from typing import Final
 
 from jepsen.history import Op, Outcome
-from jepsen.verdict import Finding, Findings, Validity, Verdict
+from jepsen.verdict import Finding, Findings, Verdict
+from kvstore.report.records import Validity
 
 CHECKER: Final = "burst"
 

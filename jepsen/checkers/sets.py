@@ -13,7 +13,8 @@ from typing import Any, Final
 
 from jepsen.checkers.bank import TooManyChoices, lost_transfers
 from jepsen.history import Op, Outcome
-from jepsen.verdict import Finding, Findings, Validity, Verdict
+from jepsen.verdict import Finding, Findings, Verdict
+from kvstore.report.records import Validity
 
 SET: Final = "set"
 BANK: Final = "bank"

@@ -36,7 +36,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from jepsen.history import Op, Outcome
-from jepsen.verdict import Finding, Findings, Validity, Verdict
+from jepsen.verdict import Finding, Findings, Verdict
+from kvstore.report.records import Validity
 
 CHECKER: Final = "watch"
 PUT: Final = "PUT"

@@ -10,8 +10,6 @@ from dataclasses import replace
 from functools import partial
 
 from jepsen.mutants.stage import PATIENCE_S, Fate, Missed, Stage, commits_own, raft
-from jepsen.sim.loop import Violation
-from jepsen.sim.node import REQUEST_TIMEOUT_S, Node
 from kvstore.config.features import LEASE_CHECKPOINT
 from kvstore.errors import CONTEXT_DEADLINE_EXCEEDED, RAFT_PROPOSAL_DROPPED, Status
 from kvstore.membership import changes
@@ -19,6 +17,8 @@ from kvstore.membership.cluster import MemberInfo
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
+from kvstore.sim.loop import Violation
+from kvstore.sim.node import REQUEST_TIMEOUT_S, Node
 from raft import Message, MessageKind, Role
 
 FROM_LEADER = (MessageKind.APPEND, MessageKind.HEARTBEAT)

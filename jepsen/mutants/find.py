@@ -159,7 +159,7 @@ def _simulate(mutant: Mutant, plan: Sim, first_seed: int, budget_s: float) -> Fo
 def _chaos(mutant: Mutant, plan: Chaos, first_seed: int) -> Found:
     from jepsen.chaos import runner
     from jepsen.mutants.launch import program
-    from jepsen.verdict import Validity
+    from kvstore.report.records import Validity
 
     other, called = ("", plan.runs, ""), 0
     for attempt in range(plan.runs):

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from jepsen.mutants.registry import Chaos, Patches, Sim, mutant
-from jepsen.sim.surroundings import Surroundings
 from kvstore.apply.lives import Window
 from kvstore.node.member import Member
 from kvstore.peer import codec
@@ -14,6 +13,7 @@ from kvstore.peer.codec import FrameReader
 from kvstore.peer.handshake import Standing, Verdict
 from kvstore.peer.transport import PeerTransport
 from kvstore.server.process import Server
+from kvstore.sim.surroundings import Surroundings
 from kvstore.storage.codec import Blocks
 from raft import ConfState, Entry, Message, MessageKind, SnapshotMeta
 

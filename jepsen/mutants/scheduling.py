@@ -7,11 +7,12 @@ from dataclasses import replace
 from typing import Any, Final
 
 from jepsen.mutants.registry import Patches, Sim, mutant
-from jepsen.sim.surroundings import MANY_LEASES, Surroundings
+from jepsen.sim.draws import MANY_LEASES
 from kvstore.front.site import Site
 from kvstore.mvcc.steps import Steps
 from kvstore.mvcc.store import Store
 from kvstore.node.state_machine import StateMachine
+from kvstore.sim.surroundings import Surroundings
 from kvstore.watch.hub import WatchHub
 
 BUDGET: Final = "an iteration keeps its budget"

@@ -13,8 +13,6 @@ from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import Final
 
-from jepsen.sim.network import HELD_GAP_S
-from jepsen.sim.node import Node
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Simulation
 from kvstore.errors import CONTEXT_DEADLINE_EXCEEDED, RAFT_PROPOSAL_DROPPED, EtcdError, Status
@@ -22,6 +20,8 @@ from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
 from kvstore.peer.codec import FrameReader, decode_message, encode_message
+from kvstore.sim.network import HELD_GAP_S
+from kvstore.sim.node import Node
 from raft import Message, Raft, Role
 
 HAZARD: Final = "hazard"

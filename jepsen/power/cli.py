@@ -12,8 +12,8 @@ from pathlib import Path
 from jepsen.options import whole
 from jepsen.power import disk
 from jepsen.power.run import cut_again_and_again
-from jepsen.verdict import Validity
 from kvstore.cli.parser import Parser
+from kvstore.report.records import Validity
 
 
 def main(arguments: Sequence[str]) -> int:

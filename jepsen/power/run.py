@@ -19,7 +19,8 @@ from random import Random
 
 from jepsen.chaos.client import Connection, Failed
 from jepsen.power.disk import PowerDisk
-from jepsen.verdict import Finding, Validity, Verdict
+from jepsen.verdict import Finding, Verdict
+from kvstore.report.records import Validity
 from kvstore.testing import Cluster, MemberEnded, NotInTime
 from kvstore.testing.processes import PROGRAM
 

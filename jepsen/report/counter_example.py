@@ -7,11 +7,11 @@ from typing import Any, Final
 
 from jepsen.checkers.durability import LAST_LOOK
 from jepsen.history import Op, Outcome
-from jepsen.report.page import text
-from jepsen.report.series import NS_PER_S
-from jepsen.report.timeline import Timeline
-from jepsen.report.words import count, duration
 from jepsen.verdict import Finding
+from kvstore.report.page import text
+from kvstore.report.records import NS_PER_S
+from kvstore.report.timeline import Timeline
+from kvstore.report.words import count, duration
 
 MAX_OPS: Final = 40
 """Operations shown for a finding: the last ones, which include the wrong answer."""

@@ -6,7 +6,6 @@ import re
 from typing import Final
 
 from jepsen.chaos.faults import ALL_FAULTS
-from jepsen.history import Fault
 
 CHECKS: Final = {
     "recovery": "every member served again after the faults were healed",
@@ -66,11 +65,3 @@ def bare(message: str) -> str:
 def fault(name: str) -> str:
     """Return what a kind of fault does, or "" for an unfamiliar one."""
     return (ALL_FAULTS[name].__doc__ or "").partition("\n")[0] if name in ALL_FAULTS else ""
-
-
-def aim(injected: Fault) -> str:
-    """Return a fault's targets and details, and whether it missed."""
-    detail = injected.detail
-    if not injected.effect:
-        detail = f"(hit nothing: {detail})" if detail else "(hit nothing)"
-    return f"{', '.join(injected.targets)} {detail}".strip()

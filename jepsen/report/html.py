@@ -8,14 +8,16 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from jepsen.history import Fault, Op, Outcome, Record, Sample
-from jepsen.report import counter_example, glossary, headline, page, svg
+from jepsen.history import Op, Outcome, Record
+from jepsen.report import counter_example, glossary, headline
 from jepsen.report.headline import Similar
-from jepsen.report.page import text
-from jepsen.report.series import NS_PER_S, Interval, intervals, length_s
-from jepsen.report.timeline import Timeline, caption, lane, scale
-from jepsen.report.words import count
-from jepsen.verdict import MAX_FINDINGS, Validity, Verdict, worst
+from jepsen.report.series import Interval, intervals, length_s
+from jepsen.verdict import MAX_FINDINGS, Verdict, worst
+from kvstore.report import page, svg
+from kvstore.report.page import text
+from kvstore.report.records import NS_PER_S, Fault, Sample, Validity
+from kvstore.report.timeline import Timeline, caption, lane, scale
+from kvstore.report.words import count
 
 BARS: Final = 160
 """Intervals on the timeline."""
@@ -55,7 +57,7 @@ def render(
         "Checks": _checks(verdicts),
         "Workloads": _workloads(ops, verdicts),
         "Errors": _errors(ops),
-        "Faults": page.faults(faults, left_out or {}),
+        "Faults": page.faults(faults, left_out or {}, glossary.fault),
         "Repeat this run": page.command(command) + page.facts(facts),
     }
     tried = "" if validity is Validity.VALID else f"<p>Tried: {headline.tried(records)}.</p>"
@@ -85,7 +87,14 @@ def _timeline(
     lanes += [*_throughput(cut, length), *_latency(cut)]
     best = groups[0].findings[0].ops if groups else []
     healing = max((max(fault.start, fault.end) for fault in faults), default=None)
-    return axis.draw(lanes, faults, samples, healing=healing, wrong=best[-1].end if best else None)
+    return axis.draw(
+        lanes,
+        faults,
+        samples,
+        glossary.fault,
+        healing=healing,
+        wrong=best[-1].end if best else None,
+    )
 
 
 def _throughput(cut: Sequence[Interval], length: float) -> list[str]:

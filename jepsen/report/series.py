@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from jepsen.history import Op, Outcome, Sample
-
-NS_PER_S = 1_000_000_000
+from jepsen.history import Op, Outcome
+from kvstore.report.records import NS_PER_S, Sample
 
 
 @dataclass(slots=True)
@@ -49,33 +48,3 @@ def intervals(ops: Iterable[Op], length: float, count: int) -> list[Interval]:
         else:
             at.info += 1
     return made
-
-
-@dataclass(slots=True)
-class Reign:
-    """The time from `start` to `end` (seconds) in which samples show a member leading one term."""
-
-    member: str
-    term: int
-    start: float
-    end: float
-
-
-def reigns(samples: Sequence[Sample]) -> list[Reign]:
-    """Return who led when. If several members claim to lead, the newest term counts."""
-    found: list[Reign] = []
-    for sample in sorted(samples, key=lambda s: s.time):
-        now = sample.time / NS_PER_S
-        claims = [
-            (int(fields["term"]), name)
-            for name, fields in sample.members.items()
-            if "error" not in fields and fields.get("leader") == fields.get("id")
-        ]
-        if not claims:
-            continue
-        term, name = max(claims)
-        if found and (found[-1].member, found[-1].term) == (name, term):
-            found[-1].end = now
-        else:
-            found.append(Reign(name, term, now, now))
-    return found

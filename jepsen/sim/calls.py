@@ -6,13 +6,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
-from jepsen.sim.http2 import ClientCall
-from jepsen.sim.loop import Loop
-from jepsen.sim.rpc import Exchange
 from kvstore.errors import Status
+from kvstore.sim.http2 import ClientCall
+from kvstore.sim.loop import Loop
+from kvstore.sim.rpc import Exchange
 
 if TYPE_CHECKING:
-    from jepsen.sim.node import Node
+    from kvstore.sim.node import Node
 
 Done = Callable[[Status, bytes], None]
 """Gets the status and, of a unary call that succeeded, the response."""

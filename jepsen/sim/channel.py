@@ -19,16 +19,16 @@ from typing import Any, Final, cast
 import grpc
 import grpc.aio
 
-from jepsen.sim.aio import SimEventLoop, fail, new_event_loop, succeed
 from jepsen.sim.calls import call_to, unary
 from jepsen.sim.checks import Checks
 from jepsen.sim.judge import Judge, KeepAlive, Watch
-from jepsen.sim.loop import Loop, Process, Violation
-from jepsen.sim.node import Node
 from jepsen.sim.plan import Plan
 from jepsen.sim.rights import Claim, Rights
-from jepsen.sim.rpc import OK
 from kvstore.errors import Code, Status
+from kvstore.sim.aio import SimEventLoop, fail, new_event_loop, succeed
+from kvstore.sim.loop import Loop, Process, Violation
+from kvstore.sim.node import Node
+from kvstore.sim.rpc import OK
 
 GIVE_UP_S: Final = 3.0
 """Longest wait for an answer: members answer earlier, unless they are dead or paused."""

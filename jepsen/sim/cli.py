@@ -22,10 +22,10 @@ from jepsen.sim import ledger
 from jepsen.sim.clients import SHARED
 from jepsen.sim.days import simulation_of
 from jepsen.sim.faults import KINDS
-from jepsen.sim.loop import Violation
 from jepsen.sim.plan import CHAOS_S, Plan
 from jepsen.sim.shrink import Failed, shrink
 from jepsen.sim.simulator import Outcome
+from kvstore.sim.loop import Violation
 
 SHOWN_FAILURES = 3
 """Failing seeds whose text is printed in full and which are shrunk."""

@@ -11,11 +11,11 @@ from jepsen.chaos.client import Connection, Failed
 from jepsen.chaos.recorder import Recorder
 from jepsen.history import Outcome
 from jepsen.sim.channel import Channel, World
-from jepsen.sim.loop import Violation
-from jepsen.sim.node import Node
-from jepsen.verdict import Validity
 from jepsen.workloads import WORKLOADS
 from kvstore.pb import rpc_pb2
+from kvstore.report.records import Validity
+from kvstore.sim.loop import Violation
+from kvstore.sim.node import Node
 
 KEYS: Final = tuple(b"key/%d" % number for number in range(6))
 FIRST_KEY, LAST_KEY = b"key/", b"key0"

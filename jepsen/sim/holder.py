@@ -12,9 +12,9 @@ from jepsen.chaos.client import Connection, Failed, failed
 from jepsen.history import Outcome
 from jepsen.sim.channel import Channel, World
 from jepsen.sim.clients import Client
-from jepsen.sim.node import Node
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
+from kvstore.sim.node import Node
 
 TTL_S: Final = 12
 RENEWED_S: Final = TTL_S / 3

@@ -12,8 +12,6 @@ from contextlib import contextmanager
 from typing import Final
 
 from jepsen.sim.checks import Checks
-from jepsen.sim.loop import Loop, Violation
-from jepsen.sim.node import Node
 from kvstore.apply.applier import Answer
 from kvstore.apply.operations import Pieces
 from kvstore.lease import wire
@@ -21,6 +19,8 @@ from kvstore.mvcc.steps import Steps
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind, encode
 from kvstore.pb import rpc_pb2
+from kvstore.sim.loop import Loop, Violation
+from kvstore.sim.node import Node
 
 LATE_S: Final = 1.0
 """Time allowed after the TTL, at the default heartbeat interval."""

@@ -10,8 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from jepsen.sim.checks import Checks
-from jepsen.sim.loop import Loop, Violation
-from jepsen.sim.node import Node
 from jepsen.sim.plan import Plan
 from kvstore.errors import MEMBER_NOT_ENOUGH_STARTED, STOPPED, TIMEOUT, EtcdError, Status
 from kvstore.membership import changes
@@ -19,6 +17,8 @@ from kvstore.membership.cluster import MemberInfo
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
+from kvstore.sim.loop import Loop, Violation
+from kvstore.sim.node import Node
 
 MAX_VOTERS = 6
 MAX_LEARNERS = 1

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from jepsen.sim.checks import Checks
-from jepsen.sim.loop import Loop
-from jepsen.sim.network import Network
-from jepsen.sim.node import Node
 from jepsen.sim.plan import Plan
+from kvstore.sim.loop import Loop
+from kvstore.sim.network import Network
+from kvstore.sim.node import Node
 
 FLAP_S = (0.2, 3.0)
 """Between two changes of a flapping member."""

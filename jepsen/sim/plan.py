@@ -49,7 +49,7 @@ class Plan:
     """Faults that are left out, by their number in the run, from 1 on."""
 
     files: bool | None = None
-    """Whether logs and backends are real files (`jepsen.sim.files`); None: with every fourth seed.
+    """Whether logs and backends are real files (`kvstore.sim.files`); None: with every fourth seed.
     The run is the same either way."""
 
     @property

@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from jepsen.sim.checks import Checks
-from jepsen.sim.loop import Violation
 from kvstore.pb import rpc_pb2
 from kvstore.pb.kv_pb2 import KeyValue
+from kvstore.sim.loop import Violation
 
 Compare = rpc_pb2.Compare
 _FIELDS = ("key", "version", "create_revision", "mod_revision", "value")

@@ -16,7 +16,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from jepsen.sim.loop import Violation
 from kvstore.apply.users import LOGIN, path_of
 from kvstore.auth.permissions import NOBODY, ROOT, Grants
 from kvstore.errors import INVALID_AUTH_TOKEN, PERMISSION_DENIED
@@ -26,11 +25,12 @@ from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.rpcs import rpcs_of
+from kvstore.sim.loop import Violation
 from kvstore.storage.backend.contract import AUTH
 
 if TYPE_CHECKING:
     from jepsen.sim.checks import Checks
-    from jepsen.sim.node import Node
+    from kvstore.sim.node import Node
 
 USERS: Final = ("u0", "u1", "u2")
 """The users whose permissions change. All clients but `Mixed` ones come as root."""

@@ -10,10 +10,11 @@ from typing import Any
 from jepsen.chaos.client import Connection, Failed
 from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers import watch
-from jepsen.history import Fault, Op, Outcome, Record
-from jepsen.verdict import Validity, Verdict
+from jepsen.history import Op, Outcome, Record
+from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 from kvstore.pb import kv_pb2, rpc_pb2
+from kvstore.report.records import Fault, Validity
 
 KEYS = 6
 WATCHERS = 6

@@ -6,16 +6,16 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from jepsen.sim.node import Node
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Simulation
-from jepsen.sim.surroundings import Surroundings
 from kvstore.errors import (
     Status,
 )
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
+from kvstore.sim.node import Node
+from kvstore.sim.surroundings import Surroundings
 
 STORIES: list[Story] = []
 """Those that the running test began."""

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from jepsen.sim.node import (
-    Node,
-)
-from jepsen.sim.rpc import Exchange
 from kvstore.errors import Status
 from kvstore.lease.lessor import RENEW_EXPIRED
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
+from kvstore.sim.node import (
+    Node,
+)
+from kvstore.sim.rpc import Exchange
 from tests.harness.story import Story
 
 LONG_S = 600

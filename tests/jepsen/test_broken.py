@@ -9,7 +9,8 @@ import pytest
 
 from jepsen.chaos.judging import summary
 from jepsen.checkers import append
-from jepsen.verdict import MAX_FINDINGS, Finding, Findings, Validity
+from jepsen.verdict import MAX_FINDINGS, Finding, Findings
+from kvstore.report.records import Validity
 from tests.jepsen.broken import BROKEN
 from tests.jepsen.checks import CHECKS
 

@@ -15,9 +15,9 @@ from jepsen.chaos.cli import parser, summary
 from jepsen.chaos.faults import FAULTS
 from jepsen.chaos.runner import HISTORY
 from jepsen.commands import end
-from jepsen.history import Fault, Op, Outcome, Sample
-from jepsen.verdict import Validity
+from jepsen.history import Op, Outcome
 from jepsen.workloads import WORKLOADS
+from kvstore.report.records import Fault, Sample, Validity
 from tests.jepsen import mix
 from tests.jepsen.programs import jepsen_here
 

@@ -14,8 +14,9 @@ from jepsen.chaos.judging import judge, summary
 from jepsen.chaos.recorder import Recorder
 from jepsen.chaos.runner import HISTORY
 from jepsen.check import main
-from jepsen.history import Fault, Op, Outcome, Record
+from jepsen.history import Op, Outcome, Record
 from jepsen.workloads import WORKLOADS
+from kvstore.report.records import Fault
 
 
 def recorded() -> list[Record]:

@@ -10,10 +10,11 @@ from jepsen.chaos.faults import FAULTS
 from jepsen.chaos.judging import summary
 from jepsen.chaos.server_command import mutant_outcome
 from jepsen.checkers import linearizable, monotonic, revisions
-from jepsen.history import Fault, Outcome
+from jepsen.history import Outcome
 from jepsen.mutants.registry import Chaos, mutants
 from jepsen.report import headline
-from jepsen.verdict import Finding, Validity, Verdict
+from jepsen.verdict import Finding, Verdict
+from kvstore.report.records import Fault, Validity
 from tests.jepsen.reports import MS, register, stale_read
 
 STALE = "Invalid: a read on m2 returned the old value 712, 9 ms after 744 was acknowledged."

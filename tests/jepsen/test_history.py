@@ -9,8 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from jepsen import history, verdict
-from jepsen.history import Fault, Op, Outcome, Sample
-from jepsen.verdict import Validity, Verdict
+from jepsen.history import Op, Outcome
+from jepsen.verdict import Verdict
+from kvstore.report.records import Fault, Sample, Validity
 
 texts = st.text(max_size=20)
 times = st.integers(0, 1 << 62)

@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jepsen.chaos.judging import worth
-from jepsen.history import Fault
-from jepsen.verdict import Validity
+from kvstore.report.records import Fault, Validity
 
 
 def fault(name: str, effect: int) -> Fault:

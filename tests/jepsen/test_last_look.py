@@ -10,8 +10,8 @@ from jepsen.chaos.client import Connection
 from jepsen.chaos.last_look import scan_logs
 from jepsen.chaos.recorder import Recorder, blank
 from jepsen.history import Outcome
-from jepsen.verdict import Validity
 from jepsen.workloads.append import LAST_READS, Append
+from kvstore.report.records import Validity
 from kvstore.testing import Cluster
 
 

@@ -11,11 +11,12 @@ import pytest
 from jepsen.chaos.faults import FAULTS
 from jepsen.chaos.judging import judge
 from jepsen.chaos.recorder import Recorder
-from jepsen.history import Fault, Op, Outcome, Record, Sample
+from jepsen.history import Op, Outcome, Record
 from jepsen.report import counter_example, glossary, html
-from jepsen.report.series import intervals, reigns
-from jepsen.verdict import Finding, Validity, Verdict
+from jepsen.report.series import intervals
+from jepsen.verdict import Finding, Verdict
 from jepsen.workloads import WORKLOADS
+from kvstore.report.records import Fault, Sample, Validity, reigns
 from tests.jepsen.reports import register, server_page, stale_read
 from tests.jepsen.served import serve_registers
 

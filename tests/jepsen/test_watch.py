@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from jepsen.checkers import watch
 from jepsen.history import Op, Outcome
-from jepsen.verdict import Validity
+from kvstore.report.records import Validity
 
 Responses = list[list[Any]]
 

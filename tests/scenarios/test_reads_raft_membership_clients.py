@@ -14,9 +14,9 @@ from jepsen.history import Outcome
 from jepsen.hunts.base import Ground, Server
 from jepsen.hunts.processes import PATIENCE_S, Processes, until_answered
 from jepsen.hunts.reads import leader_paused_between_a_read_and_its_repetition
-from jepsen.sim.node import ELECTION_S, Node
 from kvstore.errors import Status
 from kvstore.pb import rpc_pb2
+from kvstore.sim.node import ELECTION_S, Node
 from kvstore.testing.links import OUTSIDE, Link, Links
 from kvstore.testing.processes import wait_until
 from tests.harness import stories

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen.sim.node import ELECTION_S
-from jepsen.sim.surroundings import Surroundings
 from kvstore.membership.changes import encode_update
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
+from kvstore.sim.node import ELECTION_S
+from kvstore.sim.surroundings import Surroundings
 from tests.harness.story import Story
 
 

@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
-from jepsen.sim.rpc import OK
 from kvstore.apply.operations import apply_delete_range
 from kvstore.auth.checks import RULES
 from kvstore.errors import (
@@ -38,6 +37,7 @@ from kvstore.rpc.kv import QUICK_BYTES
 from kvstore.rpc.reader import PLACES_OF_A_CLIENT, Read
 from kvstore.rpcs import find_rpc
 from kvstore.scheduling.scheduler import BUDGET_S
+from kvstore.sim.rpc import OK
 from tests.harness.sampling import rest_long
 from tests.harness.story import Story
 from tests.harness.story_users import change

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from jepsen.sim.calls import call_to, unary
-from jepsen.sim.http2 import WINDOWS
 from jepsen.sim.plan import Plan
-from jepsen.sim.rpc import OK, REFUSED
 from jepsen.sim.simulator import Simulation
-from jepsen.sim.surroundings import Surroundings
 from kvstore.errors import Code, Status
 from kvstore.pb import rpc_pb2
+from kvstore.sim.http2 import WINDOWS
+from kvstore.sim.rpc import OK, REFUSED
+from kvstore.sim.surroundings import Surroundings
 from tests.harness.story import Story
 
 RANGE, PUT, WATCH = (f"/etcdserverpb.{name}" for name in ("KV/Range", "KV/Put", "Watch/Watch"))

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen.sim.node import ELECTION_S, MIN_TTL_S, REQUEST_TIMEOUT_S
-from jepsen.sim.rpc import OK, WINDOW
 from kvstore.errors import NO_LEADER, Status
 from kvstore.rpc import lease as lease_module
 from kvstore.rpc import renewals
+from kvstore.sim.node import ELECTION_S, MIN_TTL_S, REQUEST_TIMEOUT_S
+from kvstore.sim.rpc import OK, WINDOW
 from tests.harness.story import Story
 from tests.harness.story_leases import PATH, KeepAlive, grant, grant_many, revoke
 

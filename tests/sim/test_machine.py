@@ -6,9 +6,10 @@ from functools import partial
 
 import pytest
 
+from jepsen.sim.draws import LARGEST_VALUE, MANY_LEASES
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Outcome, Simulation
-from jepsen.sim.surroundings import LARGEST_VALUE, MANY_LEASES, Surroundings
+from kvstore.sim.surroundings import Surroundings
 from kvstore.sockets import PEER_TIMEOUT_S
 from kvstore.storage.room import MARGIN_BYTES
 from tests.harness.story import Story

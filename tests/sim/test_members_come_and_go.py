@@ -8,7 +8,6 @@ import pytest
 
 from jepsen.sim.calm import Calm
 from jepsen.sim.membership import LOOK_S
-from jepsen.sim.node import Node
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Simulation
 from kvstore.membership import changes
@@ -16,6 +15,7 @@ from kvstore.membership.cluster import MemberInfo
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
 from kvstore.node.retirement import Retirement
+from kvstore.sim.node import Node
 
 
 class Two(Simulation):

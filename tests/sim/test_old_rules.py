@@ -10,8 +10,6 @@ from typing import Any
 import pytest
 
 from jepsen.sim.calls import unary
-from jepsen.sim.node import Node
-from jepsen.sim.rpc import OK
 from kvstore.auth.checks import RULES, Access
 from kvstore.auth.jwt_tokens import JwtTokens
 from kvstore.errors import (
@@ -25,6 +23,8 @@ from kvstore.errors import (
 )
 from kvstore.pb import rpc_pb2
 from kvstore.rpcs import find_rpc
+from kvstore.sim.node import Node
+from kvstore.sim.rpc import OK
 from tests.harness.story import Story
 from tests.harness.story_users import KEY, change, log_in
 

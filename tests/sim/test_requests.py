@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen.sim.node import ELECTION_S, REQUEST_TIMEOUT_S, TICK_S
 from kvstore.errors import (
     STOPPED,
     TIMEOUT,
@@ -14,6 +13,8 @@ from kvstore.errors import (
     Status,
 )
 from kvstore.node.member import Limits
+from kvstore.sim.node import ELECTION_S, REQUEST_TIMEOUT_S
+from kvstore.sim.surroundings import TICK_S
 from tests.harness.story import Story
 
 

@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from jepsen.sim import aio
-from jepsen.sim.node import COMMIT_INTERVALS_S, Node
 from kvstore.node.member import load_applied
+from kvstore.sim import aio
+from kvstore.sim.node import COMMIT_INTERVALS_S, Node
 from kvstore.storage.backend.contract import META
 from kvstore.storage.errors import SnapshotRejected, WrongFormat
 from kvstore.storage.snapshot_stream import OutgoingSnapshot

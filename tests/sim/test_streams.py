@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from jepsen.sim.node import Node
-from jepsen.sim.streams import End
-from jepsen.sim.surroundings import Surroundings
+from kvstore.sim.node import Node
+from kvstore.sim.streams import End
+from kvstore.sim.surroundings import Surroundings
 from kvstore.sockets import PEER_TIMEOUT_S
 from tests.harness.story import Story
 

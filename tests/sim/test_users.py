@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from jepsen.sim.calls import unary
-from jepsen.sim.node import Node
 from jepsen.sim.plan import Plan
 from jepsen.sim.rights import needs
-from jepsen.sim.rpc import OK
 from jepsen.sim.simulator import Simulation
-from jepsen.sim.surroundings import Surroundings
 from kvstore.errors import PERMISSION_DENIED, REQUEST_TOO_MANY_REQUESTS, EtcdError, Status
 from kvstore.pb import rpc_pb2
+from kvstore.sim.node import Node
+from kvstore.sim.rpc import OK
+from kvstore.sim.surroundings import Surroundings
 from tests.harness.story import Story
 from tests.harness.story_users import KEY, change, log_in
 

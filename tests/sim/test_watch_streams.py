@@ -6,9 +6,9 @@ from itertools import pairwise
 
 import pytest
 
-from jepsen.sim.rpc import Exchange
-from jepsen.sim.surroundings import Surroundings
 from kvstore.pb import rpc_pb2
+from kvstore.sim.rpc import Exchange
+from kvstore.sim.surroundings import Surroundings
 from tests.harness.story import Story
 
 PATH = "/etcdserverpb.Watch/Watch"

@@ -21,10 +21,11 @@ from jepsen.chaos.program.copies import LOG_BYTES, CannotStart
 from jepsen.chaos.program.outcome import Outcome, judge, with_need
 from jepsen.chaos.program.schedule import Step
 from jepsen.chaos.progress import LinesOnly, Progress
-from jepsen.report import html, program
-from jepsen.report.program_run import Call, Process, ProgramRun, Shrunk
-from jepsen.report.words import count, printable, without_ansi
-from jepsen.verdict import Validity
+from jepsen.report import glossary, html
+from kvstore.report import program
+from kvstore.report.program_run import Call, Process, ProgramRun, Shrunk
+from kvstore.report.records import Validity
+from kvstore.report.words import count, printable, without_ansi
 
 LAST_LINES: Final = 10
 
@@ -133,6 +134,7 @@ def _report(invocation: Invocation, outcome: Outcome) -> ProgramRun:
         notes=_notes(outcome, validity, options.faults if whole else ()),
         facts=invocation.facts(),
         left_out=outcome.left_out,
+        explain=glossary.fault,
     )
 
 

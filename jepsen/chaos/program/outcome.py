@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final
 
-from jepsen import history
 from jepsen.chaos.faults import ALL_FAULTS
 from jepsen.chaos.program.copies import Copy
 from jepsen.chaos.program.schedule import Step
-from jepsen.report.words import count, duration
-from jepsen.verdict import Validity
+from kvstore.report import records
+from kvstore.report.records import Validity
+from kvstore.report.words import count, duration
 from kvstore.testing.calls.call import Record
 
 MAX_CALLS: Final = 200_000
@@ -46,8 +46,8 @@ class Outcome:
 
     began: int = 0
     processes: list[Copy] = field(default_factory=list)
-    steps: list[tuple[Step, history.Fault]] = field(default_factory=list)
-    samples: list[history.Sample] = field(default_factory=list)
+    steps: list[tuple[Step, records.Fault]] = field(default_factory=list)
+    samples: list[records.Sample] = field(default_factory=list)
     calls: deque[Record] = field(default_factory=lambda: deque(maxlen=MAX_CALLS))
     call_count: int = 0
     healing: int | None = None
@@ -57,7 +57,7 @@ class Outcome:
     notes: list[str] = field(default_factory=list)
 
     @property
-    def hits(self) -> list[tuple[Step, history.Fault]]:
+    def hits(self) -> list[tuple[Step, records.Fault]]:
         """The faults that had an effect, and began before the failure or the last call's end."""
         last_call = max((call.end for call in self.calls), default=self.began) - self.began
         until = self.failure.time if self.failure else last_call

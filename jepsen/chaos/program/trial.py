@@ -19,7 +19,6 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from jepsen import history
 from jepsen.chaos.faults import ALL_FAULTS, Fault
 from jepsen.chaos.faults.copies import PauseCopy
 from jepsen.chaos.nemesis import Nemesis, start_cluster
@@ -29,8 +28,9 @@ from jepsen.chaos.program.outcome import Failure, Outcome, Problem
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.recorder import Recorder
 from jepsen.chaos.sampling import sample_forever
-from jepsen.report.program_run import Exit
-from jepsen.verdict import Validity
+from kvstore.report import records
+from kvstore.report.program_run import Exit
+from kvstore.report.records import Validity
 from kvstore.testing import Cluster
 from kvstore.testing.calls.call import Record
 from kvstore.testing.security import ROOT
@@ -152,7 +152,7 @@ class _Trial:
         for result in results:
             if isinstance(result, Exception):
                 raise result
-        outcome.samples = [r for r in self._recorder.records if isinstance(r, history.Sample)]
+        outcome.samples = [r for r in self._recorder.records if isinstance(r, records.Sample)]
         outcome.left_out, outcome.errors = self._nemesis.left_out, self._nemesis.errors
         findings = [
             *self._nemesis.ended,

@@ -4,7 +4,7 @@ A run takes the same course with files as without: the model of the log stays in
 durable and when, the files follow it, and at each start what is read back from them must be what
 the model says. So a trace that differs, or a log that reads back otherwise, is a fault in one of
 the two. A write that a crash loses is torn here: some of its 512-byte sectors reach the disk. Names
-in the log's directory that were not synced may be lost too (`jepsen.sim.names`).
+in the log's directory that were not synced may be lost too (`kvstore.sim.names`).
 
 The trade-off: a run takes a tenth longer with files in memory, far longer where there is no
 /dev/shm, so a slice of the seeds has them.
@@ -19,9 +19,9 @@ from contextlib import closing
 from pathlib import Path
 from random import Random
 
-from jepsen.sim.disk import Disk
-from jepsen.sim.loop import Violation
-from jepsen.sim.names import Names
+from kvstore.sim.disk import Disk
+from kvstore.sim.loop import Violation
+from kvstore.sim.names import Names
 from kvstore.storage.backend.contract import TABLES, never
 from kvstore.storage.backend.lmdb import LmdbBackend
 from kvstore.storage.backend.memory import MemoryBackend

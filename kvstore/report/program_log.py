@@ -13,11 +13,10 @@ from enum import Enum
 from itertools import groupby
 from typing import Final, TypeVar
 
-from jepsen.report import glossary
-from jepsen.report.page import text
-from jepsen.report.program_run import Call, Line, Process, ProgramRun
-from jepsen.report.series import NS_PER_S, reigns
-from jepsen.report.words import count, duration, without_ansi
+from kvstore.report.page import text
+from kvstore.report.program_run import Call, Line, Process, ProgramRun
+from kvstore.report.records import NS_PER_S, aim, reigns
+from kvstore.report.words import count, duration, without_ansi
 
 MAX_ROWS: Final = 300
 """Rows of each kind outside folds."""
@@ -158,7 +157,7 @@ class Log:
 
 def _of_cluster(run: ProgramRun) -> Iterator[Entry]:
     for fault in run.faults:
-        words = f"{fault.name} {glossary.aim(fault)}".strip()
+        words = f"{fault.name} {aim(fault)}".strip()
         yield Entry(
             fault.start, Kind.PHASE, "fault", "fault begins" if fault.effect else "missed", words
         )

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from jepsen.report.page import text
+from kvstore.report.page import text
 
 WIDTH: Final = 1000
 

@@ -10,12 +10,12 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Protocol
 
-from jepsen.sim.loop import Loop
-from jepsen.sim.streams import Streams
 from kvstore.errors import Status
 from kvstore.peer.codec import FrameReader, decode_message, encode_message
 from kvstore.peer.handshake import Standing
 from kvstore.peer.snapshots import Chunks
+from kvstore.sim.loop import Loop
+from kvstore.sim.streams import Streams
 from raft import Message, MessageKind
 
 HELD_GAP_S = 0.0005

@@ -23,15 +23,15 @@ import h2.exceptions
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
-from jepsen.sim.loop import Loop, Violation
-from jepsen.sim.rpc import DELAY_S, LOST, REFUSED, SPLIT, Answers
 from kvstore.errors import Code, Status
 from kvstore.front.messages import PREFIX_BYTES, framed
 from kvstore.front.wire import Http2Wire
 from kvstore.http2.frames import GOAWAY, HEAD_BYTES, MAX_STREAM, read_head
+from kvstore.sim.loop import Loop, Violation
+from kvstore.sim.rpc import DELAY_S, LOST, REFUSED, SPLIT, Answers
 
 if TYPE_CHECKING:
-    from jepsen.sim.node import Node
+    from kvstore.sim.node import Node
 
 WINDOWS: Final = (100, 5_000, 65_535, 1 << 20)
 """Bytes of one call that a client lets a member send before it has read them."""

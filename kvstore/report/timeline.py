@@ -10,10 +10,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from jepsen.history import Fault, Sample
-from jepsen.report import glossary
-from jepsen.report.page import text
-from jepsen.report.series import NS_PER_S, reigns
+from kvstore.report.page import text
+from kvstore.report.records import NS_PER_S, Explain, Fault, Sample, aim, reigns
 
 MAX_MARKS: Final = 10
 """Steps on the time axis. A narrow page hides every second mark."""
@@ -41,6 +39,7 @@ class Timeline:
         lanes: Iterable[str],
         faults: Sequence[Fault],
         samples: Sequence[Sample],
+        explain: Explain,
         *,
         healing: int | None = None,
         wrong: int | None = None,
@@ -59,7 +58,7 @@ class Timeline:
             for style, time in (("healing", healing), ("wrong", wrong))
             if time is not None
         ]
-        parts = [self._axis(), *self._faults(faults)]
+        parts = [self._axis(), *self._faults(faults, explain)]
         if healing is not None:
             title = f"All faults are over at {healing / NS_PER_S:.1f} s, and the cluster recovers"
             parts.append(lane("healing", self.bar("healing", healing, self.end, title, "healing")))
@@ -81,13 +80,13 @@ class Timeline:
         )
         return f'<div class="lane axis"><div></div><div class="track">{marks}</div></div>'
 
-    def _faults(self, faults: Sequence[Fault]) -> list[str]:
+    def _faults(self, faults: Sequence[Fault], explain: Explain) -> list[str]:
         if not faults:
             return [caption("No faults were injected", {})]
         bars: dict[str, list[str]] = {}
         for fault in faults:
             when = f"{fault.start / NS_PER_S:.1f} to {fault.end / NS_PER_S:.1f} s"
-            title = f"{fault.name} {glossary.aim(fault)}, {when}\n{glossary.fault(fault.name)}"
+            title = f"{fault.name} {aim(fault)}, {when}\n{explain(fault.name)}"
             style = "fault" if fault.effect else "missed"
             bar = self.bar(style, fault.start, fault.end, title, " ".join(fault.targets))
             bars.setdefault(fault.name, []).append(bar)

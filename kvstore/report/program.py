@@ -7,13 +7,13 @@ from collections.abc import Iterator
 from itertools import cycle
 from typing import Final
 
-from jepsen.report import page, svg
-from jepsen.report.page import text
-from jepsen.report.program_log import Log, stays_open, style_of
-from jepsen.report.program_run import Process, ProgramRun, Shrunk
-from jepsen.report.series import NS_PER_S
-from jepsen.report.timeline import Timeline, caption, lane
-from jepsen.report.words import count
+from kvstore.report import page, svg
+from kvstore.report.page import text
+from kvstore.report.program_log import Log, stays_open, style_of
+from kvstore.report.program_run import Process, ProgramRun, Shrunk
+from kvstore.report.records import NS_PER_S
+from kvstore.report.timeline import Timeline, caption, lane
+from kvstore.report.words import count
 
 BARS: Final = 200
 """Intervals on the timeline."""
@@ -40,7 +40,7 @@ def render(run: ProgramRun) -> str:
         "Log": log.whole(),
         "Fewest faults that fail": _shrunk(run.shrunk) if run.shrunk else "",
         "Repeat this run": page.command(run.repeat),
-        "Faults": page.faults(run.faults, run.left_out),
+        "Faults": page.faults(run.faults, run.left_out, run.explain),
         "Facts": page.facts({"program": run.program, **run.facts}),
     }
     notes = [f"<p>{text(note)}</p>" for note in run.notes]
@@ -74,7 +74,9 @@ def _timeline(run: ProgramRun, failure: int | None) -> str:
     lanes += [f'<div class="process">{own}</div>' for own in drawn]
     if omitted:
         lanes.append(caption(f"{count(len(omitted), 'process', 'processes')} not drawn", {}))
-    return axis.draw(lanes, run.faults, run.samples, healing=run.healing, wrong=failure)
+    return axis.draw(
+        lanes, run.faults, run.samples, run.explain, healing=run.healing, wrong=failure
+    )
 
 
 def _times(run: ProgramRun) -> Iterator[int]:

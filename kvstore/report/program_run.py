@@ -8,8 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from jepsen.history import Fault, Sample
-from jepsen.verdict import Validity
+from kvstore.report.records import Explain, Fault, Sample, Validity
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,3 +88,4 @@ class ProgramRun:
     notes: Sequence[str] = ()
     facts: Mapping[str, str] = field(default_factory=dict)
     left_out: Mapping[str, str] = field(default_factory=dict)
+    explain: Explain = lambda _: ""

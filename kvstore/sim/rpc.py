@@ -15,13 +15,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from jepsen.sim.loop import Loop
 from kvstore.errors import Code, Status
 from kvstore.front.calls import Plan
 from kvstore.front.messages import unframed
+from kvstore.sim.loop import Loop
 
 if TYPE_CHECKING:
-    from jepsen.sim.node import Node
+    from kvstore.sim.node import Node
 
 DELAY_S = 0.001
 """Mean time on the way between a client and a member."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 
-from jepsen.sim.loop import Loop, Process
+from kvstore.sim.loop import Loop, Process
 from kvstore.storage.wal.log import Batch, Recovered
 from kvstore.storage.wal.replay import LogState, Replay
 from raft import SnapshotMeta

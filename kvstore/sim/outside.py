@@ -13,9 +13,6 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, cast
 
-from jepsen.sim.disk import DiskFailed, DiskWriter
-from jepsen.sim.loop import Violation
-from jepsen.sim.processor import Processor
 from kvstore.apply.operations import Answer
 from kvstore.auth.passwords import is_right
 from kvstore.bootstrap.datadir import State
@@ -28,11 +25,14 @@ from kvstore.peer.streams import Incoming
 from kvstore.peer.transport import PeerHandler, PeerTransport
 from kvstore.server.assembly import Parts, PeerEvents, Sizes
 from kvstore.server.outside import Transport
+from kvstore.sim.disk import DiskFailed, DiskWriter
+from kvstore.sim.loop import Violation
+from kvstore.sim.processor import Processor
 from kvstore.storage.wal.log import Batch
 from raft import Message
 
 if TYPE_CHECKING:
-    from jepsen.sim.node import Node
+    from kvstore.sim.node import Node
 
 CHECKPOINT_INTERVAL_S = 0.5
 """So short that most leases are checkpointed."""

@@ -18,7 +18,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, TypeVar
 
-from jepsen.sim.loop import Loop, Process
+from kvstore.sim.loop import Loop, Process
 
 T = TypeVar("T")
 

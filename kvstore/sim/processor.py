@@ -14,16 +14,16 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from jepsen.sim.loop import Violation
 from kvstore.apply.operations import Answer, Pieces
 from kvstore.mvcc.steps import Steps
 from kvstore.node.state_machine import Handler
 from kvstore.rpc.reader import Read
 from kvstore.scheduling.scheduler import BUDGET_S, Job, Work
 from kvstore.server.assembly import Parts
+from kvstore.sim.loop import Violation
 
 if TYPE_CHECKING:
-    from jepsen.sim.node import Node
+    from kvstore.sim.node import Node
 
 T = TypeVar("T")
 

@@ -17,17 +17,17 @@ from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from jepsen.sim.loop import Loop, Violation
-from jepsen.sim.surroundings import Surroundings
 from kvstore.peer.dial import NobodyListens
 from kvstore.peer.streams import Connection
 from kvstore.peer.transport import MAX_BUFFERED_BYTES
+from kvstore.sim.loop import Loop, Violation
+from kvstore.sim.surroundings import Surroundings
 from kvstore.sockets import PEER_TIMEOUT_S
 from kvstore.storage.errors import CodecError
 
 if TYPE_CHECKING:
-    from jepsen.sim.network import Network
-    from jepsen.sim.node import Node
+    from kvstore.sim.network import Network
+    from kvstore.sim.node import Node
 
 P = TypeVar("P", bound=asyncio.Protocol)
 

@@ -11,10 +11,8 @@ from html import escape
 from importlib.resources import files
 from typing import Final
 
-from jepsen.history import Fault
-from jepsen.report import glossary
-from jepsen.report.words import duration, printable
-from jepsen.verdict import Validity
+from kvstore.report.records import Explain, Fault, Validity, aim
+from kvstore.report.words import duration, printable
 
 MAX_TEXT: Final = 2000
 """Characters shown of any one text, except commands to copy."""
@@ -28,7 +26,7 @@ def text(value: str | bytes, limit: int | None = MAX_TEXT) -> str:
 
 def document(title: str, validity: Validity, sentence: str, markup: Iterable[str]) -> str:
     """Return a page that begins with its verdict."""
-    style = files("jepsen.report").joinpath("style.css").read_text(encoding="utf-8")
+    style = files("kvstore.report").joinpath("style.css").read_text(encoding="utf-8")
     head = [
         "<!doctype html><html lang=en><meta charset=utf-8>",
         '<meta name=viewport content="width=device-width, initial-scale=1">',
@@ -74,14 +72,14 @@ def facts(values: Mapping[str, str]) -> str:
     return f"<dl>{rows}</dl>" if rows else ""
 
 
-def faults(injected: Sequence[Fault], left_out: Mapping[str, str]) -> str:
+def faults(injected: Sequence[Fault], left_out: Mapping[str, str], explain: Explain) -> str:
     """Return a table that explains each fault, and why others could not be injected."""
     rows = [
         (
             text(fault.name),
             f"{fault.start / 1e9:.1f} s",
             duration(max(0, fault.end - fault.start)),
-            text(glossary.aim(fault)) + f"<small>{text(glossary.fault(fault.name))}</small>",
+            text(aim(fault)) + f"<small>{text(explain(fault.name))}</small>",
         )
         for fault in injected
     ]

@@ -1,0 +1,148 @@
+"""Draws the links, machines, flags and bursts of a run: once, apart from all other chance."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+from random import Random
+
+from jepsen.sim.plan import Plan
+from kvstore.config.config import PERIODIC, REVISION, AutoCompaction
+from kvstore.config.features import COMPACT_HASH_CHECK, INITIAL_CORRUPT_CHECK, LEASE_CHECKPOINT
+from kvstore.sim.node import Node
+from kvstore.sim.surroundings import Surroundings
+from kvstore.storage.snapshot_stream import CHUNK_BYTES
+
+MIN_REQUEST_BYTES = 4096
+"""Smallest ``--max-request-bytes`` of a member: more than any request that must succeed."""
+LARGEST_VALUE = 1_572_000
+"""Bytes: a put with it is just within the default ``--max-request-bytes``."""
+LARGE_VALUES = 0.1
+"""Share of the runs with values up to `LARGEST_VALUE`."""
+HTTP2 = 0.2
+"""Share of the runs whose clients speak HTTP/2."""
+USERS = 0.25
+"""Share of the runs in which clients need users and permissions."""
+STEPS_S = (0.0003, 0.001, 0.002, 0.005)
+"""Processor times of a step: from one that seldom uses up a budget to one that always does."""
+MANY_LEASES = 200
+DAYS_TICK_S = 1.0
+MINORITY_FAULTS = ("cut off", "deaf", "mute", "half reached", "dead", "flapping")
+"""How a minority may fail for long. A deaf member hears nobody, a mute one is not heard; a flapping
+one crashes and starts again and again."""
+
+
+def draw_surroundings(plan: Plan) -> Surroundings:
+    """Draw those of a plan, unless it wants plain ones."""
+    if plan.days and plan.plain:
+        return Surroundings(tick_s=DAYS_TICK_S, unhurried=True)
+    if plan.days:
+        return _draw_for_days(plan)
+    if plan.plain:
+        return Surroundings()
+    drawn = _draw_ordinary(plan)
+    processor = plan.stream("processor")
+    return replace(
+        drawn,
+        step_s=processor.choice(STEPS_S),
+        slice_keys=processor.randint(1, 3),
+        http2=plan.stream("http2").random() < HTTP2,
+        users=plan.stream("users").random() < USERS,
+    )
+
+
+def _draw_ordinary(plan: Plan) -> Surroundings:
+    """Draw those of a run of a minute."""
+    if plan.stream("large values").random() < LARGE_VALUES:
+        return _draw_large(plan)
+    choice, sizes = plan.stream("surroundings").choice, plan.stream("sizes").choice
+    streams, message_bytes = choice((True, False)), choice((1, 200, 4096, 1 << 20))
+    value_bytes = choice((100, 2000, 20_000))
+    # A store is as large as its values: copying it may take seconds, never a minute.
+    copied_bytes_per_s = choice((math.inf, 500.0, 50.0)) * (value_bytes + 1000)
+    return Surroundings(
+        streams=streams,
+        message_bytes=message_bytes if streams else 1 << 20,
+        buffer_bytes=choice((5_000, 100_000, 1 << 25)),
+        bytes_per_s=choice((1e6, 1e7, 1e9)),
+        distance_s=choice((0.0, 0.005, 0.02)),
+        apply_s=choice((0.0, 0.0, 0.002, 0.02)),
+        copied_bytes_per_s=copied_bytes_per_s,
+        handled_bytes_per_s=sizes((math.inf, 1e7, 1e6)),
+        leases=sizes((0, 0, 0, MANY_LEASES)),
+        chunk_bytes=choice((100, 1000, CHUNK_BYTES)),
+        value_bytes=value_bytes,
+        memory_bytes=sizes((0, 0, 600_000, 1_500_000)),
+        burst=choice((0, 3, 10, 40)),
+        own_flags=choice((True, True, False)),
+        minority=choice((*MINORITY_FAULTS, *[""] * len(MINORITY_FAULTS))),
+    )
+
+
+def _draw_for_days(plan: Plan) -> Surroundings:
+    """Draw those of a long life. With seldom heartbeats, as between distant members, an idle
+    day costs a tenth of the events. Connections cost three times as much as messages alone."""
+    choice = plan.stream("surroundings").choice
+    return Surroundings(
+        tick_s=DAYS_TICK_S,
+        unhurried=True,
+        streams=choice((True, False, False, False)),
+        distance_s=choice((0.005, 0.02)),
+        handled_bytes_per_s=choice((math.inf, 1e6)),
+        copied_bytes_per_s=choice((math.inf, 1e6)),
+        value_bytes=choice((2000, 20_000)),
+        burst=choice((0, 10)),
+    )
+
+
+def _draw_large(plan: Plan) -> Surroundings:
+    """Draw those of a run with values up to the request limit. Its machines and links can carry
+    them: what is too slow for its load never recovers, and that is no fault of the server."""
+    choice = plan.stream("surroundings").choice
+    return Surroundings(
+        streams=choice((True, False)),
+        bytes_per_s=choice((5e7, 1e9)),
+        distance_s=choice((0.0, 0.005, 0.02)),
+        handled_bytes_per_s=choice((math.inf, 1e8)),
+        copied_bytes_per_s=choice((math.inf, 1e8)),
+        memory_bytes=choice((0, 30_000_000)),
+        value_bytes=LARGEST_VALUE,
+        burst=choice((3, 10)),
+        own_flags=choice((True, True, False)),
+        minority=choice((*MINORITY_FAULTS, *[""] * len(MINORITY_FAULTS))),
+    )
+
+
+def draw_flags(node: Node, random: Random) -> None:
+    """Give a new member flags of its own.
+
+    Its election time-out stays in the range in which the least TTL is `node.MIN_TTL_S`.
+    """
+    config = node.config
+    gates = set(config.feature_gates)
+    for gate in (INITIAL_CORRUPT_CHECK, LEASE_CHECKPOINT, COMPACT_HASH_CHECK):
+        if random.random() < 0.3:
+            gates ^= {gate}
+    node.config = config = replace(
+        config,
+        election_ms=config.heartbeat_ms * random.randint(7, 12),
+        snapshot_count=random.choice((5, config.snapshot_count)),
+        initial_election_tick_advance=random.random() < 0.5,
+        max_request_bytes=random.choice((MIN_REQUEST_BYTES, config.max_request_bytes)),
+        backend_batch_limit=random.choice((1, 20, 10_000)),
+        compaction_batch_limit=random.choice((7, config.compaction_batch_limit, 1000)),
+        auto_compaction=random.choice(
+            (None, None, AutoCompaction(PERIODIC, 4.0), AutoCompaction(REVISION, 20))
+        ),
+        corrupt_check_s=random.choice((0.0, 0.0, 2.0)),
+        compact_hash_check_s=random.choice((2.0, config.compact_hash_check_s)),
+        watch_progress_interval_s=random.choice((0.1, config.watch_progress_interval_s, 5.0)),
+        feature_gates=frozenset(gates),
+    )
+    node.limits = replace(
+        node.limits,
+        election_s=config.election_ms / 1000,
+        max_request_bytes=config.max_request_bytes,
+        snapshot_count=config.snapshot_count,
+        snapshot_catchup_entries=random.choice((0, 1, 5, 20)),
+    )

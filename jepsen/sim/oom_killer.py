@@ -1,0 +1,48 @@
+"""Ends simulated members that hold too much memory."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from jepsen.sim.checks import Checks
+from kvstore.sim.loop import Loop
+from kvstore.sim.node import Node
+
+LOOK_S: Final = 0.05
+"""Time between two looks at how much memory each process uses."""
+DOWN_S: Final = 0.5
+"""Mean time until a process that was killed for its memory starts again."""
+
+
+class OomKiller:
+    """The kernels' out-of-memory killers: they end each process that holds too much."""
+
+    def __init__(
+        self,
+        loop: Loop,
+        nodes: Sequence[Node],
+        checks: Checks,
+        most_bytes: int,
+        crash: Callable[[Node, float], None],
+    ) -> None:
+        """Args:
+        most_bytes: memory of a member; 0: no limit.
+        crash: ends a process that starts again after some seconds.
+        """
+        self.stopped = not most_bytes
+        self._loop = loop
+        self._nodes = nodes
+        self._checks = checks
+        self._most_bytes = most_bytes
+        self._crash = crash
+
+    def start(self) -> None:
+        """Look at all processes now and then, until `stopped`."""
+        if self.stopped:
+            return
+        self._loop.after(LOOK_S, "kernels look", self.start)
+        for node in self._nodes:
+            if node.up and node.machine.held_bytes() > self._most_bytes:
+                self._checks.count("killed: out of memory")
+                self._crash(node, self._loop.random.expovariate(1 / DOWN_S))
