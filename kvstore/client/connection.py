@@ -84,7 +84,7 @@ class Connection:
         """None while a login is due."""
         self._changed = runtime.condition()
         self.closed = False
-        self._closers: set[Callable[[], None]] = set()
+        self._closers: dict[Callable[[], None], None] = {}
         self._pid = os.getpid()
         self._in_children: dict[int, Connection] = {}
 
@@ -288,12 +288,12 @@ class Connection:
 
     def add_closer(self, close: Callable[[], None]) -> None:
         """Call `close` when the client is closed, or now if it is closed already."""
-        self._closers.add(close)
+        self._closers[close] = None
         if self.closed:
             close()
 
     def remove_closer(self, close: Callable[[], None]) -> None:
-        self._closers.discard(close)
+        self._closers.pop(close, None)
 
     async def close(self) -> None:
         """End all calls, streams and background tasks."""

@@ -196,7 +196,7 @@ class Dialer:
                 if member in self._pending:
                     self.member, self._failed_at = member, -math.inf
                     losers, self._pending = self._pending - {member}, set()
-                    for loser in losers:
+                    for loser in sorted(losers, key=lambda each: each.opened_at):
                         self.discard(loser)
         finally:
             with self._lock:

@@ -134,7 +134,7 @@ class Leases:
         self.connection = connection
         self._lock = threading.RLock()
         self._renewing: dict[int, list[AsyncLease]] = {}
-        self._revoking: set[AsyncLease] = set()
+        self._revoking: dict[AsyncLease, None] = {}
         self._closed = False
         self._in_children: dict[Connection, Leases] = {}
 
@@ -232,7 +232,7 @@ class Leases:
     async def revoke(self, lease: AsyncLease) -> None:
         """Revoke a lease. After an interruption or in an outage, a task takes over."""
         first = lease not in self._revoking
-        self._revoking.add(lease)
+        self._revoking[lease] = None
         try:
             await self._revoke(lease)
         finally:
@@ -245,7 +245,7 @@ class Leases:
         attempt = partial(self.connection.unary, "Lease/LeaseRevoke", request)
         with contextlib.suppress(LeaseLost):  # so a repetition changes nothing
             await self.connection.fail_over(attempt, READ)
-        self._revoking.discard(lease)
+        self._revoking.pop(lease, None)
 
     async def _revoke_later(self, lease: AsyncLease) -> None:
         with contextlib.suppress(ClientError):
@@ -254,7 +254,7 @@ class Leases:
                     await self._revoke(lease)
                 except Unavailable:
                     await self.connection.sleep(MAX_PAUSE_S)
-        self._revoking.discard(lease)
+        self._revoking.pop(lease, None)
 
     async def close(self) -> None:
         """Revoke the leases that are being renewed. After a failure, leave the rest to expire."""
