@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from jepsen.chaos.faults import ALL_FAULTS, FAULTS, PROGRAM_MIX, cluster_options
-from jepsen.chaos.faults.copies import PauseCopy
+from jepsen.chaos.faults.copies import KillCopy, OnCopy, PauseCopy, PauseHolder
 from jepsen.chaos.server_command import TERMS
 from jepsen.options import above_zero, whole
 from jepsen.workloads import WORKLOADS
@@ -19,7 +19,17 @@ from kvstore.cli.spelling import did_you_mean, meant
 MAX_COPIES: Final = 32
 MAX_STEP: Final = 1_000_000
 _FOR_WORKLOADS: Final = ("workloads", "clients", "rate", "network")
-_FOR_PROGRAMS: Final = ("check", "copies", "loop", "timeout", "shrink", "steps", "tls", "user")
+_FOR_PROGRAMS: Final = (
+    "check",
+    "copies",
+    "loop",
+    "restartable",
+    "timeout",
+    "shrink",
+    "steps",
+    "tls",
+    "user",
+)
 
 
 def _described(kinds: Mapping[str, type]) -> str:
@@ -122,6 +132,11 @@ def _add_program_options(group: argparse._ArgumentGroup) -> None:
         "--loop", action="store_true", help="start the program again whenever it exits with 0"
     )
     group.add_argument(
+        "--restartable",
+        action="store_true",
+        help="also kill the program, between two writes if it makes any, and start it again",
+    )
+    group.add_argument(
         "--timeout",
         type=above_zero,
         default=30.0,
@@ -163,15 +178,18 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
     if command is None:
         _choose_for_workloads(made, options)
     elif not options.faults:
-        options.faults = PROGRAM_MIX + (PauseCopy.name,) * (options.copies > 1)
+        options.faults = PROGRAM_MIX + (PauseCopy.name, PauseHolder.name) * (options.copies > 1)
+    if options.restartable and KillCopy.name not in options.faults:
+        options.faults += (KillCopy.name,)
     return words, options, command
 
 
 def _choose_for_workloads(made: argparse.ArgumentParser, options: argparse.Namespace) -> None:
     options.faults = options.faults or tuple(FAULTS)
     kinds = [ALL_FAULTS[name] for name in options.faults]
-    if PauseCopy in kinds:
-        made.error(f"the fault {PauseCopy.name} works only with -- COMMAND")
+    for kind in kinds:
+        if issubclass(kind, OnCopy):
+            made.error(f"the fault {kind.name} works only with -- COMMAND")
     if options.network == "namespaces" and "call_faults" in cluster_options(kinds):
         made.error("faults on calls work only with --network=proxies")
     misled = {workload: kind.name for kind in kinds for workload in kind.misleads}

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from itertools import cycle
 from typing import Final
 
-from kvstore.report import page, svg
+from kvstore.report import key_tables, page, svg
+from kvstore.report.key_history import KeyHistory
 from kvstore.report.page import text
 from kvstore.report.program_log import Log, stays_open, style_of
 from kvstore.report.program_run import Process, ProgramRun, Shrunk
@@ -33,10 +34,12 @@ _KEY: Final = {
 
 def render(run: ProgramRun) -> str:
     """Return the page. Its size does not grow with the number of calls and lines."""
-    log = Log(run)
+    history = KeyHistory(run.processes, run.changes)
+    log = Log(run, history.notices)
     sections = {
         "Timeline": _timeline(run, None if log.failure is None else log.failure.time),
         "Before the first failure": log.before_failure(),
+        "Keys": key_tables.render(history),
         "Log": log.whole(),
         "Fewest faults that fail": _shrunk(run.shrunk) if run.shrunk else "",
         "Repeat this run": page.command(run.repeat),

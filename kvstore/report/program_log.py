@@ -6,6 +6,7 @@ it shows the first and last entries of each kind, and folds the others.
 
 from __future__ import annotations
 
+import math
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -13,10 +14,11 @@ from enum import Enum
 from itertools import groupby
 from typing import Final, TypeVar
 
+from kvstore.report.key_history import Notice
 from kvstore.report.page import text
 from kvstore.report.program_run import Call, Line, Process, ProgramRun
 from kvstore.report.records import NS_PER_S, aim, reigns
-from kvstore.report.words import count, duration, without_ansi
+from kvstore.report.words import count, duration, printable, without_ansi
 
 MAX_ROWS: Final = 300
 """Rows of each kind outside folds."""
@@ -43,6 +45,8 @@ class Kind(Enum):
     STDERR = "stderr line"
     EXIT = "exit"
     FAILURE = "failure"
+    LEASE = "lease or lock event"
+    LATE = "late write"
     LEADER = "leader change"
     PHASE = "fault event"
 
@@ -51,11 +55,13 @@ _BEFORE_FAILURE: Final = {
     Kind.CALL: 4,
     Kind.FAILED: 2,
     Kind.HIT: 3,
+    Kind.LEASE: 2,
+    Kind.LATE: 2,
     Kind.STDOUT: 5,
     Kind.STDERR: 16,  # a traceback should fit
 }
 """How many of a process's last entries of each kind lead up to its failure."""
-_OTHERS_BEFORE_FAILURE: Final = {Kind.PHASE: 3, Kind.HIT: 2}
+_OTHERS_BEFORE_FAILURE: Final = {Kind.PHASE: 3, Kind.HIT: 2, Kind.LATE: 2}
 """The same for the cluster and the other processes, whose faults can be the cause too."""
 _NEAR_FAILURE: Final = 5
 """Entries of any process just before the failure."""
@@ -94,18 +100,19 @@ class Log:
         failure: the first failed exit, if any.
     """
 
-    def __init__(self, run: ProgramRun) -> None:
+    def __init__(self, run: ProgramRun, notices: Sequence[Notice] = ()) -> None:
         entries = [*_of_cluster(run), *(e for p in run.processes for e in _of_process(p))]
-        self._entries = sorted(entries, key=lambda entry: entry.time)
-        first = next((n for n, e in enumerate(self._entries) if e.kind is Kind.FAILURE), None)
-        self.failure = None if first is None else self._entries[first]
+        entries += map(_of_notice, notices)
+        self.entries = sorted(entries, key=lambda entry: entry.time)
+        first = next((n for n, e in enumerate(self.entries) if e.kind is Kind.FAILURE), None)
+        self.failure = None if first is None else self.entries[first]
         self._lead_up = set() if first is None else self._leading_to(first)
 
     def whole(self) -> str:
         """Return the log as markup, or "" if it is empty."""
         phase = 0
         groups: dict[Kind, dict[int, list[int]]] = defaultdict(lambda: defaultdict(list))
-        for number, entry in enumerate(self._entries):
+        for number, entry in enumerate(self.entries):
             phase += entry.kind is Kind.PHASE
             groups[entry.kind][phase].append(number)
         shown = set(self._lead_up)
@@ -114,8 +121,8 @@ class Log:
             most = max(ROWS_PER_PHASE, _fair_share(list(map(len, phases.values())), FEW_ROWS))
             shown.update(_ends([n for own in phases.values() for n in _ends(own, most)], MAX_ROWS))
         runs = [
-            (show, [self._entries[number] for number in run])
-            for show, run in groupby(range(len(self._entries)), shown.__contains__)
+            (show, [self.entries[number] for number in run])
+            for show, run in groupby(range(len(self.entries)), shown.__contains__)
         ]
         each = _fair_share([len(run) for show, run in runs if not show], MAX_FOLDED_ROWS)
         rows = [
@@ -126,24 +133,37 @@ class Log:
 
     def before_failure(self) -> str:
         """Return what led up to the first failure as markup; "" if `whole` says no more."""
-        if len(self._lead_up) == len(self._entries):
+        if len(self._lead_up) == len(self.entries):
             return ""
         rows = [
-            _entry(self._entries[n]) + ("" if n + 1 in self._lead_up else "<hr>")
+            _entry(self.entries[n]) + ("" if n + 1 in self._lead_up else "<hr>")
             for n in sorted(self._lead_up)
         ]
         excerpt = "".join(rows).removesuffix("<hr>")
         gaps = '<p class="dim">Dotted lines stand for entries left out.</p>' * ("<hr>" in excerpt)
         return excerpt and f'<div class="log">{excerpt}</div>{gaps}'
 
+    def outline(self, most: int) -> list[Entry]:
+        """Return few entries for a terminal: the faults, what they hit, and the last steps."""
+        kinds = {Kind.PHASE: most // 4, Kind.HIT: 3, Kind.LATE: 2, Kind.LEASE: 2}
+        steps = [n for n in sorted(self._lead_up) if not _is_routine(self.entries[n])]
+        shown = set(steps[-most // 3 :])
+        for kind, limit in kinds.items():
+            numbers = [
+                n for n, e in enumerate(self.entries) if e.kind is kind and e.style != "missed"
+            ]
+            late = next((n for n, e in enumerate(self.entries) if e.kind is Kind.LATE), math.inf)
+            shown.update([n for n in numbers if kind is not Kind.LEASE or n < late][-limit:])
+        return [self.entries[number] for number in sorted(shown)]
+
     def _leading_to(self, failure: int) -> set[int]:
         """Return the numbers of the failure and of the entries that may explain it."""
-        who = self._entries[failure].who
+        who = self.entries[failure].who
         shown = set(range(max(0, failure - _NEAR_FAILURE), failure + 1))
         own, others = Counter(_BEFORE_FAILURE), Counter(_OTHERS_BEFORE_FAILURE)
         latest = 0
         for number in reversed(range(failure)):
-            entry = self._entries[number]
+            entry = self.entries[number]
             left = own if entry.who == who else others
             if entry.kind in (Kind.STDOUT, Kind.STDERR, Kind.FAILED) and entry.who == who:
                 latest = latest or entry.time
@@ -153,6 +173,13 @@ class Log:
                 shown.add(number)
                 left[entry.kind] -= 1
         return shown
+
+
+def _is_routine(entry: Entry) -> bool:
+    """Return whether an entry is a health check, or the ordinary end of a stream."""
+    call = entry.what
+    routine = isinstance(call, Call) and (call.method in STREAMS or call.method == "Check")
+    return routine and entry.kind is Kind.CALL
 
 
 def _of_cluster(run: ProgramRun) -> Iterator[Entry]:
@@ -168,6 +195,11 @@ def _of_cluster(run: ProgramRun) -> Iterator[Entry]:
     for reign in reigns(run.samples):
         words = f"{reign.member} leads term {reign.term}"
         yield Entry(round(reign.start * NS_PER_S), Kind.LEADER, "cluster", "leader", words)
+
+
+def _of_notice(notice: Notice) -> Entry:
+    kind, style = (Kind.LATE, "wrong") if notice.late else (Kind.LEASE, "leader")
+    return Entry(notice.time, kind, notice.who, style, notice.text)
 
 
 def _of_process(process: Process) -> Iterator[Entry]:
@@ -236,12 +268,21 @@ def _entry(entry: Entry) -> str:
 
 
 def _call(call: Call, *, opened: bool) -> str:
+    return text(describe(call, opened=opened), None)
+
+
+def describe(call: Call, *, opened: bool = False) -> str:
+    """Return a call and its outcome as one line of text."""
     where = f"on {call.member}" if call.member else ""
-    request = " ".join(text(word, MAX_KEY) for word in (call.method, call.key, where) if word)
+    what = printable(call.asked, MAX_LINE) or printable(call.key, MAX_KEY)
+    request = " ".join(filter(None, (printable(call.method, MAX_KEY), what, printable(where))))
     if opened:
         return f"{request} opens"
-    answer = text(call.code, MAX_KEY) + (f": {text(call.message, 200)}" if call.message else "")
-    hit = f", hit by {text(call.fault, MAX_KEY)}" if call.fault else ""
+    made = f"revision {call.revision}" if call.revision else ""
+    details = [printable(call.message, 200), printable(call.got, MAX_LINE) * (call.code == "OK")]
+    details.append(made if call.code == "OK" or not made else f"but applied as {made}")
+    answer = ": ".join(filter(None, [call.code, ", ".join(filter(None, details))]))
+    hit = f", hit by {call.fault}" if call.fault else ""
     return f"{request} → {answer}{hit} ({duration(max(0, call.end - call.start))})"
 
 

@@ -23,6 +23,23 @@ class Call:
     code: str = "OK"
     message: str = ""
     fault: str = ""
+    asked: str = ""
+    got: str = ""
+    revision: int = 0
+    """The revision that it made, if any."""
+    lease: int = 0
+    """The lease that it granted or revoked."""
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """An event of the store. `value` is shortened and quoted, or None for a deletion."""
+
+    time: int
+    revision: int
+    key: bytes
+    value: str | None
+    lease: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +100,7 @@ class ProgramRun:
     processes: Sequence[Process]
     faults: Sequence[Fault] = ()
     samples: Sequence[Sample] = ()
+    changes: Sequence[Change] = ()
     healing: int | None = None
     shrunk: Shrunk | None = None
     notes: Sequence[str] = ()

@@ -50,3 +50,10 @@ def duration(ns: float) -> str:
     if ns >= 999.5e6:
         return f"{ns / 1e9:.1f} s"
     return f"{ns / 1e6:.0f} ms" if ns >= 9.5e6 else f"{round(ns / 1e6, 3):.2g} ms"
+
+
+def quoted(data: bytes, limit: int = 60) -> str:
+    """Return a key or value on one line and in quotes, without its middle if it is long."""
+    if len(data) > limit:
+        data = data[: limit * 2 // 3] + "…".encode() + data[-limit // 3 :]
+    return '"' + printable(data).replace("\n", "\\n").replace("\t", "\\t") + '"'

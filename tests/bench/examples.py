@@ -33,12 +33,13 @@ def main() -> None:
     parser.add_argument("--seeds", type=int, default=10)
     parser.add_argument("--start", type=int, default=1, help="the first seed")
     parser.add_argument("--jobs", type=int, default=4)
+    parser.add_argument("--only", choices=("fixed", "bug"))
     options = parser.parse_args()
     seeds = range(options.start, options.start + options.seeds)
     with ThreadPoolExecutor(options.jobs) as threads:
         runs = {
             (name, twin): [threads.submit(run, name, twin, seed) for seed in seeds]
-            for twin in ("fixed", "bug")
+            for twin in ([options.only] if options.only else ("fixed", "bug"))
             for name in options.names
         }
         for (name, twin), futures in runs.items():

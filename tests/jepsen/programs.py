@@ -25,15 +25,21 @@ FAULT_OF = {
     "registry": "expire-lease",
     "config": "silence-watch",
     "login": "expire-tokens",
+    "invoices": "pause-holder",
+    "transfer": "kill-copy",
 }
 """Example -> the fault that its bug is about."""
+OPTIONS = {
+    "login": ["--user=app:secret"],
+    "invoices": ["--copies=2"],
+    "transfer": ["--copies=2", "--restartable"],
+}
 
 
 def example(name, twin):
     """Return the end of the command line that tests an example; `twin` is "bug" or "fixed"."""
     [path] = EXAMPLES.glob(f"{name}_{twin}.*")
-    user = ["--user=app:secret"] if name == "login" else []
-    return [*user, "--", "bash" if path.suffix == ".sh" else "python", str(path)]
+    return [*OPTIONS.get(name, ()), "--", "bash" if path.suffix == ".sh" else "python", str(path)]
 
 
 def start(directory, *words, **options):

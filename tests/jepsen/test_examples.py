@@ -3,6 +3,8 @@
 `python -m tests.bench.examples` measures how often the default mix does.
 """
 
+import re
+
 import pytest
 
 from tests.jepsen.programs import EXAMPLES, FAULT_OF, chaos_here, example
@@ -14,6 +16,8 @@ SYMPTOMS = {
     "registry": "has not been registered",
     "config": "is in use",
     "login": "refused ten times",
+    "invoices": "was issued twice",
+    "transfer": "instead of 1000",
 }
 
 
@@ -28,7 +32,10 @@ def test_the_bug_is_found(tmp_path, name):
     code, output = chaos_here(tmp_path, *options, *example(name, "bug"), 120)
     assert code == 1, output
     assert SYMPTOMS[name] in output
-    assert f"the fault {FAULT_OF[name]}" in output
+    if name == "invoices":  # either copy may notice, so the write tells which one was frozen
+        assert re.search(r"copy [12] wrote .* after its lease", output)
+    else:
+        assert re.search(f"Faults that had touched it: .*{FAULT_OF[name]}", output)
 
 
 @pytest.mark.parametrize("name", FAULT_OF)

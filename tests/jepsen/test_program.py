@@ -154,7 +154,9 @@ def test_a_check_that_keeps_failing_is_invalid(tmp_path):
     code, output = chaos_here(tmp_path, *words, *SERVICE)
     assert code == 1, output
     assert not list(tmp_path.glob("members/*.etcd"))
-    assert "  wrong\n\nInvalid: the check exited with code 4, after 1 fault." in output
+    assert re.search(
+        r"  wrong\n\nInvalid: the check exited with code 4\. \w+ \w+ .*touched", output
+    )
 
 
 @pytest.mark.parametrize(
@@ -237,6 +239,7 @@ def test_the_shrunk_command_repeats_the_failure(tmp_path):
     assert next(schedule.steps(1, ("pause", "nospace"), 1, 1)).name == "pause"
     code, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
     assert code == 1, output
+    assert re.search(r"It failed in [1-5] of 5 runs with only nospace \(step 2\)\.", output)
     assert re.search(r"fewest faults: nospace \(step 2\); failed in [1-5] of 5 runs", output)
     again = subprocess.run(
         output.partition("repeat those: ")[2],
@@ -246,7 +249,8 @@ def test_the_shrunk_command_repeats_the_failure(tmp_path):
         text=True,
         timeout=HANG_S,
     )
-    assert "the fault nospace" in again.stdout
+    assert "Invalid: the program exited with code 1" in again.stdout
+    assert " nospace " in again.stdout
     assert "pause" not in again.stdout.partition("last lines")[0].partition("Invalid")[0]
 
 

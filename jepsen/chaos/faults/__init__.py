@@ -81,11 +81,12 @@ _FOR_PROGRAMS = (
     catalogue.ExpireTokens,
     catalogue.NoSpace,
 )
+_ON_COPIES = (copies.PauseCopy, copies.PauseHolder, copies.KillCopy)
 PROGRAM_MIX = ("kill", "pause", *(kind.name for kind in _FOR_PROGRAMS))
 """The default mix for a command: the whole catalogue except rollback, which discards data."""
 
 ALL_FAULTS: Mapping[str, type[Fault]] = ChainMap(
-    FAULTS, {kind.name: kind for kind in (*_FOR_PROGRAMS, catalogue.Rollback, copies.PauseCopy)}
+    FAULTS, {kind.name: kind for kind in (*_FOR_PROGRAMS, catalogue.Rollback, *_ON_COPIES)}
 )
 """Includes faults that a caller adds to `FAULTS`."""
 

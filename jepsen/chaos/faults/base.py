@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -59,16 +59,24 @@ class Fault(ABC):
     """Workloads whose checks would blame the server for what the fault does on purpose."""
     needs: ClassVar[str] = ""
     """What clients must have or do for the fault to hit: "a lease"."""
+    felt_with: ClassVar[str] = ""
+    """What a program must have or do to feel it, if that is more than `needs`."""
     length: ClassVar[float] = 1.0
     """How long it lasts, as a multiple of the usual time. 0: it is over at once."""
     takes_long: ClassVar[bool] = False
     """Whether it waits for timeouts of the server, and so takes ten seconds or more."""
+    outlasts_leases: ClassVar[bool] = False
+    """Whether it may last until a program's leases have expired, if that is longer."""
 
     def __init__(self, cluster: Cluster, random: Random) -> None:
         self.cluster = cluster
         self.random = random
         self.hit: list[str] = []
         """Names of the targets, once the fault acts on them."""
+        self.used = ""
+        """The name of the member that the program under test is calling, if there is a program."""
+        self.stopped: Callable[[], bool] = bool
+        """Tells whether the run is over."""
 
     @classmethod  # noqa: B027 - most faults need nothing
     def prepare(cls, cluster: Cluster, stack: ExitStack) -> None:
@@ -106,6 +114,11 @@ class Fault(ABC):
 
     def up(self) -> list[int]:
         return [i for i in self.cluster.numbers if self.cluster.members[i].running]
+
+    def felt(self, number: int) -> int:
+        """Return a drawn member if it leads, or else the one that the program uses."""
+        used = [i for i in self.up() if self.cluster.members[i].name == self.used]
+        return used[0] if used and number != self.cluster.leader_now() else number
 
     def minority(self) -> list[int]:
         return self.random.sample(self.up(), max(1, (len(self.cluster.numbers) - 1) // 2))

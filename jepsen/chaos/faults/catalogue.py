@@ -11,6 +11,7 @@ from typing import Final
 from jepsen.chaos.faults.base import Done, Fault, NothingToHit
 from jepsen.chaos.faults.links import DELAY_S, JITTER_S, LinkFault, cannot_delay
 from kvstore.testing import Cluster, FaultMissed, Injection
+from kvstore.testing.faults.injection import Target
 
 RATE: Final = 0.5
 """Share of the calls that a fault hits. The others let a program get further into its work."""
@@ -42,9 +43,10 @@ class Injected(Fault):
         self._injection.heal()
         done.effect = self._injection.hits
 
-    def role(self) -> str:
+    def role(self) -> Target:
         """Choose a role, which repeats with the seed whichever member wins the election."""
-        return self.random.choice(["leader", "follower"][: len(self.cluster.numbers)])
+        role = self.random.choice(["leader", "follower"][: len(self.cluster.numbers)])
+        return self.felt(*self.cluster.resolve(role)) if self.used else role
 
 
 class Restart(Injected):
@@ -72,6 +74,7 @@ class Partition(BetweenMembers):
     """Cut the leader or a follower off from the other members."""
 
     name = "partition"
+    outlasts_leases = True
 
     def inject(self) -> Injection:
         return self.cluster.partition([self.role()])
@@ -115,6 +118,7 @@ class NoSpace(Injected):
     """Raise the NOSPACE alarm, then disarm it."""
 
     name = "nospace"
+    felt_with = "a write"
 
     def inject(self) -> Injection:
         return self.cluster.nospace()

@@ -41,7 +41,7 @@ class KillOne(Kill):
     name = "kill"
 
     def victims(self) -> list[int]:
-        return [self.random.choice(self.up())]
+        return [self.felt(self.random.choice(self.up()))]
 
 
 class KillLeader(Kill):
@@ -99,7 +99,8 @@ class Pause(Fault):
     name = "pause"
 
     def victims(self) -> list[int]:
-        return self.minority()
+        first, *others = self.minority()
+        return list(dict.fromkeys([self.felt(first), *others]))
 
     def begin(self) -> Done:
         self.chosen = self.victims()

@@ -9,7 +9,6 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -23,7 +22,8 @@ from jepsen.chaos.program.schedule import Step
 from jepsen.chaos.progress import LinesOnly, Progress
 from jepsen.report import glossary, html
 from kvstore.report import program
-from kvstore.report.program_run import Call, Process, ProgramRun, Shrunk
+from kvstore.report.key_history import KeyHistory, Notice
+from kvstore.report.program_run import ProgramRun, Shrunk
 from kvstore.report.records import Validity
 from kvstore.report.words import count, printable, without_ansi
 
@@ -58,6 +58,7 @@ def execute(invocation: Invocation) -> Validity:
         loop=options.loop,
         seed=options.seed,
         faults=options.faults,
+        named_faults=options.named_faults,
         steps=options.steps,
         seconds=options.seconds,
         fault_s=options.fault_seconds,
@@ -74,11 +75,12 @@ def execute(invocation: Invocation) -> Validity:
             outcome = _run(plan, progress)
             progress.phase("writing the report")
             run = _report(invocation, outcome)
-            html.write(directory / REPORT, program.render(run))
+            _write(invocation, run)
             if options.shrink and run.validity is Validity.INVALID and outcome.hits:
                 progress.say(run.sentence)
-                run = replace(run, shrunk=_shrink(invocation, plan, outcome, progress))
-                html.write(directory / REPORT, program.render(run))
+                shrunk = _shrink(invocation, plan, outcome, progress)
+                run = replace(run, shrunk=shrunk, sentence=_with_fewest(run, outcome, shrunk))
+                _write(invocation, run)
     except CannotStart as error:
         raise UsageError(str(error)) from None
     except KeyboardInterrupt:
@@ -109,6 +111,15 @@ def _shrink(invocation: Invocation, plan: trial.Plan, first: Outcome, progress: 
     return Shrunk([str(step) for step in fewest], failures, shrink.CONFIRMATIONS, command)
 
 
+def _with_fewest(run: ProgramRun, outcome: Outcome, shrunk: Shrunk) -> str:
+    """Return the verdict with the faults that shrinking has left, if they failed again."""
+    if not shrunk.failures or outcome.failure is None:
+        return run.sentence
+    faults = f"with only {', '.join(shrunk.faults)}" if shrunk.faults else "without any fault"
+    again = f"It failed in {shrunk.failures} of {shrunk.runs} runs {faults}."
+    return printable(f"Invalid: {outcome.failure.text}. {again}")
+
+
 def _run(plan: trial.Plan, progress: Progress) -> Outcome:
     """Run a trial. Then delete the members' data, 65 MB each, and keep their logs."""
     try:
@@ -122,44 +133,62 @@ def _report(invocation: Invocation, outcome: Outcome) -> ProgramRun:
     options = invocation.options
     whole = options.steps is None
     validity, sentence = judge(outcome, options.named_faults if whole else ())
+    processes = outcome.recorded()
+    late = [n for n in KeyHistory(processes, outcome.changes).notices if n.late]
+    notes = _notes(outcome, validity, options.faults if whole else ())
+    if late and validity is Validity.INVALID:  # whichever copy has failed, this is a lead
+        sentence += f" {_late(late, outcome)}"
+    elif late:
+        notes.insert(0, _late(late, outcome))
     return ProgramRun(
         validity=validity,
-        sentence=printable(sentence),
+        sentence=printable(sentence, 2000),
         program=shlex.join(invocation.command),
         repeat=invocation.repeat(shrink=None),
-        processes=_processes(outcome),
+        processes=processes,
+        changes=list(outcome.changes),
         faults=[fault for _, fault in outcome.steps],
         samples=outcome.samples,
         healing=outcome.healing,
-        notes=_notes(outcome, validity, options.faults if whole else ()),
+        notes=notes,
         facts=invocation.facts(),
         left_out=outcome.left_out,
         explain=glossary.fault,
     )
 
 
-def _processes(outcome: Outcome) -> list[Process]:
-    calls: defaultdict[str, list[Call]] = defaultdict(list)
-    for each in outcome.calls:
-        times = (each.start - outcome.began, max(each.start, each.end) - outcome.began)
-        status = (each.status.code.name, each.status.message)
-        call = Call(*times, each.method, each.key, each.member, *status, each.fault)
-        calls[each.caller or "program"].append(call)
-    own = [
-        Process(p.name, calls.pop(p.name, []), list(p.output), p.exits) for p in outcome.processes
-    ]
-    # Clients that follow the member list leave the ports that tell copies apart.
-    return own + [Process("any copy", rest) for rest in calls.values()]
+def _late(writes: Sequence[Notice], outcome: Outcome) -> str:
+    """Return the last write after a lease's end, and the fault that held its writer up, if any."""
+    last = writes[-1]
+    during = [f for _, f in outcome.hits if last.who in f.targets and f.start <= last.time <= f.end]
+    under = "".join(f", under {fault.name}" for fault in during[-1:])
+    more = f" The report lists {len(writes) - 1:,} more like it." if writes[1:] else ""
+    return f"At {last.time / 1e9:.1f} s{under}, {last.who} {last.text}.{more}"
+
+
+def _write(invocation: Invocation, run: ProgramRun) -> None:
+    """Write the report, which may be passed on, without the password of --user."""
+    if user := invocation.options.user:
+        hidden = f"{user.partition(':')[0]}:PASSWORD"
+
+        def hide(command: str) -> str:
+            return shlex.join(word.replace(user, hidden) for word in shlex.split(command))
+
+        shrunk = run.shrunk and replace(run.shrunk, command=hide(run.shrunk.command))
+        run = replace(run, program=hide(run.program), repeat=hide(run.repeat), shrunk=shrunk)
+    html.write(invocation.directory / REPORT, program.render(run))
 
 
 def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[str]:
     notes = list(outcome.notes)
     if validity is Validity.VALID:
-        if outcome.missed:
-            notes.append(
-                f"Nothing to hit while they lasted: {', '.join(map(with_need, outcome.missed))}."
-            )
-        tried = {step.name for step, _ in outcome.steps} | set(outcome.left_out)
+        hit = {fault.name for _, fault in outcome.steps if fault.effect}
+        unfelt = [
+            f"{name} (needs {need})" for name, need in outcome.unfelt.items() if name not in hit
+        ]
+        if missed := dict.fromkeys([*map(with_need, outcome.missed), *unfelt]):
+            notes.append(f"Nothing to hit while they lasted: {', '.join(missed)}.")
+        tried = {step.name for step, _ in outcome.steps} | {*outcome.left_out, *outcome.unfelt}
         if untried := [name for name in faults if name not in tried]:
             notes.append(f"The run ended before these faults came: {', '.join(untried)}.")
     if dropped := outcome.call_count - len(outcome.calls):

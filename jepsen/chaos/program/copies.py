@@ -36,6 +36,7 @@ class Copy:
 
     Attributes:
         lines: how many it has written, including those that `output` has dropped.
+        crashed: a fault has killed its present or last start.
     """
 
     def __init__(
@@ -50,7 +51,7 @@ class Copy:
         self.output: deque[Line] = deque(maxlen=MAX_LINES)
         self.exits: list[Exit] = []
         self.lines = self.logged_bytes = 0
-        self.running = False
+        self.running = self.crashed = False
         self._command, self._environment, self._now = command, environment, now
         self._control: socket.socket | None = None
         self._pipes: _Pipes | None = None
@@ -64,7 +65,7 @@ class Copy:
         loop = asyncio.get_running_loop()
         control, theirs = socket.socketpair()
         control.setblocking(False)
-        self._control, self.running = control, True
+        self._control, self.running, self.crashed = control, True, False
         try:
             with theirs:
                 _, self._pipes = await loop.subprocess_exec(
@@ -86,7 +87,9 @@ class Copy:
             hint = "; a script needs a #! line" if "format" in rest else ""
             raise CannotStart(f"cannot run {self._command[0]}: {rest or 'it was killed'}{hint}")
         code = int(rest)
-        self.exits.append(Exit(self._now(), _ending(code), failed=code != 0))
+        self.crashed &= code in (-signal.SIGKILL, 128 + signal.SIGKILL)
+        text = "was killed by kill-copy" if self.crashed else _ending(code)
+        self.exits.append(Exit(self._now(), text, failed=code != 0 and not self.crashed))
         return code
 
     def signal(self, number: signal.Signals) -> None:
@@ -94,6 +97,12 @@ class Copy:
         with contextlib.suppress(OSError):
             if (control := self._control) is not None:
                 control.send(bytes([number]))
+
+    def crash(self) -> None:
+        """Kill the command and its descendants as a fault. Any thread may call this."""
+        self.crashed = True
+        self.signal(signal.SIGSTOP)  # or a shell could go on while its children are killed
+        self.signal(signal.SIGKILL)
 
     async def stop(self) -> None:
         """End the command and all that it has started. `run` must not be in progress."""

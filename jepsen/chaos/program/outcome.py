@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
@@ -11,11 +11,13 @@ from typing import Final
 from jepsen.chaos.faults import ALL_FAULTS
 from jepsen.chaos.program.copies import Copy
 from jepsen.chaos.program.schedule import Step
-from kvstore.report import records
+from kvstore.report import causes, records
+from kvstore.report.program_run import Call, Change, Process
 from kvstore.report.records import Validity
-from kvstore.report.words import count, duration
-from kvstore.testing.calls.call import Record
+from kvstore.report.words import count
+from kvstore.testing.calls.record import Record
 
+ANY_COPY: Final = "any copy"
 MAX_CALLS: Final = 200_000
 """The newest calls stay in memory, for the report."""
 
@@ -50,6 +52,9 @@ class Outcome:
     samples: list[records.Sample] = field(default_factory=list)
     calls: deque[Record] = field(default_factory=lambda: deque(maxlen=MAX_CALLS))
     call_count: int = 0
+    changes: deque[Change] = field(default_factory=lambda: deque(maxlen=MAX_CALLS))
+    unfelt: dict[str, str] = field(default_factory=dict)
+    """Faults that were skipped, with what the program lacked."""
     healing: int | None = None
     failure: Failure | None = None
     left_out: dict[str, str] = field(default_factory=dict)
@@ -62,6 +67,17 @@ class Outcome:
         last_call = max((call.end for call in self.calls), default=self.began) - self.began
         until = self.failure.time if self.failure else last_call
         return [pair for pair in self.steps if pair[1].effect and pair[1].start <= until]
+
+    def recorded(self) -> list[Process]:
+        """Return the calls, output and exits of each process."""
+        calls: defaultdict[str, list[Call]] = defaultdict(list)
+        for each in self.calls:
+            calls[each.caller or "program"].append(each.since(self.began))
+        own = [
+            Process(p.name, calls.pop(p.name, []), list(p.output), p.exits) for p in self.processes
+        ]
+        # A copy may find the shared ports in another way than by the member list.
+        return own + [Process(ANY_COPY, rest) for rest in calls.values()]
 
     @property
     def missed(self) -> list[str]:
@@ -89,13 +105,13 @@ def _when(outcome: Outcome, failure: Failure) -> str:
         return " without ever calling the cluster"
     if not outcome.hits:
         return " before any fault had an effect"
-    if failure.problem is not Problem.EXIT:
-        return f", after {count(len(outcome.hits), 'fault')}"
-    fault = outcome.hits[-1][1]
-    what = " ".join(filter(None, [fault.name, *fault.targets, fault.detail]))
-    if failure.time <= fault.end:
-        return f" during the fault {what}"
-    return f", {duration(failure.time - fault.end)} after the fault {what}"
+    processes, faults = outcome.recorded(), [fault for _, fault in outcome.hits]
+    whom = "the program"
+    if failure.problem is not Problem.CHECK and failure.copy is not None:
+        processes, whom = [p for p in processes if p.name in (failure.copy.name, ANY_COPY)], "it"
+    if touching := causes.touching(faults, processes, failure.time):
+        return f". Faults that had touched {whom}: {causes.listed(touching)}"
+    return f". No fault had touched {whom}, of {len(faults)} that took effect"
 
 
 def _unproven(outcome: Outcome, named: Sequence[str], hits: Sequence[str]) -> str:

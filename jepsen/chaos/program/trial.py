@@ -20,24 +20,29 @@ from random import Random
 from typing import Any, Final
 
 from jepsen.chaos.faults import ALL_FAULTS, Fault
-from jepsen.chaos.faults.copies import PauseCopy
+from jepsen.chaos.faults.copies import OnCopy
 from jepsen.chaos.nemesis import Nemesis, start_cluster
-from jepsen.chaos.program import schedule
+from jepsen.chaos.program import schedule, store_events
 from jepsen.chaos.program.copies import CannotStart, Copy
 from jepsen.chaos.program.outcome import Failure, Outcome, Problem
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.recorder import Recorder
 from jepsen.chaos.sampling import sample_forever
 from kvstore.report import records
-from kvstore.report.program_run import Exit
+from kvstore.report.program_run import Change, Exit
 from kvstore.report.records import Validity
+from kvstore.report.words import count
 from kvstore.testing import Cluster
-from kvstore.testing.calls.call import Record
+from kvstore.testing.calls import aims
+from kvstore.testing.calls.activity import Activity
+from kvstore.testing.calls.record import Record
 from kvstore.testing.security import ROOT
 from kvstore.testing.variables import OF_A_CLUSTER
 
 CHECK: Final = "check"
 CHECK_AGAIN_S: Final = 1.0
+RESTART_S: Final = 0.3
+"""Time until a copy that a fault has killed starts again."""
 EARLY_S: Final = 2.0
 """An exit this long before the end of the faults is worth a note."""
 
@@ -57,6 +62,7 @@ class Plan:
     loop: bool
     seed: int
     faults: Sequence[str]
+    named_faults: Sequence[str] = ()
     steps: Sequence[int] | None
     seconds: float
     fault_s: float
@@ -97,6 +103,8 @@ class _Trial:
         names = [f"copy {n}" for n in range(1, plan.copies + 1)] if plan.copies > 1 else ["program"]
         self._copies = [self._copy(name, plan.command, n) for n, name in enumerate(names, 1)]
         self._running = len(self._copies)
+        self._activity = Activity(summarize=True)
+        self._restarted_at = 0.0
 
     def _copy(self, name: str, command: Sequence[str], number: int) -> Copy:
         plan, cluster = self._plan, self._cluster
@@ -133,9 +141,19 @@ class _Trial:
                 loop.call_soon_threadsafe(self._connected.set)
 
         assert self._cluster.calls is not None
-        self._cluster.calls.observe(observe)
+        proxy = self._cluster.calls
+        proxy.observe(observe)
+        proxy.follow(self._activity)
+
+        def changed(change: Change) -> None:
+            outcome.changes.append(change)
+            if change.key in self._activity.claims:
+                proxy.changed(change)
+
         tasks = [asyncio.create_task(self._run_copy(copy)) for copy in self._copies]
         tasks.append(asyncio.create_task(sample_forever(self._cluster, self._recorder)))
+        following = store_events.follow(self._cluster, self._recorder.now, changed)
+        tasks.append(asyncio.create_task(following))
         try:
             await self._phases()
         finally:
@@ -163,8 +181,15 @@ class _Trial:
 
     async def _run_copy(self, copy: Copy) -> None:
         try:
-            while (code := await copy.run()) == 0 and self._looping:
-                pass
+            while True:
+                code = await copy.run()
+                assert self._cluster.calls is not None
+                self._cluster.calls.forget("" if copy.name == "program" else copy.name)
+                if copy.crashed:
+                    await asyncio.sleep(RESTART_S)
+                    self._restarted_at = time.monotonic()
+                elif code or not self._looping:
+                    break
         except Exception as error:
             self._fail(Problem.EXIT, str(error))
             raise
@@ -212,6 +237,7 @@ class _Trial:
                 why = verdict.findings[0].text.partition("\n")[0]
                 return self._fail(Problem.NO_RECOVERY, f"the cluster did not recover ({why})")
         if plan.loop or not plan.check:
+            end = max(end, self._restarted_at + plan.seconds)  # its time may have begun anew
             await self._wait_for_exits(max(0.0, end - time.monotonic()) + plan.timeout_s)
         if plan.check and outcome.failure is None:
             await self._check()
@@ -228,17 +254,37 @@ class _Trial:
 
     async def _inject_until(self, end: float) -> None:
         self._progress.phase("injecting faults", None if self._plan.steps else self._plan.seconds)
+        paused = False
         for step in self._steps(end):
-            await self._wait(step.pause_s)
+            await self._wait(0 if paused else step.pause_s)
             if self._over.is_set():
                 return
-            record = await self._nemesis.inject(self._fault(step), step.seconds)
-            self._outcome.steps.append((step, record))
+            if not (paused := self._skips(step)):
+                record = await self._nemesis.inject(self._fault(step), self._seconds(step))
+                if record.effect or not self._over.is_set():  # or it had no time to hit anything
+                    self._outcome.steps.append((step, record))
+
+    def _skips(self, step: schedule.Step) -> bool:
+        """Spend no time on a default fault that the program has shown no way to feel."""
+        kind, plan = ALL_FAULTS[step.name], self._plan
+        need = kind.felt_with or kind.needs
+        if step.name in plan.named_faults or plan.steps or self._activity.can_feel(need):
+            return False
+        self._outcome.unfelt[step.name] = need
+        return True
+
+    def _seconds(self, step: schedule.Step) -> float:
+        ttl_s = self._activity.ttl_s
+        if ALL_FAULTS[step.name].outlasts_leases and 0 < ttl_s <= aims.MAX_LEASE_S:
+            return max(step.seconds, ttl_s + 1.0)
+        return step.seconds
 
     def _fault(self, step: schedule.Step) -> Fault:
         fault = ALL_FAULTS[step.name](self._cluster, Random(step.seed))
-        if isinstance(fault, PauseCopy):
-            fault.copies = self._copies
+        fault.used, fault.stopped = self._activity.member, self._over.is_set
+        if isinstance(fault, OnCopy):
+            fault.copies, fault.activity = self._copies, self._activity
+            fault.may_revoke = "expire-lease" in self._plan.faults
         return fault
 
     async def _wait_for_exits(self, seconds: float) -> None:
@@ -262,6 +308,9 @@ class _Trial:
                 while True:
                     last_try = self._over.is_set()
                     if await check.run() == 0:
+                        if failed := len(check.exits) - 1:
+                            note = f"The check failed {count(failed, 'time')} before it passed."
+                            self._outcome.notes.append(note)
                         return
                     if last_try:
                         break

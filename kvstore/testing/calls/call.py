@@ -10,36 +10,16 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kvstore.errors import Code, Status
+from kvstore.testing.calls.activity import Activity
 from kvstore.testing.calls.codecs import OK, Codec, codec_for, http_status
+from kvstore.testing.calls.record import Record
 from kvstore.testing.calls.rules import ERRORS, HANG, RESET, Range, Rule, key_ranges, wrote
 from kvstore.testing.calls.streams import End, Head, Part, Reset, Stream, is_last
 from kvstore.testing.calls.tokens import Tokens
 from kvstore.testing.calls.watches import WatchStream
 
-_GAVE_UP: Final = Status(Code.CANCELLED, "the client stopped waiting")
 _COMPARE_FAILED: Final = Status(Code.OK, "the compare failed")
 _BROKEN: Final = Status(Code.UNAVAILABLE, "the connection to the member ended")
-
-
-@dataclass(slots=True)
-class Record:
-    """One call, as its client saw it. Times are those of `time.monotonic_ns`.
-
-    Attributes:
-        caller: the name that was given to `CallProxy.endpoints`, or "".
-        method: such as "Put"; for other HTTP requests, the path.
-        key: the first one in the request.
-        fault: the name of a fault that hit the call.
-    """
-
-    caller: str
-    member: str
-    method: str
-    start: int
-    end: int = 0
-    key: bytes = b""
-    status: Status = _GAVE_UP
-    fault: str = ""
 
 
 @dataclass(slots=True)
@@ -48,8 +28,11 @@ class Shared:
 
     rules: list[Rule] = field(default_factory=list)
     tokens: Tokens = field(default_factory=Tokens)
-    watch_streams: set[WatchStream] = field(default_factory=set)
+    watch_streams: dict[WatchStream, None] = field(default_factory=dict)
+    activity: Activity | None = None
     observe: Callable[[Record], None] = lambda _: None
+    own_endpoints: dict[str, dict[bytes, bytes]] = field(default_factory=dict)
+    """For each caller with ports of its own: an advertised endpoint -> its own, as long as that."""
 
 
 class _Refused(Exception):
@@ -80,6 +63,7 @@ class Call:
         self._head: Head | None = None
         """The head of the answer, once the client has it."""
         self._refused: Rule | None = None
+        self._request: Any = None
         self._watches: WatchStream | None = None
         if self._codec is not None and self._codec.rpc.path == "/etcdserverpb.Watch/Watch":
             self._watches = WatchStream(self._codec, self._wake)
@@ -91,7 +75,7 @@ class Call:
         """Forward both directions until the answer is complete."""
         self._shared.observe(self._record)
         if self._watches is not None:
-            self._shared.watch_streams.add(self._watches)
+            self._shared.watch_streams[self._watches] = None
         requests = asyncio.create_task(self._forward_requests())
         try:
             try:
@@ -103,7 +87,7 @@ class Call:
         finally:
             requests.cancel()
             if self._watches is not None:
-                self._shared.watch_streams.discard(self._watches)
+                self._shared.watch_streams.pop(self._watches)
             self._record.end = time.monotonic_ns()
 
     def _select(self, fault: str) -> Rule | None:
@@ -128,10 +112,20 @@ class Call:
                     if self._refused is None and (rule := self._on_request(request)):
                         self._refused = rule
                         self._member.deliver(b"")
+                    if not await self._follow(request):
+                        return
                 if self._refused is None:
                     await self._member.send(part)
                 if isinstance(part, End):
                     return
+
+    async def _follow(self, request: Any) -> bool:
+        """Show a request to the activity. Return False if a breakpoint drops it."""
+        if (activity := self._shared.activity) is None:
+            return True
+        self._request = request
+        point = activity.on_request(self._record, request, may_stop=self._refused is None)
+        return point is None or await point.hold()
 
     def _on_request(self, request: Any) -> Rule | None:
         self._ranges.update(dict.fromkeys(key_ranges(request)))
@@ -183,6 +177,9 @@ class Call:
         status = self._status(codec, head, body, part)
         if status.code is Code.OK:
             status = self._on_success(codec, body)
+        if codec.rpc.name == "MemberList":  # some clients move to the members that are listed
+            for listed, own in self._shared.own_endpoints.get(self._record.caller, {}).items():
+                body = body.replace(listed, own)
         await self._delay()
         self._record.status = status
         await self._send([head, body] if head.fields else [])
@@ -190,6 +187,9 @@ class Call:
 
     def _on_success(self, codec: Codec, body: bytes) -> Status:
         name, status, applied = codec.rpc.name, OK, True
+        activity = self._shared.activity
+        if activity and self._request is not None and (seen := codec.response(body)) is not None:
+            activity.on_response(self._record, self._request, seen)
         if name == "Authenticate" and (response := codec.response(body)) is not None:
             self._shared.tokens.issued(response.token.encode())
         elif name == "Txn" and (response := codec.response(body)) is not None:

@@ -40,7 +40,7 @@ class _Side(Stream):
         """Deliver what arrives, until the connection ends."""
         with contextlib.suppress(OSError, h11.ProtocolError):
             while not isinstance(event := self.http.next_event(), h11.ConnectionClosed):
-                if event is h11.NEED_DATA and self._inbox.empty():
+                if event is h11.NEED_DATA and not self._inbox:
                     self.http.receive_data(await self.reader.read(READ_BYTES))
                 elif event is h11.NEED_DATA or event is h11.PAUSED:
                     self._may_read.clear()

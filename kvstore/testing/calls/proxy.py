@@ -14,11 +14,10 @@ from kvstore.http2.frames import PREFACE
 from kvstore.system.limits import OPEN_MAX, raise_open_files
 from kvstore.system.tcp import reset_on_close
 from kvstore.testing.calls import http1, http2
-from kvstore.testing.calls.call import Call, Record, Shared
-from kvstore.testing.calls.rules import Rule, touches
+from kvstore.testing.calls.call import Call
+from kvstore.testing.calls.control import Control, T
 from kvstore.testing.calls.streams import Head, Socket, Stream
 from kvstore.testing.calls.tls import Contexts
-from kvstore.testing.calls.watches import Watch
 from kvstore.testing.listener import Listener
 from kvstore.testing.loop_thread import LoopThread
 from kvstore.testing.owners import Address
@@ -32,14 +31,16 @@ class _Member:
     accepts: Callable[[], bool]
 
 
-class CallProxy:
+class CallProxy(Control):
     """One port for each member. All public methods may be called from any other thread."""
 
     def __init__(self, certificates: Certificates | None) -> None:
         raise_open_files(OPEN_MAX)  # each connection takes two
         self._tls = Contexts(certificates) if certificates is not None else None
-        self._shared = Shared()
+        super().__init__()
         self._members: list[_Member] = []
+        self._ports: list[int] = []
+        """Those that the members advertise."""
         self._listeners: list[Listener] = []
         self._clients: set[asyncio.StreamWriter] = set()
         self._thread = LoopThread("calls")
@@ -51,16 +52,18 @@ class CallProxy:
             accepts: tells whether the member listens. Otherwise the proxy refuses connections.
         """
         self._members.append(_Member(name, address, accepts))
-        return self._thread.call(partial(self._listen, port, self._members[-1], ""))
+        self._ports.append(self._thread.call(partial(self._listen, port, self._members[-1], "")))
+        return self._ports[-1]
 
     def endpoints(self, caller: str) -> list[str]:
         """Open another port for each member, whose calls are recorded under a name."""
         ports = [self._thread.call(partial(self._listen, 0, m, caller)) for m in self._members]
+        self._shared.own_endpoints[caller] = {
+            b"127.0.0.1:%d" % listed: b"127.0.0.1:%d" % own
+            for listed, own in zip(self._ports, ports, strict=True)
+            if len(str(listed)) == len(str(own))
+        }
         return [f"127.0.0.1:{port}" for port in ports]
-
-    def observe(self, observer: Callable[[Record], None]) -> None:
-        """Pass each call's record to a function when the call begins. Its end completes it."""
-        self._shared.observe = observer
 
     def refresh(self) -> None:
         """Notice now, instead of within milliseconds, which members listen."""
@@ -77,46 +80,8 @@ class CallProxy:
         self.reset()
         self._thread.close()
 
-    # Faults.
-
-    def add(self, rule: Rule) -> Callable[[], None]:
-        """Put a rule in force; return the function that ends it."""
-
-        def remove() -> None:
-            self._shared.rules.remove(rule)
-            rule.healed.set()
-
-        self._thread.call(partial(self._shared.rules.append, rule))
-        return partial(self._heal, remove)
-
-    def silence(self, name: str, prefix: bytes) -> tuple[list[Watch], Callable[[], None]]:
-        """Silence the open watches on a prefix; return them and the function that resumes them."""
-        watches: list[Watch] = []
-        fault = object()
-
-        def begin() -> None:
-            for stream in self._shared.watch_streams:
-                watches.extend(w for w in stream.watches() if touches([w.range], prefix))
-            for watch in watches:
-                watch.stream.silence(watch, fault, name)
-
-        def resume() -> None:
-            for watch in watches:
-                watch.stream.resume(watch, fault)
-
-        self._thread.call(begin)
-        return watches, partial(self._heal, resume)
-
-    def compact(self, watches: list[Watch], revision: int) -> int:
-        """End silent watches as compacted; return how many were still open."""
-        streams = self._shared.watch_streams
-        return self._thread.call(
-            lambda: sum(w.stream in streams and w.stream.compact(w, revision) for w in watches)
-        )
-
-    def expire_tokens(self) -> int:
-        """Expire all tokens that clients have; return how many."""
-        return self._thread.call(self._shared.tokens.expire)
+    def _call(self, function: Callable[[], T]) -> T:
+        return self._thread.call(function)
 
     def _heal(self, undo: Callable[[], None]) -> None:
         if not self._thread.loop.is_closed():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -24,7 +25,10 @@ class Head:
 
     def get(self, name: bytes) -> bytes:
         """Return a header's value, or b"" if there is none. `name` is in lower case."""
-        return next((value for key, value in self.fields if key.lower() == name), b"")
+        for key, value in self.fields:
+            if key.lower() == name:
+                return value
+        return b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,15 +65,21 @@ class Stream(ABC):
     def __init__(self) -> None:
         self.request: Head | None = None
         self.arrived = 0.0
-        self._inbox: asyncio.Queue[tuple[float, Part]] = asyncio.Queue()
+        self._inbox: deque[tuple[float, Part]] = deque()
+        self._waiter: asyncio.Future[None] | None = None
 
     def deliver(self, part: Part) -> None:
         """Queue a part for `receive`. Empty bytes only wake the receiver."""
-        self._inbox.put_nowait((time.monotonic(), part))
+        self._inbox.append((time.monotonic(), part))
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
 
     async def receive(self) -> Part:
-        """Return the next part, and let the sender continue."""
-        self.arrived, part = await self._inbox.get()
+        """Return the next part, and let the sender continue. Only one task may receive."""
+        while not self._inbox:
+            self._waiter = asyncio.get_running_loop().create_future()
+            await self._waiter
+        self.arrived, part = self._inbox.popleft()
         self._consumed(part)
         return part
 

@@ -1,0 +1,38 @@
+"""Moves money between two accounts. Run it with --restartable. Argument: seconds."""
+
+import os
+import sys
+import time
+
+from kvstore.client import Client, ClientError, Key, Put
+
+SECONDS = float(sys.argv[1] if sys.argv[1:] else 60)
+BANK = f"bank{os.environ.get('KVSTORE_COPY', '')}"
+A, B, END = f"{BANK}/a", f"{BANK}/b", f"{BANK}/end"
+
+
+def repeat(call):
+    while True:
+        try:
+            return call()
+        except ClientError as error:
+            print(error)
+            time.sleep(0.1)
+
+
+def transfer(etcd: Client, a: int, b: int) -> None:
+    repeat(lambda: etcd.compare_and_swap(A, str(a), str(a - 1)))
+    # Bug: a crash here loses the money.
+    repeat(lambda: etcd.compare_and_swap(B, str(b), str(b + 1)))
+
+
+with Client(timeout_s=2) as etcd:
+    opening = [Put(A, "1000"), Put(B, "0"), Put(END, str(time.time() + SECONDS))]
+    repeat(lambda: etcd.txn(Key(A).missing, then=opening))
+    end = float(repeat(lambda: etcd.value(END)))
+    while time.time() < end:
+        a, b = (int(pair.value) for pair in repeat(lambda: etcd.get(A, range_end=END)).kvs)
+        if a + b != 1000:
+            sys.exit(f"the accounts hold {a + b} instead of 1000")
+        transfer(etcd, a, b)
+        time.sleep(0.3)

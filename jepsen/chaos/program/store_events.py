@@ -1,0 +1,36 @@
+"""Follows all keys of the cluster, for the aimed faults and for the report."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from kvstore.client import ClientError, RolledBack
+from kvstore.pb.kv_pb2 import Event
+from kvstore.report.program_run import Change
+from kvstore.report.words import quoted
+from kvstore.testing import Cluster
+
+RETRY_S: Final = 0.2
+
+
+async def follow(cluster: Cluster, now: Callable[[], int], take: Callable[[Change], None]) -> None:
+    """Pass on every event until cancelled. The watch bypasses the proxy, so no fault selects it."""
+    endpoints = [cluster.members[number].own_endpoint for number in cluster.numbers]
+    revision = 1
+    async with cluster.async_client(endpoints=endpoints) as client:
+        while True:
+            try:
+                async for response in client.watch(b"", prefix=True, start_revision=revision):
+                    for event in response.events:
+                        pair, revision = event.kv, event.kv.mod_revision + 1
+                        value = quoted(pair.value) if event.type == Event.PUT else None
+                        take(Change(now(), pair.mod_revision, pair.key, value, pair.lease))
+                    if response.compact_revision:  # the report will lack some events
+                        revision = response.compact_revision
+            except RolledBack:
+                revision = 0
+            except ClientError:
+                pass
+            await asyncio.sleep(RETRY_S)

@@ -1,0 +1,90 @@
+"""The proxy follows what a program does, says it in words, and stops chosen writes."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from urllib.request import urlopen
+
+import pytest
+
+from kvstore.client import Client, Key, OutcomeUnknown, Put
+from kvstore.testing import wait_until
+from kvstore.testing.calls import aims
+from kvstore.testing.calls.activity import Activity
+
+pytestmark = pytest.mark.etcd(call_faults=True, links=False)
+
+
+@pytest.fixture
+def records(etcd):
+    etcd.calls.follow(Activity(summarize=True))
+    etcd.calls.observe((records := []).append)
+    return records
+
+
+def test_a_record_says_what_was_compared_written_and_got(etcd, records):
+    client = etcd.client()
+    client.txn(Key("a").missing, then=Put("a", "line\n" + "x" * 1000))
+    with etcd.lose_answer(count=1), pytest.raises(OutcomeUnknown):
+        client.put("b", b"\xff")
+    client.get("b")
+    txn, put, get = (record for record in records if record.method != "Check")
+    assert txn.asked.startswith('if version("a") = 0 then put "a" = "line\\nxxx')
+    assert len(txn.asked) < 120
+    assert (txn.revision, put.revision, get.revision) == (2, 3, 0)
+    assert (put.fault, get.got) == ("lose-answer", '"b" = "\\xff" (revision 3)')
+
+
+def test_only_a_holders_write_is_stopped_and_it_arrives_when_it_is_released(etcd, records):
+    point = aims.before_a_write(lambda write: True)
+    release = etcd.calls.stop_at(point, forward=True)
+    with Client(etcd.calls.endpoints("holder"), timeout_s=60) as holder:
+        lock = holder.lock("job", ttl=60)
+        etcd.client().put("other", "passes")
+        with ThreadPoolExecutor() as pool:
+            writing = pool.submit(holder.put, "total", "1")
+            write = wait_until(lambda: point.hit, 60, "the write is stopped")
+            assert (write.caller, write.claim.key, write.claim.ttl_s) == ("holder", lock.key, 60)
+            assert etcd.client().value("total") is None
+            release()
+            writing.result()
+    assert etcd.client().value("total") == "1"
+
+
+def test_each_stop_between_two_writes_tries_another_place(etcd, records):
+    client, stopped = etcd.client(timeout_s=60), []
+    client.put("start", "")
+    for _ in range(3):
+        point = aims.between_writes(lambda write: True)
+        release = etcd.calls.stop_at(point, forward=True)
+        with ThreadPoolExecutor() as pool:
+            keys = ("first/1", "second/1", "third/1")
+            writing = pool.submit(lambda keys=keys: [client.put(key) for key in keys])
+            stopped.append(wait_until(lambda point=point: point.hit, 60, "a write is stopped"))
+            release()
+            writing.result()
+    assert len({(write.previous, write.shape) for write in stopped}) == 3
+
+
+def test_the_member_list_keeps_a_caller_on_its_own_ports(etcd):
+    """Patroni moves to the members that are listed, and would no longer be told from others."""
+    own = etcd.calls.endpoints("copy")
+    with Client(own, timeout_s=60) as client:
+        assert sorted(m.clientURLs[0] for m in client.members()) == sorted(
+            f"http://{e}" for e in own
+        )
+    with urlopen(f"http://{own[0]}/v3/cluster/member/list", b"{}", timeout=60) as answer:
+        assert [f"http://{own[0]}"] in [m["clientURLs"] for m in json.load(answer)["members"]]
+    assert sorted(m.clientURLs[0] for m in etcd.client().members()) == sorted(etcd.client_urls)
+
+
+def test_a_leaders_key_comes_before_the_keys_that_all_copies_have(etcd):
+    etcd.calls.follow(activity := Activity(summarize=False))
+    for name, keys in (("a", ["pg/members/a"]), ("b", ["pg/members/b", "pg/leader"])):
+        with Client(etcd.calls.endpoints(name), timeout_s=60) as client:
+            lease = client.lease(60, renew=False)
+            for key in keys:
+                client.put(key, name, lease=lease)
+    assert [claim.key for claim in activity.exclusive_first()][:2] == [
+        b"pg/leader",
+        b"pg/members/a",
+    ]
