@@ -192,8 +192,8 @@ class SimEventLoop(asyncio.AbstractEventLoop):
     def time(self) -> float:
         return self._loop.now
 
-    def get_debug(self) -> bool:
-        return False
+    get_debug = staticmethod(bool)
+    """False. Each new future asks, and a function of Python would cost more."""
 
     def is_running(self) -> bool:
         return True

@@ -8,6 +8,7 @@ run is a function of its seed, and the digest of its trace says whether two runs
 from __future__ import annotations
 
 import hashlib
+import math
 from asyncio import AbstractEventLoop, events
 from collections import deque
 from collections.abc import Callable
@@ -91,6 +92,16 @@ class Loop:
             self._runs = False
             self.switch_to(None)
 
+    def block(self, process: Process, end: float, done: Callable[[], bool] | None) -> bool:
+        """Like `run_until`, from within an event of a process, which stands still meanwhile."""
+        entered, process.paused_until = self.entered, math.inf
+        self.entered = None
+        try:
+            return self._run_until(end, done)
+        finally:
+            self.resume(process)
+            self.switch_to(entered)
+
     def _run_until(self, end: float, done: Callable[[], bool] | None) -> bool:
         queue, at_once, touched = self._queue, self._at_once, self.touched
         while done is None or not done():
@@ -105,7 +116,7 @@ class Loop:
                 if self.on_event is not None:
                     self.on_event(f"{self.now:.6f} {label}")
             elif not queue or queue[0][0] > end:
-                self.now = end
+                self.now = max(self.now, end)  # an event that blocked may have passed it
                 return done is not None and done()
             else:
                 time, _, owner, life, label, run = heappop(queue)
@@ -146,8 +157,7 @@ class Loop:
 
         While the queue runs, asyncio is told of loops alone, and of a change: each call asks the
         system for the process's id (0.2 us, about a hundredth of a run's time). So asyncio may take
-        the loop of the last member for the running one where there is none; and one run cannot be
-        made within an event of another.
+        the loop of the last member for the running one where there is none.
         """
         self.entered = entered
         if entered is not self._told and (entered is not None or not self._runs):

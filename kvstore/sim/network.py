@@ -7,6 +7,7 @@ A PROPOSE is never doubled, because the transport sends each frame once.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 from typing import Protocol
 
@@ -163,19 +164,18 @@ class Network:
         if random.random() < self.late:
             delay += random.uniform(0.02, 1.0)
         receiver = self.endpoints[to]
-
-        def arrive() -> None:
-            if (from_, to) in self._held:
-                self._held[from_, to].append(arrive)
-            elif not self.is_cut(from_, to) and not self._refused(from_, to):
-                for _, body in self._reader.feed(frame):  # a whole frame: none is left over
-                    receiver.receive(decode_message(body))
-
         label = (
             f"{self.endpoints[from_].name}>{receiver.name} {NAMES[message.kind]} {message.term}"
             f" {message.index} {message.commit} {len(message.entries)} {message.reject:d}"
         )
-        self._loop.after(delay, label, arrive)
+        self._loop.after(delay, label, partial(self._arrive, from_, to, receiver, frame))
+
+    def _arrive(self, from_: int, to: int, receiver: Endpoint, frame: bytes) -> None:
+        if (from_, to) in self._held:
+            self._held[from_, to].append(partial(self._arrive, from_, to, receiver, frame))
+        elif not self.is_cut(from_, to) and not self._refused(from_, to):
+            for _, body in self._reader.feed(frame):  # a whole frame: none is left over
+                receiver.receive(decode_message(body))
 
     def call(self, from_: int, to: int, method: int, payload: bytes, answered: Answered) -> None:
         """Ask a member; what is lost on the way there or back is answered None, or not at all."""

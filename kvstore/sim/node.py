@@ -115,9 +115,11 @@ class Observer:
         """Something worth knowing in the end happened."""
 
 
-def bootstrapped(initial: Mapping[str, tuple[str, ...]]) -> tuple[MemoryBackend, LogState]:
-    """The backend and log of a member of a new cluster."""
-    backend = MemoryBackend()
+def bootstrapped(
+    initial: Mapping[str, tuple[str, ...]], restored: MemoryBackend | None = None
+) -> tuple[MemoryBackend, LogState]:
+    """The backend and log of a member of a new cluster, which may begin with a snapshot's data."""
+    backend = MemoryBackend() if restored is None else restored
     cluster = Cluster.bootstrap(backend, initial, "sim")
     first = first_position(cluster.members)
     store_format(backend)

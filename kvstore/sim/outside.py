@@ -117,6 +117,8 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
     sizes = Sizes(watch_queue=WATCH_QUEUE, slice_keys=node.around.slice_keys)
     if not node.around.unhurried:
         sizes = replace(sizes, checkpoint_interval_s=CHECKPOINT_INTERVAL_S)
+    if node.around.real_sizes:
+        sizes = Sizes()
     parts = Parts(node.config, state, outside, node.limits, sizes)
     raft = parts.member.raft
     raft.config = replace(raft.config, max_message_bytes=node.around.message_bytes)

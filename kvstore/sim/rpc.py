@@ -160,7 +160,11 @@ class Exchange(Answers):
         """Send a request message."""
         self._later(lambda: self._take(message))
         if last:
-            self._later(lambda: self._take(None))
+            self.finish()
+
+    def finish(self) -> None:
+        """Send no more requests."""
+        self._later(lambda: self._take(None))
 
     def cancel(self) -> None:
         """Reset the stream; nothing more is heard of it."""

@@ -20,6 +20,8 @@ class Surroundings:
     unhurried: bool = False
     """Checkpoints, hash checks, commits and progress reports come as seldom as on real members;
     else so often that a run of a minute sees many."""
+    real_sizes: bool = False
+    """Queues and steps are as large as on a real member."""
     streams: bool = False
     """Members talk through the server's own `PeerTransport` (`sim.streams`). Else each message
     travels alone, which loses, doubles and reorders more than TCP can."""

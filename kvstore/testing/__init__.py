@@ -13,6 +13,8 @@ _EXPORTS = {
     "links": ("CLIENTS", "Link", "Links"),
     "processes": ("Member", "MemberEnded", "NotInTime", "wait_until"),
     "security": ("User",),
+    "simulation.api": ("Simulation",),
+    "simulation.search": ("simulate",),
 }
 
 if TYPE_CHECKING:
@@ -21,6 +23,8 @@ if TYPE_CHECKING:
     from kvstore.testing.links import CLIENTS, Link, Links
     from kvstore.testing.processes import Member, MemberEnded, NotInTime, wait_until
     from kvstore.testing.security import User
+    from kvstore.testing.simulation.api import Simulation
+    from kvstore.testing.simulation.search import simulate
 else:
 
     def __getattr__(name: str) -> object:
@@ -46,6 +50,8 @@ __all__ = [
     "Member",
     "MemberEnded",
     "NotInTime",
+    "Simulation",
     "User",
+    "simulate",
     "wait_until",
 ]

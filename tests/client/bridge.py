@@ -36,14 +36,17 @@ class Bridge:
 
     def _wrap(self, value):
         is_async = type(value).__name__.lower().startswith("async")
-        return Bridge(value, self._loop) if is_async else value
+        return type(self)(value, self._loop) if is_async else value
 
     def _call(self, method, /, *args, **kwargs):
         async def call():
             result = method(*args, **kwargs)
             return await result if inspect.isawaitable(result) else result
 
-        return self._wrap(asyncio.run_coroutine_threadsafe(call(), self._loop).result())
+        return self._wrap(self._wait(call()))
+
+    def _wait(self, coroutine):
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
 
     def __getattr__(self, name):
         value = getattr(self._target, name)

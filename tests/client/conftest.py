@@ -1,6 +1,10 @@
-"""Each test runs with both clients, against kvstore and (among the long tests) against etcd."""
+"""Each test runs with both clients, against kvstore, and among the long tests against etcd.
+
+Those of keys, locks and watches also run in a simulation.
+"""
 
 import contextlib
+import inspect
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -8,18 +12,42 @@ import pytest
 from kvstore.client import AsyncClient, Client
 from kvstore.testing import Cluster
 from kvstore.testing.processes import PROGRAM
+from tests.client import simulated
 from tests.client.bridge import Bridge, running_loop
 from tests.client.peers import WAIT_S, etcd_binary
 
 
-@pytest.fixture(params=["kvstore", pytest.param("etcd", marks=pytest.mark.long)])
+def pytest_generate_tests(metafunc):
+    if "program" in metafunc.fixturenames:
+        programs = ["kvstore", pytest.param("etcd", marks=pytest.mark.long)]
+        if simulated.suits(metafunc):
+            programs.append(pytest.param("simulated", marks=pytest.mark.long))
+        metafunc.parametrize("program", programs, indirect=True)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem):
+    if pyfuncitem.funcargs.get("program", True) is not None:
+        return None
+    names = inspect.signature(pyfuncitem.obj).parameters
+    arguments = {name: pyfuncitem.funcargs[name] for name in names}
+    simulated.run(pyfuncitem.obj, arguments, pyfuncitem.callspec.params["connect"])
+    return True
+
+
+@pytest.fixture
 def program(request):
+    """The server's command, or None for a simulation."""
+    if request.param == "simulated":
+        return None
     return PROGRAM if request.param == "kvstore" else [etcd_binary("etcd")]
 
 
 @pytest.fixture
 def server(request, program):
     """One member, shared with other tests."""
+    if program is None:
+        return None
     request.applymarker(pytest.mark.etcd(program=program, links=False))
     return request.getfixturevalue("shared_etcd")
 
@@ -61,4 +89,4 @@ def connect(request):
 
 @pytest.fixture
 def client(server, connect):
-    return connect(server.endpoints, dial_timeout_s=WAIT_S)
+    return server and connect(server.endpoints, dial_timeout_s=WAIT_S)

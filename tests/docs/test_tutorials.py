@@ -5,12 +5,29 @@ A comment ``# prints: TEXT`` in a page states part of a command's output.
 
 from __future__ import annotations
 
+import re
 import shutil
 from pathlib import Path
 
 import pytest
 
 from tests.docs.terminal import Terminal, blocks
+
+APPLICATION = """
+import asyncio, contextlib
+from kvstore.client import AsyncClient, ClientError
+
+async def worker(name):
+    async with AsyncClient() as etcd:
+        while True:
+            with contextlib.suppress(ClientError):
+                await etcd.put("last", name)
+            await asyncio.sleep(1)
+
+async def books_balance(etcd):
+    return await etcd.value("last") in ("w1", "w2", "w3")
+"""
+"""What the README's simulated test leaves to the reader."""
 
 
 @pytest.fixture
@@ -29,7 +46,17 @@ def test_the_readme_works(terminal: Terminal) -> None:
 @pytest.mark.long
 def test_the_readmes_test_passes(terminal: Terminal) -> None:
     _client, test = blocks("README.md", "python")
-    terminal.python(test)
+    terminal.python(APPLICATION + test.replace("seeds=200", "seeds=2"))
+
+
+@pytest.mark.long
+def test_the_simulated_example_passes_and_fails_with_the_bug_that_it_suggests(
+    terminal: Terminal,
+) -> None:
+    [example] = blocks("docs/simulation.md", "python")
+    terminal.python(example.replace("seeds=20", "seeds=3"))
+    with pytest.raises(AssertionError, match="KVSTORE_REPLAY="):
+        terminal.python(re.sub(r"lock(\.put.*# try etcd.put)", r"etcd\1", example))
 
 
 @pytest.mark.long

@@ -1,0 +1,12 @@
+"""Runs a user's Python programs against simulated members, in virtual time.
+
+search       the decorator: tries seeds, repeats and shrinks a failure
+trial        one run of the test with one seed
+api          `Simulation`, which the test gets
+chaos        the faults that a seed draws
+process      a user's function, which can be paused, killed and cut off
+channel      what grpc.aio is to that function
+relay        carries a call through the proxy of `kvstore.testing.calls` to a member
+members      three members of `kvstore.sim`, and the links between them
+sandbox      virtual clocks and chance, and errors for all that would escape
+"""

@@ -1,0 +1,142 @@
+"""What a simulated test gets as `sim`."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import math
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+
+from kvstore.client import AsyncClient
+from kvstore.testing.cluster import Cluster
+from kvstore.testing.faults import calls, links, store
+from kvstore.testing.faults.injection import Injection, Target
+from kvstore.testing.security import ROOT, User
+from kvstore.testing.simulation import fibers
+from kvstore.testing.simulation.chaos import Chaos
+from kvstore.testing.simulation.faults import SimulatedCluster
+from kvstore.testing.simulation.members import ENDPOINTS
+from kvstore.testing.simulation.process import Process, is_async
+from kvstore.testing.simulation.world import World
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _of_cluster(
+    method: Callable[Concatenate[Cluster, P], T],
+) -> Callable[Concatenate[Simulation, P], T]:
+    @functools.wraps(method)
+    def call(self: Simulation, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        __tracebackhide__ = True
+        return method(cast(Cluster, self._cluster), *args, **kwargs)
+
+    return call
+
+
+class Simulation:
+    """Three members and the test's processes, for one seed.
+
+    Faults have the names, arguments and results that they have on `Cluster`.
+
+    Attributes:
+        endpoints: the members' addresses, which are also in ``ETCDCTL_ENDPOINTS``.
+    """
+
+    def __init__(
+        self, world: World, cluster: SimulatedCluster, chaos: Chaos, users: Mapping[str, User]
+    ) -> None:
+        self.endpoints = list(ENDPOINTS)
+        self._world, self._cluster, self._chaos, self._users = world, cluster, chaos, users
+
+    def spawn(
+        self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any
+    ) -> Process:
+        """Start ``function(*args, **kwargs)``, async or not, as a process of its own.
+
+        An exception in it fails the test. Await the process to get the function's result.
+        """
+        if not isinstance(name, str) or not name:
+            raise TypeError(f"spawn: expected a name and then a function, not {name!r}")
+        if not callable(function):
+            getattr(function, "close", int)()
+            raise TypeError("spawn: pass the function and its arguments, so that it can restart")
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError("spawn: calling a generator runs nothing; pass a function that loops")
+        taken = [*self._world.processes, *(member.name for member in self._cluster.members)]
+        if name in (*taken, "leader", "follower"):
+            raise ValueError(f"spawn: the name {name!r} is taken")
+        if not is_async(function):
+            fibers.require_greenlet()
+        process = Process(self._world, name, functools.partial(function, *args, **kwargs))
+        self._world.processes[name] = process
+        process.start()
+        return process
+
+    async def chaos(
+        self, seconds: float = 20, *, faults: Iterable[str] = (), without: Iterable[str] = ()
+    ) -> None:
+        """Inject the seed's faults for some time, heal them, and wait until all members serve.
+
+        Args:
+            faults: only these kinds.
+            without: kinds to leave out, such as "kill-copy" for a program that cannot restart.
+        """
+        if isinstance(seconds, str) or not 0 < seconds < math.inf:
+            raise ValueError(f"seconds: expected a number above 0, not {seconds!r}")
+        await self._chaos.run(seconds, faults, without)
+
+    def async_client(self, *numbers: int, **options: Any) -> AsyncClient:
+        """Return a new client of members (by default all). With users, it logs in as root."""
+        user = options.get("user", ROOT if self._users else "")
+        password = self._users[user].password if user in self._users else ""
+        self._cluster._require(*numbers)
+        endpoints = [self.endpoints[number] for number in numbers] or self.endpoints
+        defaults: dict[str, Any] = {"endpoints": endpoints, "user": user, "password": password}
+        return AsyncClient(**defaults | options)
+
+    def kill(self, *targets: Target) -> Injection:
+        """Kill members, or processes by their names. Healing starts them again."""
+        return self._cluster.kill(*targets)
+
+    def restart(self, *targets: Target) -> Injection:
+        """Stop members as SIGTERM does, or kill processes, and start them again."""
+        return self._cluster.restart(*targets)
+
+    def pause(self, target: Target) -> Injection:
+        """Freeze a member or a process."""
+        return self._cluster.pause(target)
+
+    def disconnect(self, name: str) -> Injection:
+        """Cut a process off from all members. Healing delivers what either side has sent."""
+        return self._cluster.disconnect(name)
+
+    def snapshot(self) -> bytes:
+        """Return a snapshot of all that has been written, for `rollback`."""
+        return self._cluster.snapshot()
+
+    def rollback(self, snapshot: bytes) -> Injection:
+        """Restart all members from a snapshot: later writes are lost and revisions go back."""
+        return self._cluster.rollback(snapshot)
+
+    partition = _of_cluster(links.partition)
+    partitioned = _of_cluster(Cluster.partitioned)
+    cut = _of_cluster(links.cut)
+    slow = _of_cluster(links.slow)
+    lose_answer = _of_cluster(calls.lose_answer)
+    fail = _of_cluster(calls.fail)
+    delay = _of_cluster(calls.delay)
+    silence_watch = _of_cluster(calls.silence_watch)
+    compact_watch = _of_cluster(calls.compact_watch)
+    expire_tokens = _of_cluster(calls.expire_tokens)
+    expire_lease = _of_cluster(store.expire_lease)
+    nospace = _of_cluster(store.nospace)
+
+    def heal(self) -> None:
+        """End all faults, and wait until all members serve."""
+        self._cluster.heal()
+
+    def leader(self) -> int:
+        """Wait for a leader that a majority follows, and return its number. Raises NotInTime."""
+        return self._cluster.leader()

@@ -1,0 +1,61 @@
+"""Ends a run at a call that would leave the simulation, and names the user's line."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import time
+import traceback
+from collections.abc import Iterator, Mapping
+from itertools import takewhile
+from typing import Any, Final, NoReturn
+
+from kvstore.testing.simulation.event_loop import Escape, ProgramLoop, SimulationError, running
+from kvstore.testing.simulation.frames import is_users, suspended, users_line
+
+RECENT_S: Final = 60.0
+"""A number in a fixture is taken for a time if a real clock showed it no longer ago than this."""
+MAX_DEPTH: Final = 4
+
+
+def importing() -> bool:
+    """Return whether the calling code runs for an import, which happens in the first seed only."""
+    frames = traceback.walk_stack(inspect.currentframe())
+    return any(frame.f_code.co_name == "_find_and_load" for frame, _ in frames)
+
+
+def refuse(what: str, remedy: str) -> NoReturn:
+    """Fail the run, whether or not the program catches the exception."""
+    __tracebackhide__ = True
+    loop = running()
+    stack, edge = traceback.walk_stack(inspect.currentframe()), ProgramLoop._run_ready.__code__
+    frames = list(takewhile(lambda each: each[0].f_code is not edge, stack))
+    for task in reversed(loop.tasks):  # a library may connect in a task of its own
+        frames += reversed([(frame, frame.f_lineno) for frame in suspended(task.get_coro())])
+    line = users_line(frames)
+    error = Escape(f"{line}: {what} cannot be simulated; {remedy}")
+    loop.fail(error)
+    raise error
+
+
+def refuse_real_times(fixtures: Mapping[str, object]) -> None:
+    """Raise SimulationError for a fixture that has read a real clock, and kept the result."""
+    clocks = (time.monotonic(), time.time())
+    for name, fixture in fixtures.items():
+        for path, number in _fractions(name, fixture, MAX_DEPTH):
+            # A setting such as 12.5 has few digits, and a clock's reading has many.
+            if round(number, 3) != number and any(0 <= now - number < RECENT_S for now in clocks):
+                raise SimulationError(
+                    f"{path} is a time of the real clock, which means nothing in virtual time;"
+                    " make that object in the test, not in a fixture"
+                )
+
+
+def _fractions(path: str, value: Any, depth: int) -> Iterator[tuple[str, float]]:
+    if isinstance(value, float):
+        yield path, value
+    elif depth:
+        file = getattr(sys.modules.get(type(value).__module__), "__file__", None)
+        inner = getattr(value, "__dict__", {}) if file and is_users(file) else {}
+        for name, each in inner.items():
+            yield from _fractions(f"{path}.{name}", each, depth - 1)

@@ -1,0 +1,294 @@
+"""Stands in for `Cluster`, so that the catalogue's faults on links, calls and the store work here.
+
+Faults on members and processes are written anew, since there are no signals. A method that waits
+blocks its caller, while everything else goes on in virtual time.
+"""
+
+from __future__ import annotations
+
+import io
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import closing
+from functools import partial
+from typing import Any, cast
+
+import grpc
+
+from kvstore.errors import Code, Status
+from kvstore.node.member import load_applied
+from kvstore.pb import rpc_pb2
+from kvstore.report.records import Fault
+from kvstore.rpcs import find_rpc
+from kvstore.sim.node import Node
+from kvstore.sim.rpc import Exchange
+from kvstore.snapshot.export import export
+from kvstore.testing.admin import CALL_S, Admin
+from kvstore.testing.cluster import Cluster
+from kvstore.testing.faults.injection import FaultMissed, Injection, Injections, Target
+from kvstore.testing.faults.links import LinkFaults, partition
+from kvstore.testing.faults.targets import resolve
+from kvstore.testing.processes import START_S, NotInTime
+from kvstore.testing.security import ROOT, User
+from kvstore.testing.simulation.channel import rpc_error
+from kvstore.testing.simulation.event_loop import SimulationError, running
+from kvstore.testing.simulation.process import Process
+from kvstore.testing.simulation.world import World
+
+
+def _block(seconds: float, done: Callable[[], bool]) -> bool:
+    if done():
+        return True
+    if not (loop := running()).may_block:
+        raise SimulationError(f"only the test can inject this fault, not the process {loop.name}")
+    return loop.block(seconds, done)
+
+
+class _Admin(Admin):
+    def _send(self, number: int, rpc: str, request: Any, timeout_s: float = CALL_S) -> Any:
+        method, node = find_rpc(rpc), cast(SimulatedCluster, self._cluster).members[number].node
+        answers: list[bytes] = []
+        ends: list[Status] = []
+        exchange = Exchange(
+            *(node.loop, node, method.path, "faults"),
+            metadata=dict(self._metadata),
+            on_message=answers.append,
+            on_end=ends.append,
+        )
+        exchange.send(request.SerializeToString(), last=True)
+        if not _block(timeout_s, lambda: bool(ends)):
+            exchange.cancel()
+            ends.append(Status(Code.DEADLINE_EXCEEDED, "Deadline Exceeded"))
+        if ends[0].code is not Code.OK:
+            raise rpc_error(ends[0])
+        return method.response.FromString(answers[0])
+
+
+class _Recorded(Injections):
+    """Also keeps each fault for the report."""
+
+    def __init__(self, cluster: Cluster, world: World) -> None:
+        super().__init__(cluster)
+        self._world = world
+        self._all: list[tuple[Injection, Fault]] = []
+
+    def add(self, name: str, numbers: Iterable[int], detail: str = "", **how: Any) -> Injection:
+        fault = Fault(name, [], self._world.now_ns, self._world.now_ns)
+        undo = how.pop("undo", None)
+
+        def end() -> None:
+            undo()
+            fault.end = self._world.now_ns
+
+        injection = super().add(name, numbers, detail, **how, undo=end if undo else None)
+        self._all.append((injection, fault))
+        return injection
+
+    def records(self) -> list[Fault]:
+        for injection, fault in self._all:
+            fault.targets, fault.detail = injection.targets, injection.detail
+            fault.effect = injection.hits
+            if injection.active:
+                fault.end = self._world.now_ns
+        return [fault for _, fault in self._all]
+
+
+class _NoJournal:
+    def record(self, text: str) -> None:
+        pass
+
+
+class SimulatedCluster:
+    """The attributes and methods of `Cluster` that its faults use."""
+
+    def __init__(self, world: World, users: Mapping[str, User]) -> None:
+        self._world, self._as_cluster = world, cast(Cluster, self)
+        self.members, self.calls = world.members.all, world.proxy
+        self.links = self._links = world.members.links
+        self.numbers = list(range(len(self.members)))
+        self.root_password = users[ROOT].password if users else ""
+        self._admin, self._journal = _Admin(self._as_cluster, users), _NoJournal()
+        self._injections = _Recorded(self._as_cluster, world)
+        self._link_faults = LinkFaults(self._as_cluster)
+
+    def records(self) -> list[Fault]:
+        """Return all faults so far."""
+        return self._injections.records()
+
+    @property
+    def faults(self) -> list[Injection]:
+        return self._injections.active()
+
+    def _require(self, *numbers: int) -> None:
+        Cluster._require(self._as_cluster, *numbers)
+
+    def resolve(self, *targets: Target) -> list[int]:
+        try:
+            return resolve(self._as_cluster, *targets)
+        except ValueError as error:
+            raise ValueError(f"{error}; the processes are {list(self._world.processes)}") from None
+
+    partition = partition
+
+    def followers(self) -> list[int]:
+        return Cluster.followers(self._as_cluster)
+
+    def status(self, number: int, timeout_s: float) -> Any:
+        return self._admin.call(number, "Maintenance/Status", rpc_pb2.StatusRequest(), timeout_s)
+
+    def leader(self, timeout_s: float = START_S) -> int:
+        _block(timeout_s, lambda: self._world.members.leader() is not None)
+        if (leader := self._world.members.leader()) is None:
+            raise NotInTime(f"not within {timeout_s:g} s: a leader is elected")
+        return leader
+
+    def add_users(self) -> None:
+        """Add the users, if any, and enable authentication."""
+        if self._admin.users:
+            self._admin.add_users(self.leader(), START_S)
+            self.wait_ready()
+
+    def wait_ready(self) -> None:
+        """Wait until every member answers a linearizable read."""
+        for number, member in enumerate(self.members):
+            end = self._world.loop.now + START_S
+            while not (_block(START_S, partial(_serves, member.node)) and self._reads(number)):
+                if self._world.loop.now > end:
+                    raise NotInTime(f"not within {START_S:g} s: {member.name} serves")
+
+    def _reads(self, number: int) -> bool:
+        try:
+            self._admin.call(number, "KV/Range", rpc_pb2.RangeRequest(key=b"health"))
+        except grpc.RpcError as error:
+            return error.code() not in (
+                grpc.StatusCode.UNAVAILABLE,
+                grpc.StatusCode.DEADLINE_EXCEEDED,
+            )
+        return True
+
+    def heal(self) -> None:
+        self._injections.heal(lambda fault: fault.name != "nospace")
+        self.wait_ready()
+        self._injections.heal(lambda fault: True)
+
+    # Members and processes.
+
+    def _processes(self, targets: Sequence[Target]) -> list[Process]:
+        """Return the processes that the targets name, or [] if they name members."""
+        found = [self._world.processes[t] for t in map(str, targets) if t in self._world.processes]
+        if found and len(found) < len(targets):
+            raise ValueError(f"name either members or processes, not both: {list(targets)}")
+        if ended := [process.name for process in found if not process.running]:
+            raise FaultMissed(f"the process {ended[0]} is not running")
+        if any(process.loop is running() for process in found):
+            raise ValueError("a process cannot inject a fault into itself")
+        return found
+
+    def on_processes(
+        self, name: str, processes: Sequence[Process], undo: Callable[[], object] | None
+    ) -> Injection:
+        """Register a fault that has hit processes."""
+        injection = self._injections.add(name, [], unit="process", hits=lambda: 1, undo=undo)
+        injection.targets = [process.name for process in processes]
+        return injection
+
+    def kill(self, *targets: Target) -> Injection:
+        if processes := self._processes(targets):
+            for process in processes:
+                process.kill()
+            return self.on_processes("kill-copy", processes, partial(_start_processes, processes))
+        chosen = list(dict.fromkeys(self.resolve(*targets) or self.numbers))
+        nodes = [self.members[number].node for number in chosen if self.members[number].running]
+        for node in nodes:
+            node.crash()
+        return self._injections.add(
+            "kill", chosen, unit="member", hits=lambda: len(nodes), undo=partial(_start, nodes)
+        )
+
+    def restart(self, *targets: Target) -> Injection:
+        if self._processes(targets):
+            injection = self.kill(*targets)
+            injection.heal()
+            return injection
+        chosen = list(dict.fromkeys(self.resolve(*targets) or self.numbers))
+        nodes = [self.members[number].node for number in chosen]
+        injection = self._injections.add(
+            "restart", chosen, unit="member", hits=lambda: len(nodes), undo=partial(_start, nodes)
+        )
+        for node in nodes:
+            life = node.process.life
+            if node.up and not node.stopping:
+                node.resume()
+                node.terminate(lambda: None)
+                if not _block(START_S, lambda n=node, life=life: n.process.life != life):  # type: ignore[misc]
+                    node.crash()
+        injection.heal()
+        return injection
+
+    def pause(self, target: Target) -> Injection:
+        if processes := self._processes([target]):
+            return self.on_processes("pause-copy", processes, processes[0].pause())
+        [number] = self.resolve(target)
+        node = self.members[number].node
+        if not self.members[number].active:
+            raise FaultMissed(f"{node.name} is down or paused already")
+        life = node.process.life
+        node.pause(math.inf)
+
+        def resume() -> None:
+            if node.process.life == life:
+                node.resume()
+
+        return self._injections.add("pause", [number], unit="member", hits=lambda: 1, undo=resume)
+
+    def snapshot(self) -> bytes:
+        node = self.members[self.leader()].node
+        applied, file = node.member.applied_index, io.BytesIO()
+        if not _block(START_S, partial(_has_committed, node, applied)):
+            raise NotInTime(f"not within {START_S:g} s: {node.name} has committed its data")
+        export(node.backend.last_commit(), file)
+        return file.getvalue()
+
+    def rollback(self, snapshot: bytes) -> Injection:
+        if not isinstance(snapshot, bytes):
+            raise TypeError(f"snapshot: expected the result of sim.snapshot(), not {snapshot!r}")
+        self._world.members.restore(snapshot)
+        nodes = [member.node for member in self.members]
+        injection = self._injections.add("rollback", [], unit="member", hits=lambda: len(nodes))
+        _block(self.links.longest_s(), bool)  # no message of the old cluster may reach the new one
+        _start(nodes)
+        self.leader()
+        return injection
+
+    def disconnect(self, name: str) -> Injection:
+        if not (processes := self._processes([name])):
+            known = ", ".join(self._world.processes)
+            raise ValueError(f"there is no process {name!r}, only {known}")
+        return self.on_processes("cut-copy", processes, processes[0].cut())
+
+
+def _has_committed(node: Node, index: int) -> bool:
+    with closing(node.backend.last_commit()) as commit:
+        applied = load_applied(commit)
+    return applied is not None and applied.index >= index
+
+
+def _serves(node: Node) -> bool:
+    return node.serves
+
+
+def _start_processes(processes: Iterable[Process]) -> None:
+    for process in processes:
+        process.start()
+
+
+def _start(nodes: Iterable[Node]) -> None:
+    for node in nodes:
+        if not node.up:
+            # Its last life is buried in an event of its own, which must come first.
+            node.loop.after(0.0, f"{node.name} starts", partial(_start_if_down, node))
+
+
+def _start_if_down(node: Node) -> None:
+    if not node.up:
+        node.start()

@@ -1,0 +1,48 @@
+"""Tells the user's code from ours and from libraries, in stacks and tracebacks."""
+
+from __future__ import annotations
+
+import sysconfig
+import traceback
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from types import FrameType
+from typing import Any, Final
+
+import kvstore
+
+_OURS: Final = f"{Path(kvstore.__file__).parent}/"
+_LIBRARIES: Final = (
+    "<frozen ",
+    _OURS,
+    *(f"{sysconfig.get_path(name)}/" for name in ("stdlib", "purelib", "platlib")),
+)
+
+
+def is_users(file: str) -> bool:
+    """Return whether a file is neither Python's, nor ours, nor an installed package's."""
+    return not file.startswith(_LIBRARIES)
+
+
+def users_line(frames: Iterable[tuple[FrameType, int]]) -> str:
+    """Return "file:line" of the first frame that is the user's, or else of an installed package."""
+    places = [(frame.f_code.co_filename, line) for frame, line in frames]
+    installed = [p for p in places if "-packages/" in p[0] and not p[0].startswith(_OURS)]
+    file, line = next((p for p in places if is_users(p[0])), None) or (installed or places)[0]
+    return f"{file}:{line}"
+
+
+def passed_through_users(error: BaseException) -> bool:
+    """Return whether an exception has come from the user's code, or through it."""
+    return any(is_users(f.f_code.co_filename) for f, _ in traceback.walk_tb(error.__traceback__))
+
+
+def suspended(awaited: Any) -> Iterator[FrameType]:
+    """Yield the frames of a suspended coroutine, outermost first."""
+    while frame := getattr(awaited, "cr_frame", None) or getattr(awaited, "ag_frame", None):
+        if getattr(awaited, "cr_running", False):
+            return
+        yield frame
+        if inner := getattr(frame.f_locals.get("thread"), "gr_frame", None):  # see `fibers.fiber`
+            yield from reversed([each for each, _ in traceback.walk_stack(inner)])
+        awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "ag_await", None)

@@ -1,0 +1,202 @@
+"""Three simulated members with the real server's limits, and the links between them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from itertools import permutations
+from typing import Final
+
+from kvstore.auth.passwords import MIN_COST
+from kvstore.bbolt.errors import BoltDamaged
+from kvstore.bbolt.reader import Database
+from kvstore.config.config import Config
+from kvstore.membership.ids import compute_member_id
+from kvstore.mvcc.store import Event
+from kvstore.pb.kv_pb2 import Event as EventMessage
+from kvstore.pb.kv_pb2 import KeyValue
+from kvstore.report.program_run import Change
+from kvstore.report.records import Sample
+from kvstore.report.words import quoted
+from kvstore.server.assembly import limits_of
+from kvstore.sim.disk import Disk
+from kvstore.sim.loop import Loop
+from kvstore.sim.network import Network
+from kvstore.sim.node import UNHURRIED_COMMIT_S, Node, Observer, bootstrapped
+from kvstore.sim.surroundings import Surroundings
+from kvstore.snapshot.errors import SnapshotError
+from kvstore.snapshot.load import load
+from kvstore.storage.backend.memory import MemoryBackend
+from kvstore.testing.links import Link
+from raft import Message
+
+ENDPOINTS: Final = ("127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379")
+SAMPLE_S: Final = 0.5
+_PEERS: Final = {f"m{number}": (f"http://m{number}",) for number in range(len(ENDPOINTS))}
+_AROUND: Final = Surroundings(unhurried=True, real_sizes=True, users=True)
+_MESSAGE_BYTES: Final = 64
+"""What a message counts for in the proof that a fault on a link had an effect."""
+
+
+class Links(Network):
+    """The network, with the interface through which `Cluster`'s faults change links."""
+
+    def __init__(self, loop: Loop) -> None:
+        super().__init__(loop)
+        self.ids: list[int] = []
+        self._links = {pair: Link() for pair in permutations(range(len(ENDPOINTS)), 2)}
+        self._faulty: dict[tuple[int, int], tuple[int, int]] = {}
+        """The numbers of each link that has a fault, by the ids of its members."""
+        self._affected: Counter[tuple[int, int]] = Counter()
+        self._longest_s = 0.0
+
+    def change(self, pairs: Iterable[tuple[int, int]], change: Callable[[Link], None]) -> None:
+        for pair in pairs:
+            change(link := self._links[pair])
+            ids = self.ids[pair[0]], self.ids[pair[1]]
+            (self.cut if link.cut else self.mend)(*ids)
+            self._faulty.pop(ids, None)
+            if link.cut or link.delay_s or link.jitter_s:
+                self._faulty[ids] = pair
+
+    def held(self) -> Mapping[tuple[int, int], int]:
+        return self._affected
+
+    def cuts(self) -> set[tuple[int, int]]:
+        return {pair for pair, link in self._links.items() if link.cut}
+
+    def longest_s(self) -> float:
+        """Return a time after which every message that has been sent has arrived."""
+        return 1.0 + self._longest_s
+
+    def send(self, messages: Sequence[Message]) -> None:
+        """Deliver messages without encoding them, which a program could not notice."""
+        for message in messages:
+            from_, to = message.from_, message.to
+            if self._faulty and (pair := self._faulty.get((from_, to))):
+                self._affected[pair] += _MESSAGE_BYTES
+                if not self._copies(message):
+                    continue
+            self._loop.after(self._latency(from_, to), "message", partial(self._take, message))
+
+    def _take(self, message: Message) -> None:
+        if not self.is_cut(message.from_, message.to):
+            self.endpoints[message.to].receive(message)
+
+    def _latency(self, from_: int, to: int) -> float:
+        latency = self._loop.random.expovariate(1 / self.delay_s)
+        if self._faulty and (pair := self._faulty.get((from_, to))):
+            link = self._links[pair]
+            latency += link.delay_s + self._loop.random.uniform(0.0, link.jitter_s)
+            self._longest_s = max(self._longest_s, latency)
+        return latency
+
+
+class Member:
+    """A simulated member, with the attributes that `Cluster`'s faults read."""
+
+    learner = False
+
+    def __init__(self, node: Node, endpoint: str) -> None:
+        self.node, self.name, self.endpoint = node, node.name, endpoint
+
+    @property
+    def running(self) -> bool:
+        return self.node.up
+
+    @property
+    def active(self) -> bool:
+        """Whether it runs and is not paused."""
+        return self.node.up and not self.node.paused
+
+
+class Members(Observer):
+    """The cluster. Times in its records are nanoseconds of the loop's clock."""
+
+    def __init__(self, loop: Loop, on_change: Callable[[Change], None]) -> None:
+        self.links = Links(loop)
+        self.all: list[Member] = []
+        self.samples: list[Sample] = []
+        self._loop, self._on_change, self._revision = loop, on_change, 0
+        self._targets = {endpoint: number for number, endpoint in enumerate(ENDPOINTS)}
+        for (name, urls), endpoint in zip(_PEERS.items(), ENDPOINTS, strict=True):
+            member_id, state = compute_member_id(urls, "sim"), bootstrapped(_PEERS)
+            node = Node(
+                name, member_id, loop, self.links, self, 0, state, pre_vote=True, around=_AROUND
+            )
+            node.config = Config(
+                name=name,
+                advertise_client_urls=(f"http://{endpoint}",),
+                enable_grpc_gateway=False,
+                bcrypt_cost=MIN_COST,
+                backend_batch_interval_s=UNHURRIED_COMMIT_S,
+            )
+            node.limits = limits_of(node.config)
+            self.links.endpoints[member_id] = node
+            self.links.ids.append(member_id)
+            self.all.append(Member(node, endpoint))
+
+    def start(self) -> None:
+        """Start all members, and wait until they serve."""
+        for member in self.all:
+            member.node.start()
+        ready = self._loop.run_until(
+            60.0, lambda: all(m.node.serves and m.node.cluster.version for m in self.all)
+        )
+        assert ready, "the simulated cluster did not start"
+        self._sample()
+
+    def restore(self, snapshot: bytes) -> None:
+        """Kill all members, and give them the data of a snapshot. Raises ValueError."""
+        backends = [MemoryBackend() for _ in self.all]
+        try:
+            for backend in backends:
+                self._revision = load(Database(snapshot), backend).revision
+        except (BoltDamaged, SnapshotError) as error:
+            raise ValueError(f"snapshot: cannot restore it, so nothing changed: {error}") from None
+        for member, backend in zip(self.all, backends, strict=True):
+            if member.running:
+                member.node.crash()
+            member.node.backend, log = bootstrapped(_PEERS, backend)
+            member.node.disk = Disk(log)
+
+    def at(self, target: str) -> Node:
+        """Return the member at an address. Other addresses get the members in turn."""
+        target = target.replace("localhost", "127.0.0.1")
+        return self.all[self._targets.setdefault(target, len(self._targets) % len(self.all))].node
+
+    def leader(self) -> int | None:
+        """Return the leader that a majority follows and reaches, if there is one."""
+        cuts = self.links.cuts()
+        for number, member in enumerate(self.all):
+            if member.active and member.node.serves and member.node.member.is_leader:
+                followers = [
+                    other
+                    for other, each in enumerate(self.all)
+                    if each.active
+                    and each.node.member.raft.leader == member.node.id
+                    and cuts.isdisjoint([(number, other), (other, number)])
+                ]
+                if 2 * len(followers) > len(self.all):
+                    return number
+        return None
+
+    def _sample(self) -> None:
+        self._loop.after(SAMPLE_S, "sample", self._sample)
+        if (number := self.leader()) is not None:
+            node = self.all[number].node
+            fields = {"term": node.member.raft.term, "leader": node.id, "id": node.id}
+            self.samples.append(Sample(round(self._loop.now * 1e9), {node.name: fields}))
+
+    def published(self, node: Node, revision: int, events: list[Event]) -> None:
+        if revision > self._revision:  # the first member to apply it
+            self._revision, now = revision, round(self._loop.now * 1e9)
+            for kind, key, stored, *_ in events:
+                pair = KeyValue.FromString(stored)
+                value = quoted(pair.value) if kind == EventMessage.PUT else None
+                self._on_change(Change(now, revision, key, value, pair.lease))
+
+    def close(self) -> None:
+        for member in self.all:
+            member.node.aio.bury()

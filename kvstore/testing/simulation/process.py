@@ -1,0 +1,166 @@
+"""A user's function as a process: it can be paused, killed, started again and cut off."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import math
+import traceback
+from collections import deque
+from collections.abc import Callable, Generator
+from typing import TYPE_CHECKING, Any, Final
+
+from kvstore.report.program_run import Exit, Line
+from kvstore.sim.aio import succeed
+from kvstore.testing.simulation import fibers
+from kvstore.testing.simulation.event_loop import ProgramLoop, running
+from kvstore.testing.simulation.relay import Link, Sender
+
+if TYPE_CHECKING:
+    from kvstore.testing.simulation.world import World
+
+MAX_LINES: Final = 10_000
+LINE_CHARACTERS: Final = 4096
+START_S: Final = 0.005
+"""Longest time until a process has started."""
+
+
+class Process:
+    """One function over all its starts. Awaiting it returns the function's result.
+
+    Attributes:
+        running: it has been started, and has neither ended nor been killed.
+    """
+
+    def __init__(
+        self, world: World, name: str, function: Callable[[], Any], *, is_test: bool = False
+    ) -> None:
+        self.name, self.running, self.finished = name, False, False
+        self.output: deque[Line] = deque(maxlen=MAX_LINES)
+        self.exits: list[Exit] = []
+        self.result: Any = None
+        self._world, self._function, self.is_test = world, function, is_test
+        self._calls: dict[Sender, Link] = {}
+        self._pauses = self._cuts = 0
+        self._held: deque[Callable[[], None]] = deque()
+        self._unfinished = {False: "", True: ""}
+        self._waiting: list[Callable[[], None]] = []
+        self.loop: ProgramLoop
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        if not self.finished:
+            loop = running()
+            ended = loop.create_future()
+            self._waiting.append(lambda: loop.deliver(lambda: succeed(ended, None)))
+            yield from ended
+        return self.result
+
+    def start(self) -> None:
+        """Begin a life."""
+        self.loop = loop = self._world.new_loop(self.name, may_block=self.is_test)
+        loop.owner = self
+        self.running, self.finished, self._pauses = True, False, 0
+        loop.call_later(
+            loop.chance.uniform(0.0, START_S), lambda: loop.create_task(self._run(loop))
+        )
+
+    async def _run(self, loop: ProgramLoop) -> None:
+        __tracebackhide__ = True
+        try:
+            if is_async(self._function):
+                result = await self._function()
+            elif inspect.isawaitable(result := await fibers.fiber(self._function)):
+                result = await result
+        except (GeneratorExit, KeyboardInterrupt):
+            raise
+        except BaseException as error:
+            if not loop.dead:
+                self.fail(error)
+        else:
+            if not loop.dead:
+                self.result = result
+                self._finish("returned")
+
+    def fail(self, error: BaseException) -> None:
+        """End the run with an error of this process, unless that is an exit with code 0."""
+        if isinstance(error, SystemExit) and not error.code:
+            return self._finish("exited with code 0")
+        if isinstance(error, SystemExit | asyncio.CancelledError):
+            how = (
+                f"exited with {error.code!r}" if isinstance(error, SystemExit) else "was cancelled"
+            )
+            error = AssertionError(f"{self.name} {how}").with_traceback(error.__traceback__)
+        return self._world.fail(error, self)
+
+    def _finish(self, how: str) -> None:
+        if (error := self.loop.unheard()) is not None:
+            return self.fail(error)
+        self.kill(how)
+        self.finished = True
+        while self._waiting:
+            self._waiting.pop(0)()
+        return None
+
+    def blame(self, error: BaseException) -> None:
+        """Record the error that has ended the run."""
+        text = traceback.format_exception_only(error)[0].strip().partition("\n")[0]
+        self.exits.append(Exit(self._world.now_ns, f"failed with {text}", failed=True))
+
+    def kill(self, how: str = "was killed") -> None:
+        """End the present life at once. What it has sent still arrives."""
+        self.running = False
+        self.loop.kill()
+        self.exits.append(Exit(self._world.now_ns, how))
+        self._held.clear()
+        for call in list(self._calls):
+            self._world.proxy.loop.deliver(call.abandon)
+        self._world.proxy.forget(self.name)
+
+    def pause(self) -> Callable[[], None]:
+        """Freeze the present life; return the function that undoes this pause."""
+        loop = self.loop
+        self._pauses += 1
+        loop.state.paused_until = math.inf
+
+        def resume() -> None:
+            if not loop.dead:
+                self._pauses -= 1
+                if not self._pauses:
+                    loop.world.resume(loop.state)
+
+        return resume
+
+    def cut(self) -> Callable[[], None]:
+        """Hold back all that it sends and gets, as TCP would; return the function that mends it."""
+        self._cuts += 1
+
+        def mend() -> None:
+            self._cuts -= 1
+            while self._held and not self._cuts:
+                self._held.popleft()()
+
+        return mend
+
+    def _wire(self, deliver: Callable[[], None]) -> None:
+        if self._cuts:
+            self._held.append(deliver)
+        else:
+            deliver()
+
+    def dial(self, target: str) -> Link:
+        """Return a new connection of the running life."""
+        node = self._world.members.at(target)
+        return Link(self._world.proxy, running(), node, self._wire, self._calls)
+
+    def write(self, text: str, *, stderr: bool) -> None:
+        """Record output."""
+        *lines, rest = (self._unfinished[stderr] + text).split("\n")
+        self._unfinished[stderr] = rest[:LINE_CHARACTERS]
+        now = self._world.now_ns
+        self.output.extend(Line(now, line[:LINE_CHARACTERS], stderr) for line in lines)
+
+
+def is_async(function: Callable[..., Any]) -> bool:
+    """Return whether a function, a partial one or an object's `__call__` is async."""
+    inner = getattr(function, "func", function)
+    return inspect.iscoroutinefunction(inner) or inspect.iscoroutinefunction(type(inner).__call__)

@@ -1,0 +1,262 @@
+"""Carries a program's calls through the proxy to a simulated member, and the answers back.
+
+    channel.Call --Link--> calls.Call --_MemberSide--> sim.rpc.Exchange
+
+The proxy's logic is that of real clusters, so both have the same faults and the same records.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final, Protocol
+from urllib.parse import quote, unquote
+
+from kvstore.errors import Code, Status
+from kvstore.sim.node import Node
+from kvstore.sim.rpc import DELAY_S, LOST, OK, REFUSED, Exchange
+from kvstore.testing.calls.call import Call
+from kvstore.testing.calls.control import Control, T
+from kvstore.testing.calls.record import Record
+from kvstore.testing.calls.streams import End, Head, Part, Reset, Stream
+from kvstore.testing.simulation.event_loop import ProgramLoop
+
+RETRY_S: Final = 0.1
+"""Between two attempts to connect, for a call that waits until it can."""
+_MAX_TIMEOUT_S: Final = 1e4
+_PREFIX_BYTES: Final = 5
+_GRPC: Final = (b"content-type", b"application/grpc")
+_OK_HEAD: Final = Head([(b":status", b"200"), _GRPC])
+_OK_END: Final = End([(b"grpc-status", b"0")])
+_SOCKET_CLOSED: Final = Status(Code.UNAVAILABLE, "Stream removed (Socket closed)")
+_NOT_CONNECTED: Final = Status(
+    Code.UNAVAILABLE,
+    "failed to connect to all addresses; last error: UNKNOWN: Failed to connect to remote host:"
+    " Connection refused",
+)
+
+
+class Proxy(Control):
+    """The proxy of a simulation. It has an event loop of its own, which no fault touches."""
+
+    def __init__(self, loop: ProgramLoop) -> None:
+        super().__init__()
+        self.loop = loop
+
+    def _call(self, function: Callable[[], T]) -> T:
+        return self.loop.enter(function)
+
+    def _heal(self, undo: Callable[[], None]) -> None:
+        self.loop.enter(undo)
+
+    def record(self, record: Record) -> None:
+        """Record a call that did not get as far as the proxy."""
+        self._shared.observe(record)
+
+    def start(self, link: Link, head: Head, near: Stream, far: Stream) -> asyncio.Task[None]:
+        """Begin to forward a call."""
+        call = Call(self._shared, link.loop.name, link.node.name, link.reset, head, near, far)
+        return self.loop.create_task(call.run())
+
+
+class Wire(Protocol):
+    """A process's way to the network."""
+
+    def __call__(self, deliver: Callable[[], None]) -> None:
+        """Deliver something now, or in order once the process is no longer cut off."""
+
+
+class Link:
+    """A connection from one life of a process to one member."""
+
+    def __init__(
+        self, proxy: Proxy, loop: ProgramLoop, node: Node, wire: Wire, calls: dict[Sender, Link]
+    ) -> None:
+        """Args: calls: the open ones of all links of the process."""
+        self.proxy, self.loop, self.node, self.wire, self.calls = proxy, loop, node, wire, calls
+
+    def accepts(self) -> bool:
+        """Return whether the member's port is open."""
+        return self.node.serves
+
+    def open(
+        self,
+        path: str,
+        metadata: Iterable[tuple[str, str]],
+        timeout_s: float | None,
+        wait: bool,
+        on_response: Callable[[bytes], None],
+        on_end: Callable[[Status], None],
+    ) -> Sender:
+        """Begin a call. With `wait`, it does not fail while the port is closed."""
+        far = _MemberSide(self, path, min(timeout_s or 0.0, _MAX_TIMEOUT_S))
+        fields = [(key.encode(), value.encode()) for key, value in tuple(metadata)]
+        head = Head([(b":method", b"POST"), (b":path", path.encode()), _GRPC, *fields])
+        return Sender(self, head, far, wait, on_response, on_end)
+
+    def reset(self) -> None:
+        """Break the connection."""
+        for call in [call for call, link in self.calls.items() if link is self]:
+            call.to_client(partial(call.on_end, _SOCKET_CLOSED))
+            call.abandon()
+
+
+class Sender(Stream):
+    """One call: what the client does with it, and what the proxy sees of the client."""
+
+    def __init__(
+        self,
+        link: Link,
+        head: Head,
+        far: _MemberSide,
+        wait: bool,
+        on_response: Callable[[bytes], None],
+        on_end: Callable[[Status], None],
+    ) -> None:
+        super().__init__()
+        self._link, self._head, self._far, self._wait = link, head, far, wait
+        self._on_response, self.on_end = on_response, on_end
+        self._task: asyncio.Task[None] | None = None
+        self._abandoned = self._complete = False
+        link.calls[self] = link
+        self._to_proxy(self._connect)
+
+    def _to_proxy(self, work: Callable[[], None]) -> None:
+        if not self._link.loop.dead:  # a killed process reaches nobody
+            self._link.wire(partial(self._link.proxy.loop.deliver, work))
+
+    def to_client(self, work: Callable[[], None]) -> None:
+        self._link.wire(partial(self._link.loop.deliver, work))
+
+    def _connect(self) -> None:
+        link, proxy = self._link, self._link.proxy
+        if self._abandoned:
+            return
+        if link.accepts():
+            self._task = proxy.start(link, self._head, self, self._far)
+        elif self._wait:
+            proxy.loop.call_later(RETRY_S, self._connect)
+        else:
+            now, method = round(proxy.loop.time() * 1e9), self._far.path.rpartition("/")[2]
+            record = Record(link.loop.name, link.node.name, method, now, now)
+            record.status = Status(Code.UNAVAILABLE, "connection refused")
+            proxy.record(record)
+            proxy.loop.call_later(DELAY_S, self.to_client, partial(self.on_end, _NOT_CONNECTED))
+
+    # The client.
+
+    def write(self, message: bytes, *, last: bool) -> None:
+        """Send a request."""
+
+        def arrive() -> None:
+            self.deliver(_framed(message))
+            if last:
+                self.deliver(End())
+
+        self._to_proxy(arrive)
+
+    def finish(self) -> None:
+        """Send no more requests."""
+        self._to_proxy(partial(self.deliver, End()))
+
+    def cancel(self) -> None:
+        if self._complete:  # nothing is left for the proxy to do
+            self._link.calls.pop(self, None)
+        else:
+            self._to_proxy(self.abandon)
+
+    # The proxy.
+
+    def abandon(self) -> None:
+        """Forget the call, and reset its stream at the member."""
+        self._abandoned = True
+        self._link.calls.pop(self, None)
+        if self._task is not None:
+            # Two iterations later, so that a request that was sent before still gets through.
+            loop = self._link.proxy.loop
+            loop.call_soon(loop.call_soon, self._cancel, self._task)
+            self._task = None
+
+    def _cancel(self, task: asyncio.Task[None]) -> None:
+        task.cancel()
+        self._far.cancel()
+
+    def _consumed(self, part: Part) -> None:
+        pass
+
+    async def send(self, part: Part) -> None:
+        if isinstance(part, bytes):
+            self.to_client(partial(self._on_response, part[_PREFIX_BYTES:]))
+        elif isinstance(part, Reset):
+            self.to_client(partial(self.on_end, _SOCKET_CLOSED))
+        elif isinstance(part, End) or part.last:
+            fields = Head(part.trailers) if isinstance(part, End) else part
+            self.to_client(partial(self.on_end, OK if part is _OK_END else _status(fields)))
+            self._complete = True
+            self._far.cancel()
+
+
+class _MemberSide(Stream):
+    """What the proxy sees of the member."""
+
+    def __init__(self, link: Link, path: str, timeout_s: float) -> None:
+        super().__init__()
+        self._link, self.path, self._timeout_s = link, path, timeout_s
+        self._exchange: Exchange | None = None
+        self._answered = False
+
+    def _consumed(self, part: Part) -> None:
+        pass
+
+    async def send(self, part: Part) -> None:
+        if self.request is None:
+            return
+        if self._exchange is None:
+            link, fields = self._link, self.request.fields[3:]
+            self._exchange = Exchange(
+                *(link.loop.world, link.node, self.path, link.loop.name),
+                metadata={key.decode(): value.decode() for key, value in fields},
+                timeout_s=self._timeout_s,
+                on_message=partial(self._in_proxy, self._on_message),
+                on_end=partial(self._in_proxy, self._on_end),
+            )
+        if isinstance(part, bytes):
+            self._exchange.send(part[_PREFIX_BYTES:])
+        else:
+            self._exchange.finish()
+
+    def _in_proxy(self, take: Callable[[T], None], what: T) -> None:
+        self._link.proxy.loop.deliver(partial(take, what))
+
+    def _on_message(self, message: bytes) -> None:
+        if not self._answered:
+            self._answered = True
+            self.deliver(_OK_HEAD)
+        self.deliver(_framed(message))
+
+    def _on_end(self, status: Status) -> None:
+        if status is OK and self._answered:
+            return self.deliver(_OK_END)
+        fields = [
+            (b"grpc-status", b"%d" % status.code),
+            (b"grpc-message", quote(status.message).encode()),
+        ]
+        if status.code is Code.UNAVAILABLE and status.message in (LOST, REFUSED):
+            return self.deliver(Reset())
+        return self.deliver(
+            End(fields) if self._answered else Head([*_OK_HEAD.fields, *fields], True)
+        )
+
+    def cancel(self) -> None:
+        if self._exchange is not None:
+            self._exchange.cancel()
+            self.request = self._exchange = None  # which leads back here
+
+
+def _status(trailers: Head) -> Status:
+    return Status(Code(int(trailers.get(b"grpc-status"))), unquote(trailers.get(b"grpc-message")))
+
+
+def _framed(message: bytes) -> bytes:
+    return len(message).to_bytes(_PREFIX_BYTES) + message

@@ -1,0 +1,274 @@
+"""Makes clocks and chance virtual for simulated programs, and refuses whatever else would escape.
+
+Every replacement first asks whether a program is running in this thread. So pytest, other threads
+and the members keep the real functions.
+"""
+
+from __future__ import annotations
+
+import _thread
+import asyncio
+import datetime
+import gc
+import itertools
+import os
+import random
+import select
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+import types
+import uuid
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from typing import Any, Final
+from unittest import mock
+
+import grpc
+
+from kvstore.client import runtime
+from kvstore.client.connection import Connection
+from kvstore.client.forks import Forks
+from kvstore.system.cpython import Function, Wrap, replaced_attribute
+from kvstore.testing.simulation import fibers, patching
+from kvstore.testing.simulation.channel import Channel
+from kvstore.testing.simulation.escapes import importing, refuse
+from kvstore.testing.simulation.event_loop import ProgramLoop, current, running
+
+__tracebackhide__ = True
+
+EPOCH_S: Final = 1_800_000_000.0
+"""The wall clock when a run begins: 15 January 2027."""
+EVENT_POLL_S: Final = 0.01
+_NO_THREADS: Final = "use a task, or start another process with sim.spawn"
+_NO_SOCKETS: Final = "reach the cluster with Client, AsyncClient or aetcd, and fake other services"
+_NO_PROCESSES: Final = "start a function with sim.spawn, or test with kvstore chaos"
+_LOOP_SOCKETS: Final = (
+    *("create_connection", "create_server", "create_datagram_endpoint", "getaddrinfo"),
+    *("create_unix_connection", "create_unix_server", "sock_connect", "add_reader", "add_writer"),
+)
+
+
+def _inside(virtual: Function, *, in_imports: bool = True) -> Wrap:
+    """Return a patch that calls `virtual(original, ...)` in a program."""
+
+    def wrap(original: Function) -> Function:
+        def choose(*args: Any, **kwargs: Any) -> Any:
+            if current() is None or (not in_imports and importing()):
+                return original(*args, **kwargs)
+            return virtual(original, *args, **kwargs)
+
+        return choose
+
+    return wrap
+
+
+def _reading(virtual: Function) -> Wrap:
+    """Like `_inside`, but faster, for a function without arguments. `virtual` gets the loop."""
+    return lambda original: lambda: original() if (loop := current()) is None else virtual(loop)
+
+
+def _refusing(what: str, remedy: str) -> Wrap:
+    return _inside(lambda *_, **__: refuse(what, remedy), in_imports=False)
+
+
+def _monotonic() -> float:
+    return running().world.now
+
+
+def _wall() -> float:
+    return EPOCH_S + running().world.now
+
+
+def _by_id(clock: int) -> float:
+    return _wall() if clock == time.CLOCK_REALTIME else _monotonic()
+
+
+def _sleep(_: Function, seconds: float) -> None:
+    if seconds < 0:
+        raise ValueError("sleep length must be non-negative")
+    if fibers.in_fiber():
+        fibers.wait(asyncio.sleep(seconds))
+    elif (loop := running()).may_block:
+        loop.block(seconds)
+    else:
+        refuse("a blocking wait in a coroutine", "use await asyncio.sleep or asyncio.Event")
+
+
+def _wait_for_event(_: Function, event: threading.Event, timeout: float | None = None) -> bool:
+    end = float("inf") if timeout is None else _monotonic() + timeout
+    while not event.is_set() and _monotonic() < end:
+        time.sleep(min(EVENT_POLL_S, end - _monotonic()))
+    return event.is_set()
+
+
+def _wait_for_thread(_: Function, __: threading.Condition, timeout: float | None = None) -> bool:
+    if timeout is None or timeout > 0:
+        refuse("waiting for a thread", "use asyncio's queues and locks")
+    return False
+
+
+def _seed(original: Function, *args: Any, **kwargs: Any) -> None:
+    """Without a seed, `Random.seed` would ask the system."""
+    receiver, given = args[0], args[1] if args[1:] else kwargs.get("a")
+    if given is None:
+        original(receiver, running().chance.getrandbits(128))
+    else:
+        original(*args, **kwargs)
+
+
+def _now(_: Function, kind: Any, tz: datetime.tzinfo | None = None) -> Any:
+    return kind.fromtimestamp(_wall(), tz)
+
+
+_DATES: Final[dict[tuple[type, str], Function]] = {
+    (datetime.datetime, "now"): _now,
+    (datetime.datetime, "utcnow"): lambda _, kind: kind.now(datetime.UTC).replace(tzinfo=None),
+    (datetime.date, "today"): lambda _, kind: kind.fromtimestamp(_wall()),
+}
+
+
+def _functions() -> Iterator[tuple[Any, Wrap]]:
+    for name in ("time", "monotonic", "perf_counter", "process_time", "thread_time"):
+        start_s = EPOCH_S if name == "time" else 0.0
+        yield getattr(time, name), _reading(lambda loop, s=start_s: s + loop.world.now)
+        yield (
+            getattr(time, f"{name}_ns"),
+            _reading(lambda loop, s=start_s: round((s + loop.world.now) * 1e9)),
+        )
+    yield time.clock_gettime, _inside(lambda _, clock: _by_id(clock))
+    yield time.clock_gettime_ns, _inside(lambda _, clock: round(_by_id(clock) * 1e9))
+    for convert in (time.gmtime, time.localtime, time.ctime):
+        yield convert, _inside(lambda real, at=None: real(_wall() if at is None else at))
+    yield time.asctime, _inside(lambda real, at=None: real(at or time.localtime()))
+    yield time.strftime, _inside(lambda real, form, at=None: real(form, at or time.localtime()))
+    yield time.sleep, _inside(_sleep, in_imports=False)
+
+    chance = _inside(lambda _, size, flags=0: running().chance.randbytes(size), in_imports=False)
+    yield from (
+        (getattr(os, name), chance) for name in ("urandom", "getrandom") if hasattr(os, name)
+    )
+    yield uuid.uuid1, _inside(lambda *_, **__: uuid.UUID(bytes=os.urandom(16), version=1))
+    yield os.getpid, _reading(lambda loop: loop.pid)
+    yield signal.signal, _inside(lambda *_: signal.SIG_DFL)
+
+    yield asyncio.run, _inside(_run)
+    for open_channel in (grpc.aio.insecure_channel, grpc.aio.secure_channel):
+        secure = open_channel is grpc.aio.secure_channel
+        yield open_channel, _inside(partial(_open_channel, secure=secure))
+    for open_channel in (grpc.insecure_channel, grpc.secure_channel):
+        yield open_channel, _refusing("grpcio's blocking channel", _NO_SOCKETS)
+    yield _thread.start_new_thread, _refusing("a thread", _NO_THREADS)
+    for name in ("getaddrinfo", "gethostbyname"):
+        yield getattr(socket, name), _refusing("looking up a host", _NO_SOCKETS)
+    yield select.select, _refusing("select", _NO_SOCKETS)
+    for name in ("fork", "system", "posix_spawn", "execv", "execve"):
+        yield getattr(os, name), _refusing("another process", _NO_PROCESSES)
+    for send in (os.kill, os.killpg, signal.alarm, signal.raise_signal):
+        yield send, _refusing("a signal", "use sim.kill or sim.pause")
+    yield os._exit, _refusing("os._exit", "use sys.exit")
+
+
+def _run(original: Function, main: Any, **options: Any) -> Any:
+    return fibers.run_coroutine(main) if fibers.in_fiber() else original(main, **options)
+
+
+def _open_channel(_: Function, target: str, *args: Any, secure: bool, **kwargs: Any) -> Channel:
+    return Channel(
+        target, *args[secure:], **{k: v for k, v in kwargs.items() if k != "credentials"}
+    )
+
+
+def _in_executor(loop: ProgramLoop, _: object, function: Function, *args: Any) -> Any:
+    return loop.create_task(fibers.fiber(function, *args))
+
+
+def _methods() -> Iterator[tuple[Any, str, Wrap]]:
+    yield random.Random, "seed", _inside(_seed, in_imports=False)
+    yield random, "seed", _inside(lambda real, *a, **k: random.Random.seed(real.__self__, *a, **k))
+    yield threading.Event, "wait", _inside(_wait_for_event, in_imports=False)
+    yield threading.Condition, "wait", _inside(_wait_for_thread, in_imports=False)
+    yield threading.Thread, "start", _refusing("a thread", _NO_THREADS)
+    yield subprocess.Popen, "__init__", _refusing("another process", _NO_PROCESSES)
+    for name in ("__init__", "connect", "send", "sendall", "sendto", "recv", "recv_into", "accept"):
+        yield socket.socket, name, _refusing("a socket", _NO_SOCKETS)
+    for name in _LOOP_SOCKETS:
+        yield ProgramLoop, name, _refusing("a socket", _NO_SOCKETS)
+    for name in ("subprocess_exec", "subprocess_shell"):
+        yield ProgramLoop, name, _refusing("another process", _NO_PROCESSES)
+    yield ProgramLoop, "run_in_executor", lambda _: _in_executor
+    yield ProgramLoop, "run_until_complete", _inside(lambda _, loop, main: fibers.wait(main))
+    # Our client takes a new pid for a fork, and so gives each process a connection of its own.
+    yield Forks, "require_usable", _inside(lambda *_: None)
+
+
+class Sandbox:
+    """The replacements, for all seeds of one test."""
+
+    def __init__(self, stack: ExitStack) -> None:
+        """Install them until `stack` is closed."""
+        # Objects that were made at import time have a method of a date, or a state of chance.
+        early = gc.get_referrers(random.Random, datetime.datetime, datetime.date)
+        self._generators = _by_name([each for each in early if type(each) is random.Random])
+        self._adopted: list[Connection] = []
+        for generator in self._generators.values():
+            stack.callback(generator.setstate, generator.getstate())
+        for method in early:
+            if type(method) is types.BuiltinMethodType and isinstance(method.__self__, type):
+                for (owner, name), virtual in _DATES.items():
+                    if method.__name__ == name and issubclass(method.__self__, owner):
+                        wrap = _inside(partial(_as_method_of, method.__self__, virtual))
+                        stack.enter_context(patching.function(method, wrap))
+        for (owner, name), virtual in _DATES.items():
+            method = classmethod(_inside(virtual)(partial(_class_method, vars(owner)[name])))
+            stack.enter_context(replaced_attribute(owner, name, method))
+        for target, wrap in _functions():
+            stack.enter_context(patching.function(target, wrap))
+        adopt = (Connection, "in_this_process", _inside(self._in_this_process))
+        for owner, name, wrap in (*_methods(), adopt):
+            stack.enter_context(mock.patch.object(owner, name, wrap(getattr(owner, name))))
+        stack.enter_context(mock.patch.object(runtime.Threads, "__new__", _new_runtime))
+
+    def _in_this_process(self, original: Function, connection: Connection) -> Any:
+        if connection.inherited and not connection._in_children:
+            self._adopted.append(connection)
+        return original(connection)
+
+    @contextmanager
+    def seeded(self, seed: int) -> Iterator[None]:
+        """Give a run the same state, whichever runs came before it."""
+        for name, generator in self._generators.items():
+            generator.seed(f"{seed}/{name}")
+        try:
+            yield
+        finally:
+            while self._adopted:
+                self._adopted.pop()._in_children.clear()
+
+
+def _by_name(generators: list[random.Random]) -> dict[str, random.Random]:
+    """Name each by a global that holds it, which is the same in a replay; else number it."""
+    names: dict[int, str] = {}
+    for module_name, module in sorted(sys.modules.items()):
+        for name, value in list(getattr(module, "__dict__", {}).items()):
+            if type(value) is random.Random:
+                names.setdefault(id(value), f"{module_name}.{name}")
+    names[id(random.random.__self__)] = "random"  # type: ignore[attr-defined]
+    numbers = map(str, itertools.count())
+    return {names.get(id(each)) or next(numbers): each for each in generators}
+
+
+def _as_method_of(kind: type, virtual: Function, original: Function, *args: Any, **kw: Any) -> Any:
+    return virtual(original, kind, *args, **kw)
+
+
+def _class_method(descriptor: Any, kind: type, *args: Any, **kwargs: Any) -> Any:
+    return descriptor.__get__(None, kind)(*args, **kwargs)
+
+
+def _new_runtime(kind: type) -> object:
+    return object.__new__(kind) if current() is None else fibers.Fibers()
