@@ -8,7 +8,7 @@ import signal
 import sys
 
 from kvstore.cli.main import GC_OBJECTS
-from kvstore.cli.spelling import did_you_mean, meant
+from kvstore.text.spelling import did_you_mean, meant
 
 _USAGE = """Usage:
 

@@ -14,7 +14,7 @@ from jepsen.chaos.server_command import TERMS
 from jepsen.options import above_zero, whole
 from jepsen.workloads import WORKLOADS
 from kvstore.cli.parser import Parser
-from kvstore.cli.spelling import did_you_mean, meant
+from kvstore.text.spelling import did_you_mean, meant
 
 MAX_COPIES: Final = 32
 MAX_STEP: Final = 1_000_000

@@ -23,7 +23,7 @@ from jepsen.fuzz.attempt import Target
 from jepsen.fuzz.table import HOMES, TARGETS
 from jepsen.options import output_directory, whole
 from kvstore.cli.parser import Parser
-from kvstore.cli.spelling import did_you_mean, meant
+from kvstore.text.spelling import did_you_mean, meant
 
 FOUND: Final = Path("tests/fuzz/found")
 MOST_MEGABYTES: Final = 2048

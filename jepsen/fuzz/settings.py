@@ -21,11 +21,11 @@ from jepsen.fuzz.inputs import file_of
 from kvstore.auth.jwt_tokens import JwtTokens
 from kvstore.auth.records import Role, User, decode_role, decode_user, encode_role, encode_user
 from kvstore.auth.tokens import Identity, SimpleTokens, may_come
-from kvstore.cli.config_file import read_config_file
-from kvstore.cli.flag_table import FLAGS
-from kvstore.cli.values import parse_value
 from kvstore.config.config import ConfigError
 from kvstore.errors import EtcdError
+from kvstore.flags.config_file import read_config_file
+from kvstore.flags.table import FLAGS
+from kvstore.flags.values import parse_value
 from kvstore.pb.auth_pb2 import Permission
 from kvstore.tls.verify import Refused, identify, is_for, names_to_look_up, read_revoked
 

@@ -19,7 +19,7 @@ from jepsen.hunts import absent, compactions, leases, permissions, reads, snapsh
 from jepsen.hunts.base import Hunt, Outcome, Result, Server, hunt
 from jepsen.options import output_directory, output_file
 from kvstore.cli.parser import Parser
-from kvstore.cli.spelling import did_you_mean, meant
+from kvstore.text.spelling import did_you_mean, meant
 
 _MODULES: Final = (watches, compactions, snapshots, leases, reads, permissions, absent)
 HUNTS: Final[dict[str, Hunt]] = {made.name: made for module in _MODULES for made in module.HUNTS}

@@ -11,9 +11,9 @@ from typing import Final
 # gRPC prints each refused handshake. What is wrong is in the error, too.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
-from kvstore.cli.go_syntax import ValueSyntaxError, parse_duration_ns
 from kvstore.client import Client, InvalidSetting, Tls
 from kvstore.client.settings import Settings
+from kvstore.go_syntax import ValueSyntaxError, parse_duration_ns
 
 FLAGS: Final[Mapping[str, tuple[str, str]]] = {
     "endpoints": ("127.0.0.1:2379", "members to connect to, separated by commas"),

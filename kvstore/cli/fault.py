@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.cli import fault_options
-from kvstore.cli.fault_socket import (
+from kvstore.cli.parser import Parser
+from kvstore.local.fault_socket import (
     DEFAULT_DATA_DIR,
     DEFAULT_TLS_DIR,
     GREETING_S,
@@ -20,7 +21,6 @@ from kvstore.cli.fault_socket import (
     ask,
     connect,
 )
-from kvstore.cli.parser import Parser
 from kvstore.testing.faults.catalogue import CATALOGUE
 from kvstore.testing.security import ROOT
 

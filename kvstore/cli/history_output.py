@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.cli.json_diff import json_diff
-from kvstore.cli.printable import as_text, printable
 from kvstore.line_diff import Line, line_diff, lines_of, shortened
+from kvstore.text.printable import as_text, printable
 
 MAX_LINES: Final = 200
 """Of one change."""

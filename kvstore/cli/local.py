@@ -1,162 +1,35 @@
 """``kvstore local``: runs a cluster of real server processes on this machine until Ctrl-C.
 
-This module has the options, and decides on the members, their ports and their data directory.
-`kvstore.cli.local_supervisor` runs them.
-
-Up to three members with the default base port use the client ports of etcd's own example: 2379,
-22379 and 32379. All other clusters use base, base + 10, base + 20 and so on. (The example continues
-with 42379, but Linux takes ports from there for outgoing connections, so a start would fail now and
-then.) A member's peer port is its client port plus 1.
+This module has the options. `kvstore.local` does the work.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
-import errno
-import fcntl
-import json
 import os
-import shutil
-import socket
 import sys
-import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from kvstore.cli.certs import DEFAULT_HOSTS, MAX_YEARS, CertsError, Folder, make_certificates
-from kvstore.cli.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR, FaultServer
-from kvstore.cli.local_cluster import LocalCluster
-from kvstore.cli.local_layout import HOST, member_name
-from kvstore.cli.local_output import Printer
-from kvstore.cli.local_supervisor import StartFailed, Supervisor
-from kvstore.cli.local_ui import LocalDashboard
+from kvstore.certs import DEFAULT_HOSTS, MAX_YEARS, CertsError, Folder, make_certificates
 from kvstore.cli.parser import Parser
+from kvstore.local.cluster import LocalCluster
+from kvstore.local.dashboard import LocalDashboard
+from kvstore.local.directory import CERTS_DIR, claim_data_dir, locked, temporary_directory
+from kvstore.local.errors import LocalError
+from kvstore.local.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR, FaultServer
+from kvstore.local.layout import member_name
+from kvstore.local.output import Printer
+from kvstore.local.ports import DEFAULT_BASE_PORT, MAX_PORT, check_ports, client_ports
+from kvstore.local.supervisor import StartFailed, Supervisor
 from kvstore.testing.security import ROOT
-from kvstore.testing.watchdog import WATCHDOG
 
 DEFAULT_SIZE: Final = 3
 MAX_SIZE: Final = 9
 """More voters would not make a cluster safer in practice, only the machine slower."""
-DEFAULT_BASE_PORT: Final = 2379
-EXAMPLE_PORT_STEP: Final = 10_000
-EXAMPLE_MAX_SIZE: Final = 3
-PORT_STEP: Final = 10
-MAX_PORT: Final = 65_535
-SHAPE_FILE: Final = "local.json"
-"""File in the data directory that records the options it was made with."""
-CERTS_DIR: Final = "certs"
-"""Where in the data directory the certificates of ``--tls`` are."""
-
-
-class LocalError(Exception):
-    """The cluster cannot be started; the text names the option or port at fault."""
-
-
-def client_ports(size: int, base_port: int) -> list[int]:
-    """Return the members' client ports; see the module docstring for the rule.
-
-    Raises:
-        LocalError: a port would be above 65535.
-    """
-    if base_port == DEFAULT_BASE_PORT and size <= EXAMPLE_MAX_SIZE:
-        return [base_port, *(base_port + EXAMPLE_PORT_STEP * i for i in range(2, size + 1))]
-    ports = [base_port + PORT_STEP * i for i in range(size)]
-    if ports[-1] + 1 > MAX_PORT:
-        raise LocalError(
-            f"--base-port {base_port}: {size} members need ports up to {ports[-1] + 1}, "
-            f"above {MAX_PORT}"
-        )
-    return ports
-
-
-def check_ports(ports: Sequence[int]) -> None:
-    """Raise `LocalError` naming each client port, or its peer port, that is not available."""
-    problems = []
-    for number, client_port in enumerate(ports):
-        for port, use in ((client_port, "client"), (client_port + 1, "peer")):
-            try:
-                with socket.socket() as probe:
-                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                    probe.bind((HOST, port))
-                    probe.listen()
-            except OSError as error:
-                reason = _holder(port) if error.errno == errno.EADDRINUSE else error.strerror
-                problems.append(f"port {port} ({use} port of {member_name(number)}): {reason}")
-    if problems:
-        raise LocalError(
-            "\n  ".join(["cannot listen", *problems])
-            + "\nIs a cluster running already? Stop it, try again, or choose another --base-port."
-        )
-
-
-def _holder(port: int) -> str:
-    """Say what is using a port."""
-    with socket.socket() as probe:
-        probe.settimeout(1)
-        if probe.connect_ex((HOST, port)) == 0:
-            return "another program listens there"
-    return "an outgoing connection is using it for the moment"
-
-
-def claim_data_dir(data_dir: Path, size: int, base_port: int, *, tls: bool = False) -> None:
-    """Create the directory, or check that it holds a cluster made with the same options.
-
-    The data contains the members' peer URLs, so with other ones the members would wait for each
-    other forever.
-
-    Raises:
-        LocalError: the directory cannot be written, or holds a different cluster.
-    """
-    path, shape = data_dir / SHAPE_FILE, {"size": size, "base_port": base_port}
-    if tls:
-        shape["tls"] = True
-    try:
-        data_dir.mkdir(parents=True, exist_ok=True)
-        if not path.exists():
-            path.write_text(json.dumps(shape) + "\n")
-            return
-        found = json.loads(path.read_text())
-    except (OSError, ValueError) as error:
-        raise LocalError(f"--data-dir {data_dir}: {error}") from error
-    if not isinstance(found, dict) or "size" not in found:
-        raise LocalError(f"{path} was not written by kvstore local: use another --data-dir")
-    if found != shape:
-        options = " ".join(
-            f"--{key.replace('_', '-')}" + ("" if value is True else f" {value}")
-            for key, value in found.items()
-        )
-        options += "" if "tls" in found else " without --tls"
-        raise LocalError(
-            f"--data-dir {data_dir} holds a cluster made with {options}: use the same options, "
-            f"use another --data-dir, or remove the directory"
-        )
-
-
-@contextlib.contextmanager
-def _locked(data_dir: Path) -> Iterator[None]:
-    """Keep other runs out of a directory. Free ports prove nothing: all members may be down."""
-    with (data_dir / SHAPE_FILE).open("r+") as shape:
-        try:
-            fcntl.flock(shape, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise LocalError(
-                f"another kvstore local is using {data_dir}: stop it, or use another --data-dir"
-            ) from None
-        yield
-
-
-@contextlib.contextmanager
-def _temporary_directory() -> Iterator[Path]:
-    path = tempfile.mkdtemp(prefix="kvstore-")
-    WATCHDOG.add(path)
-    try:
-        yield Path(path)
-    finally:
-        shutil.rmtree(path, ignore_errors=True)
-        WATCHDOG.discard(path)
 
 
 def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
@@ -219,9 +92,9 @@ def _run(options: argparse.Namespace, printer: Printer) -> None:
     with contextlib.ExitStack() as stack:
         data_dir = options.data_dir
         if options.ephemeral:
-            data_dir = stack.enter_context(_temporary_directory())
+            data_dir = stack.enter_context(temporary_directory())
         claim_data_dir(data_dir, options.size, options.base_port, tls=options.tls)
-        stack.enter_context(_locked(data_dir))
+        stack.enter_context(locked(data_dir))
         folder = Folder(data_dir / CERTS_DIR) if options.tls else None
         if folder is not None:
             make_certificates(folder, DEFAULT_HOSTS, [ROOT], datetime.now(UTC), years=MAX_YEARS)

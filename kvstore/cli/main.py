@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final
 
-from kvstore.cli.spelling import did_you_mean, meant
+from kvstore.text.spelling import did_you_mean, meant
 from kvstore.version import version_lines
 
 GC_OBJECTS: Final = 50_000
@@ -69,7 +69,7 @@ def _is_server_flag(word: str) -> bool:
     name = word.lstrip("-").partition("=")[0]
     if not word.startswith("-") or name in ("debug", "h", "help", "v", "version"):
         return False
-    from kvstore.cli.flag_table import BY_NAME, REMOVED_BY_NAME
+    from kvstore.flags.table import BY_NAME, REMOVED_BY_NAME
 
     return name in BY_NAME or name in REMOVED_BY_NAME
 
@@ -108,7 +108,7 @@ def _unknown_command(words: Sequence[str]) -> str:
         return "no command given"
     if not words[0].startswith("-"):
         return f'unknown command "{words[0]}"{did_you_mean(_command_meant(words[0]))}'
-    from kvstore.cli.flag_table import BY_NAME
+    from kvstore.flags.table import BY_NAME
 
     if flag := meant(words[0].partition("=")[0], [*BY_NAME, "help", "version"]):
         return f'unknown command "{words[0]}"{did_you_mean(f"--{flag}")}'

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import takewhile
 from typing import Any, NoReturn
 
-from kvstore.cli.spelling import did_you_mean, meant
+from kvstore.text.spelling import did_you_mean, meant
 
 
 class Parser(argparse.ArgumentParser):

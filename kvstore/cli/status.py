@@ -13,13 +13,13 @@ from typing import Final
 
 from kvstore.cli.connection import add_flags, settings_of
 from kvstore.cli.parser import Parser
-from kvstore.cli.printable import printable
-from kvstore.cli.table import table
 from kvstore.client import InvalidSetting
 from kvstore.client.settings import Settings
 from kvstore.monitor.cluster import FRESH_S, ClusterMonitor
 from kvstore.monitor.commands import exports
 from kvstore.monitor.state import ClusterState, MemberState
+from kvstore.text.printable import printable
+from kvstore.text.table import table
 
 EXIT_ATTENTION: Final = 1
 EXIT_USAGE: Final = 2

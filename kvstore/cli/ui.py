@@ -15,11 +15,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from kvstore.cli import fault_socket
 from kvstore.cli.connection import add_flags, settings_of
 from kvstore.cli.parser import Parser
 from kvstore.client import InvalidSetting, Tls
 from kvstore.client.settings import Settings
+from kvstore.local import fault_socket
 from kvstore.monitor.commands import shell_word
 from kvstore.ui.app import serving
 from kvstore.ui.faults import Faults
@@ -44,7 +44,7 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
         metavar="DIR",
         help="data directory of a running kvstore local, to inject faults (needs --write)",
     )
-    parser.add_argument("--inherit", type=int, help=argparse.SUPPRESS)  # see `local_ui`
+    parser.add_argument("--inherit", type=int, help=argparse.SUPPRESS)  # see `local.dashboard`
     add_flags(parser, os.environ)
     options = parser.parse_args(arguments)
     if not 0 <= options.port <= MAX_PORT:

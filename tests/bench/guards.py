@@ -23,7 +23,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvstore.cli.certs import AUTHORITY, Folder
+from kvstore.certs import AUTHORITY, Folder
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2 as pb
 from kvstore.testing.processes import free_ports

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.flag_reasons import REASONS
 from kvstore.cli.main import main
+from kvstore.flags.reasons import REASONS
 
 USAGE_EXIT = 2
 CONFIG_EXIT = 1

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.local import SHAPE_FILE, LocalError, claim_data_dir
 from kvstore.cli.main import main
+from kvstore.local.directory import SHAPE_FILE, claim_data_dir
+from kvstore.local.errors import LocalError
 from kvstore.testing.processes import PROGRAM
 from tests.harness.cluster import Cluster
 from tests.harness.snapshots import run

@@ -27,7 +27,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from kvstore import errors
-from kvstore.cli.certs import PEER, SERVER, Folder
+from kvstore.certs import PEER, SERVER, Folder
 from kvstore.client import Rpcs, open_channel
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import START_S, wait_until

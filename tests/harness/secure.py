@@ -10,7 +10,7 @@ from typing import Any
 
 import grpc
 
-from kvstore.cli.certs import Folder, make_certificates
+from kvstore.certs import Folder, make_certificates
 from kvstore.client import Tls, open_channel
 from kvstore.rpcs import find_rpc
 from tests.harness.client import Calls, Client

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.certs import PEER, Folder, make_certificates
+from kvstore.certs import PEER, Folder, make_certificates
 from kvstore.peer.handshake import Verdict, encode_answer
 from kvstore.peer.resolver import Resolver
 from kvstore.peer.secure import PeerTls

@@ -11,11 +11,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, TextIO
 
-from kvstore.cli.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR
-from kvstore.cli.local_cluster import LocalCluster, has_data
-from kvstore.cli.table import table
+from kvstore.local.cluster import LocalCluster, has_data
+from kvstore.local.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR
 from kvstore.testing.processes import Member
 from kvstore.testing.security import ROOT
+from kvstore.text.table import table
 
 LOG_TAIL_LINES: Final = 3
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.flags import UsageError, parse_command_line, read_settings
-from kvstore.cli.settings import build_config
 from kvstore.config.config import Config, ConfigError
 from kvstore.config.features import ALL, DEFAULT_GATES, GATES, without_effect
+from kvstore.flags.settings import build_config
+from kvstore.flags.sources import UsageError, parse_command_line, read_settings
 
 
 def config_of(*arguments: str, **environment: str) -> Config:

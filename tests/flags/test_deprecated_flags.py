@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.deprecated_flags import DEPRECATED
-from kvstore.cli.flag_table import REMOVED
-from kvstore.cli.flags import parse_command_line, read_settings
-from kvstore.cli.settings import build_config
-from kvstore.cli.values import Settings
 from kvstore.config.config import Config, ConfigError
 from kvstore.config.features import DEFAULT_GATES
+from kvstore.flags.deprecated import DEPRECATED
+from kvstore.flags.settings import build_config
+from kvstore.flags.sources import parse_command_line, read_settings
+from kvstore.flags.table import REMOVED
+from kvstore.flags.values import Settings
 
 
 def settings_of(*arguments: str, **environment: str) -> Settings:

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.config_file import read_config_file
-from kvstore.cli.flag_reasons import REASONS
-from kvstore.cli.flags import parse_command_line, read_settings
-from kvstore.cli.settings import NotImplementedFlag, build_config
-from kvstore.cli.values import Settings
 from kvstore.config.config import Config, ConfigError
+from kvstore.flags.config_file import read_config_file
+from kvstore.flags.reasons import REASONS
+from kvstore.flags.settings import NotImplementedFlag, build_config
+from kvstore.flags.sources import parse_command_line, read_settings
+from kvstore.flags.values import Settings
 from kvstore.tls.settings import TlsSettings
 
 

@@ -17,8 +17,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from kvstore.cli.certs import Folder
-from kvstore.cli.local_layout import HOST, LocalLayout
+from kvstore.certs import Folder
+from kvstore.local.layout import HOST, LocalLayout
 from kvstore.testing.cluster import Cluster
 from kvstore.testing.faults.injection import Target
 from kvstore.testing.processes import START_S, Member, NotInTime, wait_until

@@ -9,10 +9,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from kvstore.cli.flag_table import BY_NAME, Flag, Kind, Status
-from kvstore.cli.go_syntax import parse_duration_ns
-from kvstore.cli.values import Settings, Value, default_value
 from kvstore.config.config import Report, fail
+from kvstore.flags.table import BY_NAME, Flag, Kind, Status
+from kvstore.flags.values import Settings, Value, default_value
+from kvstore.go_syntax import parse_duration_ns
 from kvstore.node.request import MAX_REQUEST_BYTES
 
 _NOT_NEGATIVE: Final = frozenset(

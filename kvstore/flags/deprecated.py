@@ -9,11 +9,11 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kvstore.cli.feature_gates import normal_form, parse_gates
-from kvstore.cli.flag_table import BY_NAME, REMOVED, REMOVED_BY_NAME, Flag, Kind, Removed, Status
-from kvstore.cli.values import Settings, Value
 from kvstore.config.config import ConfigError, Report, fail
 from kvstore.config.features import GATES, INERT
+from kvstore.flags.feature_gates import normal_form, parse_gates
+from kvstore.flags.table import BY_NAME, REMOVED, REMOVED_BY_NAME, Flag, Kind, Removed, Status
+from kvstore.flags.values import Settings, Value
 
 _OLDEST_RELEASE: Final = "3.4"
 _GATES: Final = "feature-gates"

@@ -13,12 +13,12 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from kvstore.cli.fault_socket import FaultServer
-from kvstore.cli.local_cluster import SERVED_FILE, LocalCluster, has_data
-from kvstore.cli.local_faults import LocalFaults
-from kvstore.cli.local_logs import Logs
-from kvstore.cli.local_output import Printer, greeting, how_it_ended, log_tail, pid
-from kvstore.cli.local_ui import LocalDashboard
+from kvstore.local.cluster import SERVED_FILE, LocalCluster, has_data
+from kvstore.local.dashboard import LocalDashboard
+from kvstore.local.fault_socket import FaultServer
+from kvstore.local.faults import LocalFaults
+from kvstore.local.logs import Logs
+from kvstore.local.output import Printer, greeting, how_it_ended, log_tail, pid
 from kvstore.testing import probes
 from kvstore.testing.processes import Member, MemberEnded
 

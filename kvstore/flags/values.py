@@ -10,9 +10,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvstore.cli.feature_gates import normal_form, parse_gates
-from kvstore.cli.flag_table import Flag, Kind
-from kvstore.cli.go_syntax import (
+from kvstore.config.config import DEFAULT_NAME
+from kvstore.config.urls import normal_url
+from kvstore.flags.feature_gates import normal_form, parse_gates
+from kvstore.flags.table import Flag, Kind
+from kvstore.go_syntax import (
     MAX_UINT32,
     ValueSyntaxError,
     parse_bool,
@@ -20,8 +22,6 @@ from kvstore.cli.go_syntax import (
     parse_int,
     parse_uint,
 )
-from kvstore.config.config import DEFAULT_NAME
-from kvstore.config.urls import normal_url
 from kvstore.membership.urls import sort_urls
 
 Value = str | bool | int | tuple[str, ...]

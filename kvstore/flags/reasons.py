@@ -1,7 +1,7 @@
 """Why some flags of etcd are not implemented, refused or without effect here.
 
 The reason appears in the warning or refusal, in ``--help`` and in docs/reference/flags.md. A flag
-is listed here exactly if its status in `flag_table` is not IMPLEMENTED.
+is listed here exactly if its status in `table` is not IMPLEMENTED.
 """
 
 from __future__ import annotations

@@ -17,12 +17,12 @@ from yaml import MappingNode, Node, ScalarNode, SequenceNode
 from yaml.composer import Composer
 from yaml.constructor import SafeConstructor
 
-from kvstore.cli.deprecated_flags import DEPRECATED_BY_CONFIG_KEY
-from kvstore.cli.flag_table import BY_CONFIG_KEY, BY_NAME, Flag, Kind
-from kvstore.cli.go_syntax import MAX_INT64, MAX_UINT32, MAX_UINT64, parse_duration_ns
-from kvstore.cli.spelling import nearest
-from kvstore.cli.values import Notice, Settings, Value, parse_value
 from kvstore.config.config import ConfigError, Report, fail
+from kvstore.flags.deprecated import DEPRECATED_BY_CONFIG_KEY
+from kvstore.flags.table import BY_CONFIG_KEY, BY_NAME, Flag, Kind
+from kvstore.flags.values import Notice, Settings, Value, parse_value
+from kvstore.go_syntax import MAX_INT64, MAX_UINT32, MAX_UINT64, parse_duration_ns
+from kvstore.text.spelling import nearest
 
 GO_FIELDS: Final = {
     "ClientTLSInfo.AllowedCN": "client-cert-allowed-cn",

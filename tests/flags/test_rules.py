@@ -8,8 +8,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.cli.flags import parse_command_line, read_settings
-from kvstore.cli.settings import build_config
 from kvstore.config.config import (
     Config,
     ConfigError,
@@ -17,6 +15,8 @@ from kvstore.config.config import (
     parse_initial_cluster,
 )
 from kvstore.config.rules import verify, verify_bootstrap
+from kvstore.flags.settings import build_config
+from kvstore.flags.sources import parse_command_line, read_settings
 from kvstore.membership.urls import UrlError, check_url, parse_urls, split_host_port
 from kvstore.node.request import MAX_REQUEST_BYTES
 

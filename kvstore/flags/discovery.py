@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kvstore.cli.values import Settings
 from kvstore.config.config import ConfigError, Discovery
+from kvstore.flags.values import Settings
 
 if TYPE_CHECKING:
-    from kvstore.cli.settings import Reader
+    from kvstore.flags.settings import Reader
 
 _PREFIX = "discovery-"
 

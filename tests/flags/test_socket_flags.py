@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.cli.flags import parse_command_line, read_settings
-from kvstore.cli.settings import build_config
 from kvstore.config.config import Config
+from kvstore.flags.settings import build_config
+from kvstore.flags.sources import parse_command_line, read_settings
 from kvstore.sockets import PEER_TIMEOUT_S, SocketOptions
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from kvstore.cli.go_syntax import ValueSyntaxError, parse_duration_ns
 from kvstore.config.config import PERIODIC, AutoCompaction, ConfigError
+from kvstore.go_syntax import ValueSyntaxError, parse_duration_ns
 
 _NUMBER: Final = re.compile(r"[+-]?\d+", re.ASCII)
 _NO_UNIT: Final = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)", re.ASCII)

@@ -14,12 +14,12 @@ from typing import Final
 import grpc
 
 from kvstore import errors
-from kvstore.cli.fault_socket import Answer, Request
-from kvstore.cli.local_cluster import LocalCluster
-from kvstore.cli.table import table
+from kvstore.local.cluster import LocalCluster
+from kvstore.local.fault_socket import Answer, Request
 from kvstore.testing.faults.catalogue import CATALOGUE
 from kvstore.testing.faults.injection import HIT_S, FaultMissed, FaultUnavailable, Injection
 from kvstore.testing.rpc_errors import needs_login
+from kvstore.text.table import table
 
 MAX_ENDED: Final = 20
 """Ended faults that ``list`` and ``heal`` still report."""

@@ -1,6 +1,6 @@
 """Turn the user's settings into a `Config`: dependent defaults and units.
 
-Here etcd's "0 means the default" is resolved. `kvstore.cli.unsupported` handles the flags that this
+Here etcd's "0 means the default" is resolved. `unsupported` handles the flags that this
 server does not implement. Rules between settings are in `kvstore.config.rules`.
 """
 
@@ -14,14 +14,6 @@ from typing import TypeVar
 
 from kvstore.auth.options import AuthTokenError, open_tokens
 from kvstore.auth.tokens import SimpleTokens, Tokens
-from kvstore.cli.discovery_flags import read_discovery
-from kvstore.cli.feature_gates import parse_gates
-from kvstore.cli.flag_table import BY_NAME
-from kvstore.cli.go_syntax import MAX_UINT32, parse_duration_ns
-from kvstore.cli.retention import parse_retention
-from kvstore.cli.unsupported import NotImplementedFlag as NotImplementedFlag
-from kvstore.cli.unsupported import is_restart, refuse_missing, replace_unusable
-from kvstore.cli.values import Settings, Value, default_value
 from kvstore.config.config import (
     DEFAULT_BATCH_INTERVAL_S,
     DEFAULT_BATCH_LIMIT,
@@ -43,6 +35,14 @@ from kvstore.config.config import (
 from kvstore.config.features import enabled_gates
 from kvstore.config.log_rotation import LogRotation, parse_rotation
 from kvstore.config.rules import verify
+from kvstore.flags.discovery import read_discovery
+from kvstore.flags.feature_gates import parse_gates
+from kvstore.flags.retention import parse_retention
+from kvstore.flags.table import BY_NAME
+from kvstore.flags.unsupported import NotImplementedFlag as NotImplementedFlag
+from kvstore.flags.unsupported import is_restart, refuse_missing, replace_unusable
+from kvstore.flags.values import Settings, Value, default_value
+from kvstore.go_syntax import MAX_UINT32, parse_duration_ns
 from kvstore.sockets import PEER_TIMEOUT_S, SocketOptions, peer_sockets
 from kvstore.tls.settings import TlsSettings
 

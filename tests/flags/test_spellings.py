@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from kvstore.auth.tokens import Identity
-from kvstore.cli.flags import UsageError, parse_command_line, read_settings
-from kvstore.cli.settings import NotImplementedFlag, build_config
 from kvstore.config.config import Config, ConfigError
 from kvstore.config.rules import verify_bootstrap
 from kvstore.errors import EtcdError
+from kvstore.flags.settings import NotImplementedFlag, build_config
+from kvstore.flags.sources import UsageError, parse_command_line, read_settings
 from kvstore.node.request import MAX_REQUEST_BYTES
 
 

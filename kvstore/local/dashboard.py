@@ -14,8 +14,8 @@ import subprocess
 import sys
 from typing import Final
 
-from kvstore.cli.local_cluster import LocalCluster
-from kvstore.cli.local_layout import HOST
+from kvstore.local.cluster import LocalCluster
+from kvstore.local.layout import HOST
 from kvstore.server.welcome import DASHBOARD_VARIABLE
 from kvstore.testing.security import ROOT
 

@@ -2,7 +2,7 @@
 
 This table is the only source about flags: the command line, the environment, the config file,
 ``--help`` and docs/reference/flags.md all use it. It covers etcd 3.4 to 3.7. Flags that etcd has
-renamed are in `REMOVED`; `deprecated_flags` accepts them under their old names.
+renamed are in `REMOVED`; `deprecated` accepts them under their old names.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final, Protocol
 
-from kvstore.cli.flag_reasons import REASONS
+from kvstore.flags.reasons import REASONS
 
 
 class Kind(Enum):

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from kvstore.cli.certs import AUTHORITY, SERVER, Folder
+from kvstore.certs import AUTHORITY, SERVER, Folder
 from kvstore.testing.layout import Layout
 from kvstore.testing.processes import Member, free_ports
 from kvstore.testing.security import ROOT, Certificates

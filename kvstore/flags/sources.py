@@ -2,7 +2,7 @@
 
 Command lines are parsed as Go's ``flag`` package does it (``--name value``, ``--name=value``, one
 dash or two, booleans without a value), because scripts written for etcd rely on that. Errors have
-etcd's wording. `kvstore.cli.settings` and `kvstore.config.rules` decide which settings are valid
+etcd's wording. `kvstore.flags.settings` and `kvstore.config.rules` decide which settings are valid
 together.
 
 There is one difference from etcd: if a flag overrides a variable, that is a warning here, not a
@@ -16,12 +16,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.cli.deprecated_flags import DEPRECATED, DEPRECATED_BY_ENV, move_to_successors
-from kvstore.cli.flag_table import BY_ENV, BY_NAME, FLAGS, REMOVED_BY_NAME, Flag, Kind, Status
-from kvstore.cli.spelling import meant, nearest
-from kvstore.cli.values import Notice, Settings, Value, parse_value
 from kvstore.config.config import ConfigError, Report, fail
+from kvstore.flags.deprecated import DEPRECATED, DEPRECATED_BY_ENV, move_to_successors
+from kvstore.flags.table import BY_ENV, BY_NAME, FLAGS, REMOVED_BY_NAME, Flag, Kind, Status
+from kvstore.flags.values import Notice, Settings, Value, parse_value
 from kvstore.server.command_line import MASK, SECRET_FLAGS
+from kvstore.text.spelling import meant, nearest
 
 _UNNOTICED_ENV: Final = frozenset({"ETCD_UNSUPPORTED_ARCH"})
 """Variables that etcd knows although they belong to no flag; they have no effect here."""
@@ -110,7 +110,7 @@ def read_settings(
         report(ConfigError(f"'{argument}' is not a valid flag"))
     path = command_line.values.get("config-file") or environment.get("ETCD_CONFIG_FILE")
     if path:
-        from kvstore.cli.config_file import read_config_file  # YAML is slow to import
+        from kvstore.flags.config_file import read_config_file  # YAML is slow to import
 
         settings = read_config_file(str(path), report)
     else:

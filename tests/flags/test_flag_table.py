@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.deprecated_flags import DEPRECATED
-from kvstore.cli.flag_reasons import REASONS
-from kvstore.cli.flag_table import BY_CONFIG_KEY, BY_ENV, FLAGS, REMOVED, Flag, Kind, Status
-from kvstore.cli.flags import UsageError, help_text, parse_command_line, read_settings
-from kvstore.cli.settings import build_config
-from kvstore.cli.unsupported import NotImplementedFlag, refuse_missing
-from kvstore.cli.values import Settings, default_value
 from kvstore.config.config import Config
+from kvstore.flags.deprecated import DEPRECATED
+from kvstore.flags.reasons import REASONS
+from kvstore.flags.settings import build_config
+from kvstore.flags.sources import UsageError, help_text, parse_command_line, read_settings
+from kvstore.flags.table import BY_CONFIG_KEY, BY_ENV, FLAGS, REMOVED, Flag, Kind, Status
+from kvstore.flags.unsupported import NotImplementedFlag, refuse_missing
+from kvstore.flags.values import Settings, default_value
 from tests.docs import flags as reference
 
 EXPECTED = Path(__file__).with_name("etcd_flags.txt").read_text().splitlines()[1:]

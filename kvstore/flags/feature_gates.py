@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from kvstore.cli.go_syntax import ValueSyntaxError, parse_bool
 from kvstore.config.features import ALL, GATES
+from kvstore.go_syntax import ValueSyntaxError, parse_bool
 
 
 def parse_gates(text: str) -> dict[str, bool]:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.cli.flags import parse_command_line, read_settings
-from kvstore.cli.retention import parse_retention
-from kvstore.cli.settings import build_config
 from kvstore.config.config import AutoCompaction, Config, ConfigError
+from kvstore.flags.retention import parse_retention
+from kvstore.flags.settings import build_config
+from kvstore.flags.sources import parse_command_line, read_settings
 
 
 def config_of(*arguments: str) -> Config:

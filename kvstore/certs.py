@@ -1,0 +1,208 @@
+"""The directory of a cluster's certificates, which ``kvstore certs`` and ``kvstore local`` make.
+
+One authority signs all: ``server`` for the client port, ``peer`` for the connections between
+members, and one certificate for each user. All members share the first two, so they are for all
+hosts. A user's certificate would also pass at the peer port, because the authority is the same:
+``--peer-cert-allowed-cn`` among the members' flags prevents that.
+
+What exists is kept, so the same command adds a user later. It is an error if something that exists
+does not serve the purpose any more; ``--force`` makes it anew. The authority is never replaced,
+and files that it did not sign are moved aside instead of being overwritten.
+"""
+
+from __future__ import annotations
+
+import sys
+import tempfile
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+
+from kvstore.client import Tls
+from kvstore.tls.certificates import (
+    BOTH,
+    CALLS,
+    Authority,
+    Pair,
+    hosts_of,
+    make_private_directory,
+    valid_until,
+)
+
+DEFAULT_HOSTS: Final = ("localhost", "127.0.0.1")
+MAX_YEARS: Final = 10
+"""The authority's own certificate ends then."""
+
+AUTHORITY: Final = "ca"
+SERVER: Final = "server"
+PEER: Final = "peer"
+"""Names of files, and of the members in their certificates."""
+
+
+class CertsError(Exception):
+    """The certificates cannot be made or kept; the text names the option or file at fault."""
+
+
+@dataclass(frozen=True, slots=True)
+class Folder:
+    """The directory of a cluster's certificates: where which file is, and the flags for them."""
+
+    path: Path
+
+    def files(self, name: str) -> tuple[Path, Path]:
+        """Return the paths of a certificate and its key."""
+        return self.path / f"{name}.crt", self.path / f"{name}.key"
+
+    def server_flags(self) -> list[str]:
+        """Return the flags of ``kvstore server``, which are also etcd's."""
+        authority, _ = self.files(AUTHORITY)
+        flags = []
+        for prefix, name in (("--", SERVER), ("--peer-", PEER)):
+            certificate, key = self.files(name)
+            flags += [
+                f"{prefix}cert-file={certificate}",
+                f"{prefix}key-file={key}",
+                f"{prefix}trusted-ca-file={authority}",
+                f"{prefix}client-cert-auth",
+            ]
+        return [*flags, f"--peer-cert-allowed-cn={PEER}"]
+
+    def hosts(self) -> tuple[str, ...]:
+        """Return the hosts of the members' certificate; none if there is no readable one."""
+        try:
+            return hosts_of(self.files(SERVER)[0].read_bytes())
+        except (OSError, ValueError):
+            return ()
+
+    def of_user(self, user: str) -> Tls:
+        """Return the files with which a user connects."""
+        certificate, key = self.files(f"client-{user}")
+        return Tls(str(self.files(AUTHORITY)[0]), str(certificate), str(key))
+
+    def client_flags(self, user: str) -> list[str]:
+        """Return the flags of etcdctl, and of ``kvstore get`` and the like."""
+        files = self.of_user(user)
+        return [f"--cacert={files.cacert}", f"--cert={files.cert}", f"--key={files.key}"]
+
+    def client_variables(self, user: str) -> list[str]:
+        """Return the same as variables, without their prefix ``ETCDCTL_``."""
+        files = self.of_user(user)
+        return [f"CACERT={files.cacert}", f"CERT={files.cert}", f"KEY={files.key}"]
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A certificate of the folder."""
+
+    name: str
+    """Of its files."""
+    owner: str
+    """The hosts or the user that it is for."""
+    pair: Pair
+    new: bool
+
+
+def make_certificates(
+    folder: Folder,
+    hosts: Sequence[str],
+    users: Sequence[str],
+    now: datetime,
+    *,
+    years: int = 1,
+    force: bool = False,
+) -> list[Entry]:
+    """Make what is missing in a folder; return all that was asked for, the authority first.
+
+    Nothing is written if anything cannot be made or kept.
+
+    Args:
+        force: make everything but the authority anew.
+
+    Raises:
+        CertsError: something that exists cannot be used, or cannot be read or written.
+    """
+    try:
+        authority, new = _authority(folder, now)
+        entries = [Entry(AUTHORITY, "signs the others", authority.pair, new)]
+        wanted = [(name, name, tuple(hosts)) for name in (SERVER, PEER)]
+        wanted += [(f"client-{user}", user, ()) for user in users]
+        for name, common_name, names in wanted:
+            pair = None if force else _existing(folder, name)
+            if pair is not None:
+                _check_kept(folder, name, pair, authority, names, now)
+            made = pair or authority.issue(common_name, names, BOTH if names else CALLS, now, years)
+            owner = ", ".join(hosts_of(made.certificate)) or f"user {common_name}"
+            entries.append(Entry(name, owner, made, pair is None))
+        make_private_directory(folder.path)
+        for entry in entries:
+            if entry.new:
+                _keep_foreign(folder, entry.name, authority)
+                entry.pair.write(*folder.files(entry.name))
+    except OSError as error:
+        raise CertsError(str(error)) from error
+    return entries
+
+
+def _keep_foreign(folder: Folder, name: str, authority: Authority) -> None:
+    """Move a certificate and its key to a new subdirectory, unless the authority issued them."""
+    files = folder.files(name)
+    with suppress(FileNotFoundError, ValueError):
+        if authority.has_signed(files[0].read_bytes()):
+            return
+    if found := [path for path in files if path.exists()]:
+        aside = Path(tempfile.mkdtemp(prefix=f"{name}.old-", dir=folder.path))
+        for path in found:
+            path.rename(aside / path.name)
+            sys.stderr.write(f"kvstore certs: {path} is not from this CA; moved it to {aside}\n")
+
+
+def _authority(folder: Folder, now: datetime) -> tuple[Authority, bool]:
+    """Return the authority of a folder, and whether it is new."""
+    pair = _existing(folder, AUTHORITY)
+    if pair is None:
+        return Authority.create("kvstore CA", now), True
+    certificate, _ = folder.files(AUTHORITY)
+    try:
+        if valid_until(pair.certificate) <= now:
+            raise ValueError("it has expired; remove it to begin with a new authority")
+        return Authority(pair), False
+    except ValueError as error:
+        raise CertsError(f"{certificate}: {error}") from error
+
+
+def _existing(folder: Folder, name: str) -> Pair | None:
+    certificate, key = folder.files(name)
+    there = [path.exists() for path in (certificate, key)]
+    if not any(there):
+        return None
+    if not all(there):
+        found, missing = (certificate, key) if there[0] else (key, certificate)
+        raise CertsError(f"{found} exists, but not {missing}: put that one back, or remove both")
+    return Pair(certificate.read_bytes(), key.read_bytes())
+
+
+def _check_kept(
+    folder: Folder,
+    name: str,
+    pair: Pair,
+    authority: Authority,
+    hosts: Sequence[str],
+    now: datetime,
+) -> None:
+    """Raise `CertsError` if an existing certificate would not work."""
+    try:
+        missing = [host for host in hosts if host not in hosts_of(pair.certificate)]
+        if not authority.has_signed(pair.certificate):
+            problem = f"is not signed by {folder.files(AUTHORITY)[0]}"
+        elif valid_until(pair.certificate) <= now:
+            problem = "has expired"
+        elif missing:
+            problem = f"is not for {', '.join(missing)}"
+        else:
+            return
+    except ValueError as error:
+        problem = f"cannot be read: {error}"
+    raise CertsError(f"{folder.files(name)[0]} exists and {problem}; --force makes a new one")

@@ -1,0 +1,1 @@
+"""Text for terminals: columns, escapes, and suggestions for misspelt words."""
