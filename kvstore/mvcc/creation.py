@@ -5,7 +5,7 @@ two reasons. A key keeps its creation revision as long as it lives, and a new ke
 than all existing keys. So a key that is live at the end with a low creation revision existed all
 along, and the search has seen it. The result "none" is therefore correct when the search ends.
 
-The trade-off: a search looks at every key of the interval, but only in memory and without its
+The trade-off: a search may look at every key of the interval, but only in memory and without its
 value.
 """
 
@@ -15,6 +15,9 @@ from kvstore.mvcc.range import keys_at
 from kvstore.mvcc.steps import SLICE_KEYS, Steps
 from kvstore.mvcc.store import Store
 from kvstore.pb.kv_pb2 import KeyValue
+
+RECENT_PER_KEY = 4
+"""Recent changes that a search looks at for each key of a slice. They cost less than that key."""
 
 
 def created(store: Store, key: bytes) -> int:
@@ -58,6 +61,15 @@ def last_created_before_steps(
 
     The key may be deleted by the time the search ends: check with `created`.
     """
+    # A key that has just joined finds its predecessor among the recent creations. Without this
+    # look, n keys that join together would cost n * n steps.
+    index = store.index
+    for create, key in index.recent_creations(
+        RECENT_PER_KEY * min(index.count_live(start, end), SLICE_KEYS)
+    ):
+        inside = start <= key and (end is None or key < end)
+        if inside and create < revision and created(store, key) == create:
+            return key
     last: tuple[int, bytes] | None = None
     cursor: bytes | None = start
     while cursor is not None:

@@ -240,6 +240,11 @@ class KeyIndex:
                 count -= difference
         return count
 
+    def recent_creations(self, limit: int) -> Iterator[tuple[int, bytes]]:
+        """Yield (revision, key) of the creations among the last `limit` changes, newest first."""
+        changes = islice(reversed(self._changes), limit)
+        return ((main, key) for main, difference, key in changes if difference > 0)
+
     def newest(self, keys: Iterable[bytes]) -> list[tuple[int, int]]:
         """Return (main, sub) of the newest revision of each key."""
         return [

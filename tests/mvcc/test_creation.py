@@ -8,7 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.mvcc.creation import created, first_created_steps, last_created_before_steps
+from kvstore.mvcc.creation import (
+    RECENT_PER_KEY,
+    created,
+    first_created_steps,
+    last_created_before_steps,
+)
 from kvstore.mvcc.steps import SLICE_KEYS, Steps, drain
 from tests.harness.kv_member import KvMember, memory_member
 
@@ -88,10 +93,23 @@ def test_the_first_is_first_when_the_search_ends(line: KvMember) -> None:
     assert found == live(line)[0][1] == key_of(1)
 
 
+def test_a_key_that_joins_a_long_line_finds_its_predecessor_in_one_slice(line: KvMember) -> None:
+    line.put(b"other")
+    line.delete(key_of(KEYS - 1))
+    mine = line.put(b"line/mine").header.revision
+    for number in range(SLICE_KEYS):
+        line.put(b"line/later-%d" % number)
+    slices = []
+    search = last_created_before_steps(line.store, b"line/", END, mine)
+    assert (searched(search, slices.append), slices) == (key_of(KEYS - 2), [])
+
+
 def test_no_older_key_is_overlooked(line: KvMember) -> None:
     """CON-05: all but one go while the search is under way, and new ones come."""
     revision = line.revision + 1
     survivor = key_of(SLICE_KEYS + 7)
+    for number in range(RECENT_PER_KEY * SLICE_KEYS):  # so that the search has to scan
+        line.put(b"other/%d" % number)
 
     def between(number: int) -> None:
         for n in range(number * SLICE_KEYS, (number + 1) * SLICE_KEYS):
