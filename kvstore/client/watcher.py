@@ -51,6 +51,11 @@ class _Buffer:
         self.drained.notify()
 
 
+def _close_if_alive(reference: weakref.ref[_Buffer]) -> None:
+    if buffer := reference():
+        buffer.close()
+
+
 class AsyncWatcher(Resource, Generic[AnyStr]):
     """An iterator of events. It ends only after `close`; anything else raises a ClientError."""
 
@@ -58,8 +63,9 @@ class AsyncWatcher(Resource, Generic[AnyStr]):
         self._connection = connection
         self._like: AnyStr = like
         self._buffer = _Buffer(connection, watch)
-        self._close: Any = weakref.finalize(self, self._buffer.close)
-        self._close.atexit = False
+        # Weak, since the traceback of the buffer's error leads back to this object.
+        finalizer: Any = weakref.finalize(self, _close_if_alive, weakref.ref(self._buffer))
+        finalizer.atexit = False
         self._closed = False
         connection.runtime.spawn(self._buffer.fill())
 
@@ -105,7 +111,7 @@ class AsyncWatcher(Resource, Generic[AnyStr]):
     async def close(self) -> None:
         """End the watch, and any loop over it."""
         self._closed = True
-        self._close()
+        self._buffer.close()
 
 
 async def open_watcher(connection: Connection, like: AnyStr, **fields: Any) -> AsyncWatcher[AnyStr]:

@@ -1,6 +1,7 @@
 """A failure is found, shrunk, explained and replayed, and a run that proves nothing fails."""
 
 import asyncio
+import gc
 import itertools
 import logging
 import os
@@ -9,10 +10,12 @@ import subprocess
 import sys
 import threading
 import time
+import weakref
 from pathlib import Path
 
 import pytest
 
+from kvstore.client import Compacted
 from kvstore.testing import simulate
 from kvstore.testing.simulation import watchdog
 from tests.simulate import programs
@@ -262,3 +265,18 @@ def test_a_wrong_use_of_the_decorator_is_named():
         simulate()(lambda sim: None)
     with pytest.raises(ValueError, match="seeds: expected"):
         simulate(seeds=0)
+
+
+def test_a_run_is_freed_although_a_watcher_failed_and_was_not_closed():
+    async def body(sim):
+        etcd = sim.async_client()
+        await etcd.put("key", "old")
+        await etcd.compact((await etcd.put("key", "new")).header.revision)
+        events = await etcd.events("key", start_revision=1)
+        with pytest.raises(Compacted):
+            await events.poll()
+        return weakref.ref(asyncio.get_running_loop())
+
+    (loop,) = simulated(body)
+    gc.collect()
+    assert loop() is None
