@@ -36,6 +36,12 @@ def touching(faults: Sequence[Fault], processes: Sequence[Process], until: int) 
         if fault.name in ("expire-lease", "rollback"):
             earlier = granted if fault.name == "expire-lease" else [call.start for call in calls]
             return any(start <= fault.end for start in earlier)
+        if fault.name == "nospace" and any(
+            call.start <= fault.end and call.end >= fault.start
+            for call in calls
+            if call.method in ("Alarm", "Status")  # their answers show the alarm
+        ):
+            return True
         during = [c for c in affected if c.end >= fault.start]
         if fault.name == "expire-tokens":  # a client notices at its next call, however late
             return any(call.fault == fault.name for call in during)

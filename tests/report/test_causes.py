@@ -18,6 +18,8 @@ QUICK = Call(5 * S, 5 * S + 1000, "Put")
         ("kill", "m1", Call(8 * S, 8 * S, "Put", code="UNAVAILABLE"), False),
         ("slow", "m1", Call(5 * S, 6 * S, "Put"), True),
         ("slow", "m1", Call(0, 9 * S, "Watch", code="CANCELLED"), False),
+        ("nospace", "", QUICK, False),
+        ("nospace", "", Call(5 * S, 5 * S, "Alarm"), True),
         ("lose-answer", "", QUICK, False),
         ("lose-answer", "", Call(5 * S, 5 * S, "Put", fault="lose-answer"), True),
         ("fail", "", Call(5 * S, 5 * S, "Put", fault="lose-answer"), False),
