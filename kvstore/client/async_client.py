@@ -7,18 +7,19 @@ import math
 import os
 from collections.abc import AsyncGenerator, Callable, Sequence
 from functools import partial
-from typing import Any, AnyStr, ClassVar
+from typing import Any, AnyStr, ClassVar, Unpack
 
 from google.protobuf.message import Message
 
+from kvstore.client.admin import AsyncAdmin
 from kvstore.client.channels import Options, Tls
 from kvstore.client.connection import Connection, log
 from kvstore.client.dialer import Member
 from kvstore.client.election import AsyncElection
 from kvstore.client.errors import Compacted, cancellation
+from kvstore.client.fields import EventFields, WatchFields
 from kvstore.client.green import require_streams
 from kvstore.client.history import read_history
-from kvstore.client.kv import AsyncKV
 from kvstore.client.lease import TTL_S, AsyncLease, Leases
 from kvstore.client.lock import AsyncLock
 from kvstore.client.mirror import AsyncMirror
@@ -28,6 +29,7 @@ from kvstore.client.runtime import Metadata, Runtime, Tasks
 from kvstore.client.settings import UNSET, Settings, from_environment
 from kvstore.client.snapshot import read_snapshot
 from kvstore.client.stream import first_response
+from kvstore.client.users import AsyncUsers
 from kvstore.client.values import Data, Event, with_range
 from kvstore.client.watch import Watch
 from kvstore.client.watcher import AsyncWatcher, open_watcher
@@ -35,7 +37,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.rpcs import find_rpc
 
 
-class AsyncClient(AsyncKV, Resource):
+class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
     """A client of one cluster, for the tasks of one event loop. Calls raise ClientError."""
 
     _runtime: ClassVar[Callable[[], Runtime]] = Tasks
@@ -115,14 +117,19 @@ class AsyncClient(AsyncKV, Resource):
 
     @opening
     async def events(
-        self, key: AnyStr, *, prefix: bool = False, start_revision: int = 0, **fields: Any
+        self,
+        key: AnyStr,
+        *,
+        prefix: bool = False,
+        start_revision: int = 0,
+        **fields: Unpack[EventFields],
     ) -> AsyncWatcher[AnyStr]:
         """Watch a key or range from now on, or from `start_revision`."""
-        fields = with_range(key, prefix, fields)
-        return await open_watcher(self._connection, key, start_revision=start_revision, **fields)
+        keys = with_range(key, prefix, fields)
+        return await open_watcher(self._connection, key, start_revision=start_revision, **keys)
 
     async def watch(
-        self, /, key: Data, *, prefix: bool = False, **fields: Any
+        self, /, key: Data, *, prefix: bool = False, **fields: Unpack[WatchFields]
     ) -> AsyncGenerator[rpc_pb2.WatchResponse, None]:
         """Yield etcd's responses, from ``created`` until ``canceled``. Most callers want `events`.
 

@@ -9,11 +9,12 @@ import functools
 import sys
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Sequence
-from typing import Any, AnyStr, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
+from typing import Any, AnyStr, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, Unpack
 
 from kvstore.client.async_client import AsyncClient
 from kvstore.client.channels import Options, Tls
 from kvstore.client.election import AsyncElection, AsyncLeadership
+from kvstore.client.fields import EventFields
 from kvstore.client.kv import AsyncKV
 from kvstore.client.lease import TTL_S, AsyncLease, AsyncLoss
 from kvstore.client.lock import AsyncLock
@@ -264,8 +265,45 @@ class Client(KV, _Resource):
     compact = _blocking(AsyncClient.compact)
     snapshot = _iterating(AsyncClient.snapshot)
 
+    add_member = _blocking(AsyncClient.add_member)
+    promote_member = _blocking(AsyncClient.promote_member)
+    update_member = _blocking(AsyncClient.update_member)
+    remove_member = _blocking(AsyncClient.remove_member)
+    move_leader = _blocking(AsyncClient.move_leader)
+    list_alarms = _blocking(AsyncClient.list_alarms)
+    disarm_alarms = _blocking(AsyncClient.disarm_alarms)
+    defragment = _blocking(AsyncClient.defragment)
+    hash_kv = _blocking(AsyncClient.hash_kv)
+    grant_lease = _blocking(AsyncClient.grant_lease)
+    renew_lease = _blocking(AsyncClient.renew_lease)
+    revoke_lease = _blocking(AsyncClient.revoke_lease)
+    get_lease = _blocking(AsyncClient.get_lease)
+    list_leases = _blocking(AsyncClient.list_leases)
+
+    add_user = _blocking(AsyncClient.add_user)
+    get_user = _blocking(AsyncClient.get_user)
+    list_users = _blocking(AsyncClient.list_users)
+    delete_user = _blocking(AsyncClient.delete_user)
+    change_password = _blocking(AsyncClient.change_password)
+    grant_role = _blocking(AsyncClient.grant_role)
+    revoke_role = _blocking(AsyncClient.revoke_role)
+    add_role = _blocking(AsyncClient.add_role)
+    get_role = _blocking(AsyncClient.get_role)
+    list_roles = _blocking(AsyncClient.list_roles)
+    delete_role = _blocking(AsyncClient.delete_role)
+    grant_permission = _blocking(AsyncClient.grant_permission)
+    revoke_permission = _blocking(AsyncClient.revoke_permission)
+    enable_auth = _blocking(AsyncClient.enable_auth)
+    disable_auth = _blocking(AsyncClient.disable_auth)
+    auth_status = _blocking(AsyncClient.auth_status)
+
     def events(
-        self, key: AnyStr, *, prefix: bool = False, start_revision: int = 0, **fields: Any
+        self,
+        key: AnyStr,
+        *,
+        prefix: bool = False,
+        start_revision: int = 0,
+        **fields: Unpack[EventFields],
     ) -> Watcher[AnyStr]:
         """Watch a key or range from now on, or from `start_revision`."""
         opening = self._async.events(key, prefix=prefix, start_revision=start_revision, **fields)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncGenerator
 from functools import partial
-from typing import AnyStr, Final
+from typing import Any, AnyStr, Final
 
 from kvstore.client.connection import Connection
 from kvstore.client.errors import Closed, Compacted, Unavailable
@@ -15,6 +16,8 @@ from kvstore.pb import kv_pb2
 
 PROGRESS_S: Final = 0.02
 """Time until the first request for progress."""
+REPLAY_OPTIONS: Final = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 1 << 20))
+"""A fixed window. Otherwise gRPC buffers the events that the reader cannot keep up with."""
 
 
 async def read_history(
@@ -63,3 +66,27 @@ async def _replay(
         watch.close()
         ended.notify()
     return events
+
+
+async def replay(
+    connection: Connection, key: bytes, after: int, until: int, *, prefix: bool, **fields: Any
+) -> AsyncGenerator[kv_pb2.Event, None]:
+    """Yield the events of a key or prefix between two revisions. `filters` is only a hint."""
+    if after >= until:
+        return
+    if await connection.fail_over(partial(orders_progress, connection), LOCAL_READ):
+        fields = with_range(key, prefix, fields)
+    else:  # only an event shows that such a server has reached `until`
+        fields = with_range(b"", True, fields | {"filters": None})
+    watch = Watch(connection, PROGRESS_S, start_revision=after + 1, **fields)
+    try:
+        checked(await watch.open())
+        while watch.revision < until:
+            for event in checked(await watch.read()).events:
+                kv = event.kv
+                if (
+                    kv.key.startswith(key) if prefix else kv.key == key
+                ) and kv.mod_revision <= until:
+                    yield event
+    finally:
+        watch.close()

@@ -6,9 +6,10 @@ import inspect
 import random
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from functools import partial
-from typing import Any, AnyStr, Final, SupportsIndex, TypeVar
+from typing import Any, AnyStr, Final, SupportsIndex, TypeVar, Unpack
 
 from kvstore.client.connection import Connection
+from kvstore.client.fields import DeleteFields, PutFields, RangeFields
 from kvstore.client.policy import policy_of
 from kvstore.client.txn import (
     Condition,
@@ -18,6 +19,7 @@ from kvstore.client.txn import (
     Operation,
     Operations,
     Put,
+    R,
     Txn,
     TxnResult,
     put_request,
@@ -52,8 +54,18 @@ class AsyncKV:
         attempt = partial(connection.unary, name, request)
         return connection.fail_over(attempt, policy_of(name, request))
 
+    def _ask(self, name: str, request: Any, _: type[T]) -> Awaitable[T]:
+        """Like `_send`, with the type of the response."""
+        return self._send(name, request)
+
     async def put(
-        self, /, key: Data, value: Data = b"", *, lease: SupportsIndex | None = None, **fields: Any
+        self,
+        /,
+        key: Data,
+        value: Data = b"",
+        *,
+        lease: SupportsIndex | None = None,
+        **fields: Unpack[PutFields],
     ) -> rpc_pb2.PutResponse:
         """Write one key. `lease` is a lease or its ID."""
         request = put_request(key, value, lease, fields)
@@ -61,7 +73,7 @@ class AsyncKV:
         return response
 
     async def get(
-        self, /, key: Data, *, prefix: bool = False, **fields: Any
+        self, /, key: Data, *, prefix: bool = False, **fields: Unpack[RangeFields]
     ) -> rpc_pb2.RangeResponse:
         """Read one key, a prefix, or a range with ``range_end``, in one request."""
         request = rpc_pb2.RangeRequest(**with_range(key, prefix, fields))
@@ -69,7 +81,7 @@ class AsyncKV:
         return response
 
     async def delete(
-        self, /, key: Data, *, prefix: bool = False, **fields: Any
+        self, /, key: Data, *, prefix: bool = False, **fields: Unpack[DeleteFields]
     ) -> rpc_pb2.DeleteRangeResponse:
         """Delete one key, a prefix, or a range with ``range_end``."""
         request = rpc_pb2.DeleteRangeRequest(**with_range(key, prefix, fields))
@@ -107,8 +119,8 @@ class AsyncKV:
                 yield entry_of(kv, prefix)
 
     async def txn(
-        self, *conditions: Condition, then: Operations = (), otherwise: Operations = ()
-    ) -> TxnResult:
+        self, *conditions: Condition, then: Operations[R] = (), otherwise: Operations[R] = ()
+    ) -> TxnResult[R]:
         """Atomically run `then` if all conditions hold, or else `otherwise`."""
         txn = Txn(*conditions, then=then, otherwise=otherwise)
         response = await self._send("KV/Txn", txn.request.request_txn)
@@ -119,7 +131,7 @@ class AsyncKV:
     ) -> bool:
         """Write `new` if the value is `old`, and return whether it was. None is a missing key."""
         condition = Key(key).missing if old is None else Key(key).value == old
-        change = Delete(key) if new is None else Put(key, new, lease=lease)
+        change: Operation[object] = Delete(key) if new is None else Put(key, new, lease=lease)
         return bool(await self.txn(condition, then=change))
 
     async def update(self, key: AnyStr, function: Callable[[AnyStr | None], Data]) -> AnyStr:
@@ -166,10 +178,12 @@ def _finished(result: T) -> T:
     return result
 
 
-def _changes(before: dict[Any, Entry[Any] | None], after: dict[Any, Any]) -> list[Operation]:
+def _changes(
+    before: dict[Any, Entry[Any] | None], after: dict[Any, Any]
+) -> list[Operation[object]]:
     if unread := after.keys() - before.keys():
         raise ValueError(f"the function set {unread.pop()!r}, which is not among the keys")
-    changes: list[Operation] = []
+    changes: list[Operation[object]] = []
     for key, entry in before.items():
         if key in after and (entry is None or after[key] != entry.value):
             changes.append(Put(key, encode(after[key], "value"), lease=entry.lease if entry else 0))

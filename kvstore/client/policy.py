@@ -48,6 +48,8 @@ def policy_of(name: str, request: Any) -> Policy:
         return LOCAL_READ if request.serializable else READ
     if name == "KV/Txn":
         return _txn_policy(request)
+    if name == "Maintenance/Alarm" and request.action == rpc_pb2.AlarmRequest.GET:
+        return READ
     return _POLICIES.get(name, OTHER)
 
 

@@ -6,14 +6,35 @@ etcd.txn(Key("state").value == "open", then=[Put("state", "closed")], otherwise=
 from __future__ import annotations
 
 import operator
+from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any, Generic, NoReturn, SupportsIndex, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    AnyStr,
+    Generic,
+    Literal,
+    NoReturn,
+    SupportsIndex,
+    Unpack,
+    overload,
+)
 
-from kvstore.client.values import Data, encode, entry_of, with_range
+from kvstore.client.fields import DeleteFields, PutFields, RangeFields, ReadFields
+from kvstore.client.values import Data, Entry, encode, entry_of, with_range
 from kvstore.pb import rpc_pb2
 from kvstore.pb.rpc_pb2 import Compare, RequestOp
 
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    # With a default, annotations need not name it.
+    R = TypeVar("R", covariant=True, default=Any)
+else:
+    from typing import TypeVar
+
+    R = TypeVar("R", covariant=True)
 V = TypeVar("V")
 
 
@@ -88,7 +109,7 @@ class Key:
 
 
 def put_request(
-    key: Data, value: Data | None, lease: SupportsIndex | None, fields: dict[str, Any]
+    key: Data, value: Data | None, lease: SupportsIndex | None, fields: Any
 ) -> rpc_pb2.PutRequest:
     """Build a put. As in protobuf, None leaves a field empty."""
     if lease is not None:
@@ -97,62 +118,126 @@ def put_request(
     return rpc_pb2.PutRequest(key=encode(key), value=data, **fields)
 
 
-class Put:
+class Operation(ABC, Generic[R]):
+    """A part of a transaction, with the type of its result."""
+
+    request: RequestOp
+
+    @abstractmethod
+    def result(self, response: rpc_pb2.ResponseOp, revision: int = 0) -> R: ...
+
+
+Operations = Operation[R] | Iterable[Operation[R]]
+
+
+class Put(Operation[R]):
     """Writes a key. Its result is the previous `Entry` with ``prev_kv=True``, otherwise None."""
 
+    @overload
+    def __init__(
+        self: Put[Entry[AnyStr] | None],
+        key: AnyStr,
+        value: Data = ...,
+        *,
+        lease: SupportsIndex | None = ...,
+        **fields: Unpack[PutFields],
+    ) -> None: ...
+    @overload
+    def __init__(
+        self: Put[object],
+        key: Data,
+        value: Data = ...,
+        *,
+        lease: SupportsIndex | None = ...,
+        **fields: Unpack[PutFields],
+    ) -> None: ...
     def __init__(
         self, key: Data, value: Data = b"", *, lease: SupportsIndex | None = None, **fields: Any
     ) -> None:
         self._like: Any = key
         self.request = RequestOp(request_put=put_request(key, value, lease, fields))
 
-    def result(self, response: rpc_pb2.ResponseOp) -> Any:
+    def result(self, response: rpc_pb2.ResponseOp, revision: int = 0) -> Any:
         put = response.response_put
         return entry_of(put.prev_kv, self._like) if put.HasField("prev_kv") else None
 
 
-class Get:
+class Get(Operation[R]):
     """Reads a key. Its result is an `Entry` or None; for a range, a list of them."""
 
+    @overload
+    def __init__(
+        self: Get[Entry[AnyStr] | None], key: AnyStr, **fields: Unpack[ReadFields]
+    ) -> None: ...
+    @overload
+    def __init__(
+        self: Get[list[Entry[AnyStr]]],
+        key: AnyStr,
+        *,
+        prefix: Literal[True],
+        **fields: Unpack[ReadFields],
+    ) -> None: ...
+    @overload
+    def __init__(
+        self: Get[list[Entry[AnyStr]]],
+        key: AnyStr,
+        *,
+        range_end: Data,
+        **fields: Unpack[ReadFields],
+    ) -> None: ...
+    @overload
+    def __init__(
+        self: Get[int],
+        key: Data,
+        *,
+        count_only: Literal[True],
+        prefix: bool = ...,
+        range_end: Data | None = ...,
+        **fields: Unpack[ReadFields],
+    ) -> None: ...
+    @overload
+    def __init__(
+        self: Get[object], key: Data, *, prefix: bool = ..., **fields: Unpack[RangeFields]
+    ) -> None: ...
     def __init__(self, key: Data, *, prefix: bool = False, **fields: Any) -> None:
         self._like: Any = key
         self.request = RequestOp(request_range=with_range(key, prefix, fields))
 
-    def result(self, response: rpc_pb2.ResponseOp) -> Any:
+    def result(self, response: rpc_pb2.ResponseOp, revision: int = 0) -> Any:
         if self.request.request_range.count_only:
             return response.response_range.count
         entries = [entry_of(kv, self._like) for kv in response.response_range.kvs]
         return entries if self.request.request_range.range_end else next(iter(entries), None)
 
 
-class Delete:
+class Delete(Operation[int]):
     """Deletes a key or a range. Its result is the number of deleted keys."""
 
-    def __init__(self, key: Data, *, prefix: bool = False, **fields: Any) -> None:
+    def __init__(self, key: Data, *, prefix: bool = False, **fields: Unpack[DeleteFields]) -> None:
         self.request = RequestOp(request_delete_range=with_range(key, prefix, fields))
 
-    def result(self, response: rpc_pb2.ResponseOp) -> Any:
+    def result(self, response: rpc_pb2.ResponseOp, revision: int = 0) -> int:
         return response.response_delete_range.deleted
 
 
 @dataclass(frozen=True, slots=True)
-class TxnResult:
+class TxnResult(Generic[R]):
     """The outcome of a transaction. It is true if all conditions held."""
 
     succeeded: bool
     revision: int
-    results: list[Any]
+    results: list[R]
     """One for each operation of the branch that ran."""
 
     def __bool__(self) -> bool:
         return self.succeeded
 
 
-class Txn:
+class Txn(Operation[TxnResult[R]]):
     """A transaction, which may be an operation of another. Its result is a `TxnResult`."""
 
     def __init__(
-        self, *conditions: Condition, then: Operations = (), otherwise: Operations = ()
+        self, *conditions: Condition, then: Operations[R] = (), otherwise: Operations[R] = ()
     ) -> None:
         for condition in conditions:
             if not isinstance(condition, Condition):
@@ -163,23 +248,20 @@ class Txn:
             success=[operation.request for operation in self._then],
             failure=[operation.request for operation in self._otherwise],
         )
-        self.request: RequestOp = RequestOp(request_txn=txn)
+        self.request = RequestOp(request_txn=txn)
 
-    def outcome(self, response: rpc_pb2.TxnResponse, revision: int) -> TxnResult:
+    def result(self, response: rpc_pb2.ResponseOp, revision: int = 0) -> TxnResult[R]:
+        return self.outcome(response.response_txn, revision)
+
+    def outcome(self, response: rpc_pb2.TxnResponse, revision: int) -> TxnResult[R]:
         """Pair the responses with the operations. Nested responses have no revision."""
         branch = self._then if response.succeeded else self._otherwise
-        results = [
-            op.outcome(answer.response_txn, revision) if isinstance(op, Txn) else op.result(answer)
-            for op, answer in zip(branch, response.responses, strict=True)
-        ]
+        pairs = zip(branch, response.responses, strict=True)
+        results = [operation.result(answer, revision) for operation, answer in pairs]
         return TxnResult(response.succeeded, revision, results)
 
 
-Operation = Put | Get | Delete | Txn
-Operations = Operation | Iterable[Operation]
-
-
-def _listed(operations: Operations) -> list[Operation]:
+def _listed(operations: Operations[R]) -> list[Operation[R]]:
     listed = list(operations) if isinstance(operations, Iterable) else [operations]
     for operation in listed:
         if not isinstance(operation, Operation):

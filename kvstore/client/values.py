@@ -78,8 +78,9 @@ def prefix_end(prefix: Data) -> bytes:
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\0"
 
 
-def with_range(key: Data, prefix: bool, fields: dict[str, Any]) -> dict[str, Any]:
-    """Add ``key`` and ``range_end`` to the fields of a request, and return them."""
+def with_range(key: Data, prefix: bool, given: Any) -> dict[str, Any]:
+    """Add ``key`` and ``range_end`` to a dict with the fields of a request, and return it."""
+    fields: dict[str, Any] = given
     fields["key"] = encode(key)
     if fields.get("range_end") is not None:
         if prefix:

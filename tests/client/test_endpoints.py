@@ -4,7 +4,8 @@ import tempfile
 
 import pytest
 
-from kvstore.cli import keys, snapshot
+from kvstore.cli import snapshot
+from kvstore.cli.main import main
 from kvstore.client import Client, InvalidSetting, Tls, Unreachable, parse_endpoints
 from kvstore.client.settings import from_environment
 from kvstore.testing import Cluster
@@ -58,9 +59,9 @@ def test_a_malformed_endpoint_is_named(text, cause):
 
 def test_the_commands_use_the_same_parser(shared_etcd, capsys, tmp_path):
     endpoint, file = shared_etcd.endpoints[0], str(tmp_path / "backup")
-    assert keys.main(["put", "k", "v", f"--endpoints=:{free_ports(1)[0]}, {endpoint}/"], {}) == 0
+    assert main(["put", "k", "v", f"--endpoints=:{free_ports(1)[0]}, {endpoint}/"], {}) == 0
     assert snapshot.main(["save", file, f"--endpoints= HTTP://{endpoint},"]) == 0
-    assert keys.main(["get", "k", f"--endpoints=htps://{endpoint}"], {}) == 128
+    assert main(["get", "k", f"--endpoints=htps://{endpoint}"], {}) == 128
     assert snapshot.main(["save", file, f"--endpoints=htps://{endpoint}"]) == 128
     assert capsys.readouterr().err.count("unknown scheme 'htps'") == 2
 
