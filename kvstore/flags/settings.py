@@ -37,6 +37,7 @@ from kvstore.config.log_rotation import LogRotation, parse_rotation
 from kvstore.config.rules import verify
 from kvstore.flags.discovery import read_discovery
 from kvstore.flags.feature_gates import parse_gates
+from kvstore.flags.join import read_join
 from kvstore.flags.retention import parse_retention
 from kvstore.flags.table import BY_NAME
 from kvstore.flags.unsupported import NotImplementedFlag as NotImplementedFlag
@@ -145,6 +146,7 @@ def _convert(settings: Settings, report: Report) -> Config:
         initial_cluster_state=read.text("initial-cluster-state"),
         initial_cluster_token=read.text("initial-cluster-token"),
         discovery=checked(lambda: read_discovery(settings, read)),
+        join=checked(lambda: read_join(read)),
         force_new_cluster=read.switch("force-new-cluster"),
         bootstrap_defrag_megabytes=read.number("bootstrap-defrag-threshold-megabytes"),
         memory_mlock=read.switch("memory-mlock"),
@@ -176,6 +178,7 @@ def _convert(settings: Settings, report: Report) -> Config:
         warning_apply_s=read.seconds("warning-apply-duration"),
         feature_gates=enabled_gates(parse_gates(",".join(read.texts("feature-gates")))),
         auto_compaction=checked(lambda: _auto_compaction(read)),
+        auto_defrag=read.switch("auto-defrag"),
         corrupt_check_s=read.seconds("corrupt-check-time"),
         compact_hash_check_s=read.seconds("compact-hash-check-time"),
         warning_unary_s=read.seconds("warning-unary-request-duration"),

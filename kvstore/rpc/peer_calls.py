@@ -37,6 +37,9 @@ class PeerMethod(IntEnum):
     """Renews many leases at once; see `rpc.renewals`."""
     LEASE_TIME_TO_LIVE = 2
     LEARNER_READY = 3
+    SPACE = 4
+    DEFRAGMENT = 5
+    """See `server.auto_defrag` for these two."""
     HASH_KV = 10
 
 

@@ -35,6 +35,7 @@ from kvstore.rpc.cluster import Reconfiguration
 from kvstore.rpc.core import Core
 from kvstore.rpc.peer_calls import PeerCalls
 from kvstore.scheduling.scheduler import Scheduler, Wakeup, Work
+from kvstore.server.auto_defrag import AutoDefrag
 from kvstore.server.backend_thread import BackendThread
 from kvstore.server.background import Tasks
 from kvstore.server.backups import Backups
@@ -199,6 +200,9 @@ class Parts:
             thread,
         )
         self.corruption = CorruptionChecker(core, self.calls, self.services.maintenance.hashed)
+        self.auto_defrag = AutoDefrag(
+            core, self.calls, backend, self.defragmenter, config.auto_defrag
+        )
         self.membership = Membership(core, self.transport, self.router)
         health = HealthChecks(core, self.applier.alarms)
         metrics = ServerMetrics(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-SECRET_FLAGS: Final = frozenset({"discovery-password", "discovery-user"})
+SECRET_FLAGS: Final = frozenset({"discovery-password", "discovery-user", "join-user"})
 MASK: Final = "********"
 
 

@@ -215,6 +215,8 @@ class Node:
         self.up = False
         self.gone = False
         """Removed and stopped, or its disk is lost: it never starts again."""
+        self.joins = False
+        """It has joined by itself (``--join``), and does not vote yet."""
         self.published = False
         """Its life has announced itself to the cluster."""
         self.stopping = False
@@ -335,6 +337,7 @@ class Node:
             recovered,
             applied,
             False,
+            end_join=partial(setattr, self, "joins", False) if self.joins else None,
         )
         self.aio = new_event_loop(self.loop, self.process, self.name)
         self.aio.read_bytes_per_s = self.around.copied_bytes_per_s

@@ -63,4 +63,4 @@ def test_only_browsers_get_the_page(method: str, accept: bytes, status: int) -> 
 def test_the_page_names_each_kind_of_alarm_once_with_its_remedy() -> None:
     assert "Alarm" not in welcome_page(1, 2, MEMBERS)
     page = welcome_page(1, 2, MEMBERS, alarms=[(1, NOSPACE), (2, NOSPACE)])
-    assert page.count("Alarm NOSPACE") == page.count("etcdctl alarm disarm") == 1
+    assert page.count("Alarm NOSPACE") == page.count("kvstore alarm disarm") == 1

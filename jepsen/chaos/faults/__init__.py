@@ -81,12 +81,13 @@ _FOR_PROGRAMS = (
     catalogue.ExpireTokens,
     catalogue.NoSpace,
 )
+_ON_REQUEST = (catalogue.Rollback, members.Rejoin)
 _ON_COPIES = (copies.PauseCopy, copies.PauseHolder, copies.KillCopy)
 PROGRAM_MIX = ("kill", "pause", *(kind.name for kind in _FOR_PROGRAMS))
 """The default mix for a command: the whole catalogue except rollback, which discards data."""
 
 ALL_FAULTS: Mapping[str, type[Fault]] = ChainMap(
-    FAULTS, {kind.name: kind for kind in (*_FOR_PROGRAMS, catalogue.Rollback, *_ON_COPIES)}
+    FAULTS, {kind.name: kind for kind in (*_FOR_PROGRAMS, *_ON_REQUEST, *_ON_COPIES)}
 )
 """Includes faults that a caller adds to `FAULTS`."""
 

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import time
 
 from jepsen.chaos.faults.base import Done, Fault, fewer_than_three
-from kvstore.testing import Cluster
+from kvstore.testing import Cluster, membership
+from kvstore.testing.processes import PROGRAM
+
+JOIN_S = 4.0
+"""About the time that a member needs to replace itself."""
 
 
 class AddMember(Fault):
@@ -79,4 +84,42 @@ class ReplaceMember(Fault):
         if learner:
             self.cluster.promote_member(self._victim)
         done.detail = "first a learner" if learner else "a voter at once"
+        done.effect += 1
+
+
+class Rejoin(Fault):
+    """Destroy a member's disk. It replaces itself with --join, and is killed once on the way."""
+
+    name = "rejoin"
+    takes_long = True
+    ends_members = True
+
+    @classmethod
+    def available(cls, cluster: Cluster) -> str:
+        if cluster.program != tuple(PROGRAM) or any(member.program for member in cluster.members):
+            return "only this version of kvstore has --join"
+        return "it is not set up for TLS" if cluster.tls else fewer_than_three(cluster)
+
+    def begin(self) -> Done:
+        self._victim = self.random.choice(self.up())
+        done = self.hits(self._victim)
+        self.cluster.kill(self._victim)
+        done.effect = 1
+        return done
+
+    def end(self, done: Done) -> None:
+        cluster, member = self.cluster, self.cluster.members[self._victim]
+        others = [cluster.members[n].own_endpoint for n in cluster.numbers if n != self._victim]
+        variables = {"ETCD_JOIN": ",".join(others), "ETCD_JOIN_REPLACE": "true"}
+        if cluster.root_password:
+            variables["ETCD_JOIN_USER"] = f"root:{cluster.root_password}"
+        membership.wipe(cluster, self._victim)
+        usual, member.environment = member.environment, member.environment | variables
+        try:
+            cluster.start(self._victim, wait=False)
+            time.sleep(self.random.uniform(0.0, JOIN_S))
+            member.kill()
+            cluster.start(self._victim, timeout_s=membership.CHANGE_S)
+        finally:
+            member.environment = usual
         done.effect += 1

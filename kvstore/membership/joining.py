@@ -1,0 +1,49 @@
+"""Decides the next step of a member without data that joins by itself (``--join``).
+
+The step follows from the member list alone. So after a lost answer, or a kill at any moment, the
+member simply looks again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+
+from kvstore.membership.cluster import MemberInfo
+
+
+@dataclass(frozen=True, slots=True)
+class Add:
+    """Add this member as a learner."""
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """Start as a member that was added and has never run."""
+
+    member_id: int
+
+
+@dataclass(frozen=True, slots=True)
+class Replace:
+    """Remove a member that has run under this name or URL. Its votes are lost, so is its id."""
+
+    old: MemberInfo
+
+
+@dataclass(frozen=True, slots=True)
+class Refuse:
+    reason: str
+
+
+def next_step(
+    members: Iterable[MemberInfo], name: str, has_own_url: Callable[[MemberInfo], bool]
+) -> Add | Start | Replace | Refuse:
+    """Return what the member with this name has to do."""
+    same = [each for each in members if each.name == name or has_own_url(each)]
+    if not same:
+        return Add()
+    if len(same) > 1:
+        ids = " and ".join(f"{each.id:x}" for each in same)
+        return Refuse(f"the name and peer URLs of this member belong to several members, {ids}")
+    return Replace(same[0]) if same[0].name or same[0].client_urls else Start(same[0].id)
