@@ -31,6 +31,8 @@ from kvstore.tls.certificates import (
 )
 
 DEFAULT_CLIENTS: Final = "root"
+CLIENT_PORT: Final = 2379
+PEER_PORT: Final = 2380
 MAX_USER_NAME: Final = 64
 """Longest common name in a certificate (RFC 5280)."""
 
@@ -40,9 +42,11 @@ _HOST_NAME: Final = re.compile(r"(\*\.)?[a-z0-9_]([\w-]*[a-z0-9])?(\.[a-z0-9_]([
 
 def main(arguments: Sequence[str]) -> int:
     """Run ``kvstore certs`` with ``arguments``; return the exit code."""
-    options = _arguments(arguments)
+    options = parser().parse_args(arguments)
     folder, now = Folder(options.dir), datetime.now(UTC)
-    hosts = options.hosts or folder.hosts() or DEFAULT_HOSTS
+    known = folder.hosts()
+    members = _members(options.hosts or (() if known else DEFAULT_HOSTS))
+    hosts = [*dict.fromkeys([*(options.hosts or known or DEFAULT_HOSTS), *options.aliases])]
     try:
         entries = make_certificates(
             folder, hosts, options.clients, now, years=options.years, force=options.force
@@ -50,7 +54,9 @@ def main(arguments: Sequence[str]) -> int:
     except CertsError as error:
         sys.stderr.write(f"kvstore certs: {error}\n")
         return 1
-    sys.stdout.write(_report(folder, entries, hosts[0], options.clients, now))
+    sys.stdout.write(
+        _report(folder, entries, now) + _commands(folder, members, hosts, options.clients)
+    )
     # Renewing them unasked could give a revoked user a valid certificate again.
     users = {path.stem.removeprefix("client-") for path in folder.path.glob("client-*.crt")}
     if options.force and (left := sorted(users - set(options.clients))):
@@ -58,9 +64,7 @@ def main(arguments: Sequence[str]) -> int:
     return 0
 
 
-def _report(
-    folder: Folder, entries: Sequence[Entry], host: str, users: Sequence[str], now: datetime
-) -> str:
+def _report(folder: Folder, entries: Sequence[Entry], now: datetime) -> str:
     rows = [("CERTIFICATE", "FOR", "VALID UNTIL", "")]
     for entry in entries:
         until = f"{valid_until(entry.pair.certificate):%Y-%m-%d}"
@@ -68,24 +72,58 @@ def _report(
         if not entry.new and expires_soon(entry.pair.certificate, now):
             state = "kept; ends soon, renew it with --force"
         rows.append((str(folder.files(entry.name)[0]), entry.owner, until, state))
-    text = f"""{table(rows)}
+    return f"""{table(rows)}
 
 The key of each is next to it, as .key. All members need {AUTHORITY}.crt, {SERVER}.* and {PEER}.*.
 Keep {AUTHORITY}.key to yourself: whoever has it can make certificates.
-
-Start each member with https:// in all its URLs, and with these flags:
-
-    {_pasted(folder.server_flags())}
 """
+
+
+def _members(hosts: Sequence[str]) -> list[str]:
+    """Return the hosts that run a member. Others cannot reach one at a loopback address."""
+    named = [host for host in hosts if not host.startswith("*")]
+    return [host for host in named if not _is_loopback(host)] or named[:1]
+
+
+def _is_loopback(host: str) -> bool:
+    return host in ("localhost", "::1") or host.startswith("127.")
+
+
+def _url(host: str, port: int) -> str:
+    return f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
+
+
+def _server_flags(folder: Folder, host: str, members: Sequence[str]) -> list[str]:
+    everywhere = "::" if ":" in host else "0.0.0.0"  # behind NAT, a host cannot bind its address
+    listen = host if _is_loopback(host) else everywhere
+    return [
+        f"--name={host}",
+        "--data-dir=data",
+        f"--listen-client-urls={_url(listen, CLIENT_PORT)}",
+        f"--advertise-client-urls={_url(host, CLIENT_PORT)}",
+        f"--listen-peer-urls={_url(listen, PEER_PORT)}",
+        f"--initial-advertise-peer-urls={_url(host, PEER_PORT)}",
+        f"--initial-cluster={','.join(f'{each}={_url(each, PEER_PORT)}' for each in members)}",
+        *folder.server_flags(),
+    ]
+
+
+def _commands(
+    folder: Folder, members: Sequence[str], hosts: Sequence[str], users: Sequence[str]
+) -> str:
+    """Return what to paste. A certificate does not say which of its hosts are members."""
+    parts = [
+        (f"On {host}:", _pasted(_server_flags(folder, host, members), "kvstore server"))
+        for host in members
+    ]
+    if not members:
+        heading = "Each member needs these flags. With --hosts, this shows their whole commands:"
+        parts.append((heading, _pasted(folder.server_flags())))
     if users:
-        host = f"[{host}]" if ":" in host else host
-        flags = [f"--endpoints=https://{host}:2379", *folder.client_flags(users[0])]
-        text += f"""
-Then connect as {users[0]}:
-
-    {_pasted(flags, "etcdctl endpoint health")}
-"""
-    return text
+        endpoints = ",".join(_url(host, CLIENT_PORT) for host in members or hosts[:1])
+        flags = [f"--endpoints={endpoints}", *folder.client_flags(users[0])]
+        parts.append((f"Then connect as {users[0]}:", _pasted(flags, "kvstore endpoint health")))
+    return "".join(f"\n{heading}\n\n    {command}\n" for heading, command in parts)
 
 
 def _pasted(flags: Sequence[str], command: str = "") -> str:
@@ -93,7 +131,7 @@ def _pasted(flags: Sequence[str], command: str = "") -> str:
     return " \\\n    ".join([*filter(None, [command]), *map(shlex.quote, flags)])
 
 
-def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
+def parser() -> Parser:
     parser = Parser(
         prog="kvstore certs",
         description="Make the certificates of a cluster: an authority, and what it signs for the "
@@ -106,8 +144,14 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--hosts",
         type=_hosts,
-        help="names and IP addresses of all members, as clients and members dial them "
+        help="the name or IP address of each member, as the others dial it "
         f"(those of the existing certificate, else {','.join(DEFAULT_HOSTS)})",
+    )
+    parser.add_argument(
+        "--aliases",
+        type=_hosts,
+        default=[],
+        help="further names and addresses, such as a balancer's or those of later members",
     )
     parser.add_argument(
         "--clients",
@@ -121,7 +165,7 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--force", action="store_true", help="replace what exists, except for the authority"
     )
-    return parser.parse_args(arguments)
+    return parser
 
 
 def _words(text: str) -> list[str]:

@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -353,6 +354,15 @@ def test_a_namespace_and_all_in_it_is_deleted(plane: Plane) -> None:
     plane.control.kubectl("delete", "namespace", "doomed", "--timeout=120s")
     prefix = b"/registry/configmaps/doomed/"
     assert plane.cluster.client(0).prefix(prefix, count_only=True).count == 0
+
+
+def test_the_statefulset_of_the_manual_is_accepted_under_the_strictest_policy(plane: Plane) -> None:
+    kubectl = plane.control.kubectl
+    kubectl("create", "namespace", "manual")
+    kubectl("label", "namespace", "manual", "pod-security.kubernetes.io/warn=restricted")
+    file = Path(__file__).parents[2] / "docs/statefulset.yaml"
+    strictly = ("--dry-run=server", "--validate=strict", "--warnings-as-errors")
+    assert kubectl("apply", "-n", "manual", *strictly, "-f", str(file)).count("created") == 4
 
 
 def test_every_object_is_found_at_the_end(plane: Plane) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import ssl
 import subprocess
 from datetime import UTC, datetime, timedelta
@@ -61,11 +62,25 @@ def test_the_lines_to_paste_name_the_files(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    assert main(["--dir=my certs", "--hosts=::1,db1.example", "--clients=app"]) == 0
+    assert (
+        main(
+            [
+                "--dir=my certs",
+                "--hosts=fd00::1,db1.example,localhost,*.example",
+                "--aliases=lb",
+                "--clients=app",
+            ]
+        )
+        == 0
+    )
     printed = capsys.readouterr().out
     assert "    '--cert-file=my certs/server.crt' \\\n" in printed
     assert "    --peer-cert-allowed-cn=peer\n" in printed
-    assert "etcdctl endpoint health \\\n    '--endpoints=https://[::1]:2379' \\\n" in printed
+    assert (
+        "kvstore endpoint health \\\n    '--endpoints=https://[fd00::1]:2379,https://db1" in printed
+    )
+    assert re.findall("On (.*):", printed) == ["fd00::1", "db1.example"]
+    assert "    '--listen-peer-urls=https://[::]:2380' \\\n" in printed
     assert "'--key=my certs/client-app.key'\n" in printed
 
 

@@ -1,0 +1,22 @@
+# One member. By itself it is a cluster of one, without TLS; docs/machines.md has more.
+FROM python:3.13-slim AS build
+COPY . /source
+RUN python -m venv /opt/kvstore && /opt/kvstore/bin/pip install --no-cache-dir /source
+
+FROM python:3.13-slim
+COPY --from=build /opt/kvstore /opt/kvstore
+RUN useradd --uid 10001 --no-create-home kvstore && install -d -o kvstore /var/lib/kvstore
+# A number, so that Kubernetes can see that it is not root.
+USER 10001
+ENV PATH=/opt/kvstore/bin:$PATH
+ENV ETCD_DATA_DIR=/var/lib/kvstore/data
+ENV ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379
+ENV ETCD_ADVERTISE_CLIENT_URLS=http://localhost:2379
+# Health and metrics, without TLS or a login, and even before there is a quorum.
+ENV ETCD_LISTEN_METRICS_URLS=http://0.0.0.0:2381
+VOLUME /var/lib/kvstore
+EXPOSE 2379 2380 2381
+HEALTHCHECK --interval=10s --timeout=8s --start-period=60s \
+    CMD ["python", "-c", "import http.client as h; c = h.HTTPConnection('127.0.0.1:2381'); c.request('GET', '/readyz'); exit(c.getresponse().status != 200)"]
+ENTRYPOINT ["kvstore"]
+CMD ["server"]

@@ -1,0 +1,161 @@
+"""Runs a deployment of docs/machines.md in network namespaces, which needs a process of its own:
+``python -m tests.docs.machines page|compose|statefulset DIRECTORY``. It ends with all it started.
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import yaml
+
+from kvstore.testing import unshare
+from kvstore.testing.namespaces import Namespaces
+from kvstore.testing.processes import wait_until
+from tests.docs.terminal import BIN, HANG_S, PRINTS, ROOT, blocks
+
+STAND_INS = """
+ssh() { (cd "hosts/$1" && "${@:2}"); }
+scp() { local to=${@: -1}; cp "${@:1:$#-1}" "hosts/${to/://}"; }
+"""
+DOCKERFILE = (ROOT / "Dockerfile").read_text()
+
+
+class Host:
+    def __init__(self, network, number):
+        self.inside, self.address = network.place(number).inside, f"10.0.0.{number + 1}"
+        self.home = Path("hosts", self.address).absolute()
+        self.home.mkdir(parents=True)
+
+    def start(self, command, **variables):
+        with (self.home / "log").open("w") as log:
+            self.process = subprocess.Popen(
+                [*self.inside, "bash", "-c", f"exec env {command}"],
+                cwd=self.home,
+                env=os.environ | variables,
+                stdout=log,
+                stderr=log,
+            )
+
+    def logs(self, text):
+        log = self.home / "log"
+        wait_until(lambda: text in log.read_text() or self.process.poll() is not None, HANG_S, text)
+        assert text in log.read_text(), log.read_text()
+
+    def lose_the_disk(self):
+        self.process.kill()
+        self.process.wait()
+        shutil.rmtree(self.home / "data")
+
+    def passes(self, *command):
+        return not subprocess.run([*self.inside, *command], capture_output=True).returncode
+
+
+def shell(script):
+    script, expected = PRINTS.sub(r"; printf '\\0'", script), PRINTS.findall(script)
+    output = subprocess.check_output(["bash", "-ec", STAND_INS + script], text=True)
+    for text, printed in zip(expected, output.split("\0")[:-1], strict=True):
+        assert text in printed, printed
+    return output
+
+
+def page(hosts):
+    certs, first, connect, join, _ = blocks("docs/machines.md", "sh")
+    printed = shell(certs.replace("10.0.0.3; do", "10.0.0.3 10.0.0.4; do"))
+    commands = re.findall(r"On .*:\n\n +(kvstore server(?:.*\\\n)*.*\n)", printed)
+    assert commands[0] == first
+    for host, command in zip(hosts[:3], commands, strict=True):
+        host.start(command)
+    for host in hosts[:3]:
+        host.logs("ready to serve")
+    shell(printed.partition("as root:")[2])
+    shell(connect)
+    hosts[3].start(join)
+    hosts[3].logs("and votes")
+    hosts[2].lose_the_disk()
+    flags = "--join=https://10.0.0.1:2379 --join-replace"
+    hosts[2].start(f"{join.split()[0]} {commands[2].strip()} {flags}")
+    hosts[2].logs("and votes")
+    exports = "".join(connect.splitlines(keepends=True)[:2])
+    shell(f"{exports}kvstore get greeting --endpoints https://10.0.0.3:2379  # prints: hello\n")
+    assert shell(f"{exports}kvstore member list").count(", false\n") == 4
+
+
+def name_hosts(names):
+    lines = [f"{address} {name}\n" for name, address in {"localhost": "127.0.0.1", **names}.items()]
+    Path("names").write_text("".join(lines))
+    subprocess.run(["mount", "--bind", "names", "/etc/hosts"], check=True)
+
+
+def instruction(name):
+    return json.loads(re.search(rf"(?m)^{name} (?:--[^\[]*CMD )?(\[.*)", DOCKERFILE)[1])
+
+
+def run_image(host, variables):
+    """Start the image's command with its variables. The host's home is the volume."""
+    own = dict(re.findall(r"(?m)^ENV (ETCD\w+)=(.*)", DOCKERFILE))
+    own["ETCD_DATA_DIR"] = own["ETCD_DATA_DIR"].replace("/var/lib/kvstore", str(host.home))
+    host.start(" ".join(instruction("ENTRYPOINT") + instruction("CMD")), **own | variables)
+
+
+def compose(hosts):
+    services = yaml.safe_load((ROOT / "docs/compose.yaml").read_text())["services"]
+    name_hosts({name: host.address for name, host in zip(services, hosts, strict=False)})
+    check, variables = instruction("HEALTHCHECK"), [s["environment"] for s in services.values()]
+    run_image(hosts[0], variables[0])
+    hosts[0].logs("serving metrics")
+    assert not hosts[0].passes(*check), "there is no quorum yet"
+    for host, own in zip(hosts[1:], [*variables[1:], {}], strict=True):  # the last is by itself
+        run_image(host, own)
+    for host in hosts:
+        host.logs("ready to serve")
+        wait_until(lambda host=host: host.passes(*check), HANG_S, "the health check passes")
+    assert shell("kvstore endpoint health --cluster --endpoints m2").count("is healthy") == 3
+
+
+def statefulset(hosts):
+    *_, found = yaml.safe_load_all((ROOT / "docs/statefulset.yaml").read_text())
+    [container] = found["spec"]["template"]["spec"]["containers"]
+    pods = {f"kvstore-{number}": host for number, host in enumerate(hosts)}
+    names = {f"{pod}.{found['spec']['serviceName']}": host.address for pod, host in pods.items()}
+    name_hosts(names | {"kvstore": hosts[0].address})
+
+    def start(pod, **more):
+        variables = {each["name"]: each.get("value", pod) for each in container["env"]}
+        expanded = {name: text.replace("$(ETCD_NAME)", pod) for name, text in variables.items()}
+        run_image(pods[pod], expanded | more)
+
+    def probe(host, kind):
+        get = container[kind]["httpGet"]
+        url = f"http://{host.address}:{get['port']}{get['path']}"
+        return host.passes(sys.executable, "-c", f"import urllib.request as r; r.urlopen('{url}')")
+
+    start("kvstore-0")
+    hosts[0].logs("serving metrics")
+    assert probe(hosts[0], "livenessProbe") and not probe(hosts[0], "readinessProbe")
+    for pod in ("kvstore-1", "kvstore-2"):
+        start(pod)
+    for host in hosts[:3]:
+        host.logs("ready to serve")
+    later = dict(re.findall(r"(ETCD\w+)=(\S+)", blocks("docs/machines.md", "sh")[-1]))
+    hosts[2].lose_the_disk()
+    for pod in ("kvstore-2", "kvstore-3"):
+        start(pod, **later)
+    for host in hosts[2:]:
+        host.logs("and votes")
+        wait_until(lambda host=host: probe(host, "readinessProbe"), HANG_S, "it is ready")
+    assert shell("kvstore member list --endpoints kvstore:2379").count(", false\n") == 4
+
+
+if __name__ == "__main__":
+    unshare.enter()
+    os.chdir(sys.argv[2])
+    os.environ["PATH"] = f"{BIN}:{os.environ['PATH']}"
+    os.environ |= {"ETCDCTL_DIAL_TIMEOUT": "60s", "ETCDCTL_COMMAND_TIMEOUT": "60s"}
+    network = Namespaces()
+    scenario = {"page": page, "compose": compose, "statefulset": statefulset}[sys.argv[1]]
+    scenario([Host(network, number) for number in range(4)])
+    print("done")
