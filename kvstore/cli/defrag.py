@@ -1,41 +1,18 @@
-"""``kvstore defrag --data-dir``: defragment a stopped member, as ``etcdutl defrag`` does."""
+"""Defragments a stopped member, as ``etcdutl defrag`` does."""
 
 from __future__ import annotations
 
 import os
-import sys
-from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 
 from kvstore.bootstrap.datadir import DataDirError, check_versions, lock
-from kvstore.cli.parser import Parser
 from kvstore.node.member import load_applied
 from kvstore.snapshot.file import is_etcd_database
 from kvstore.storage.backend.contract import load_format
 from kvstore.storage.backend.lmdb import PACKED_SUFFIX, LmdbBackend
 from kvstore.storage.backend.pages import check_pages
 from kvstore.storage.backend.readonly import LmdbFile
-from kvstore.storage.errors import StorageError
-
-
-def main(arguments: Sequence[str]) -> int:
-    """Run ``kvstore defrag`` with ``arguments``; return the exit code."""
-    parser = Parser(
-        prog="kvstore defrag",
-        usage="%(prog)s --data-dir DIR    (for a running member, use etcdctl defrag)",
-        description="Defragment the database of a stopped member.",
-        allow_abbrev=False,
-    )
-    parser.add_argument("--data-dir", type=Path, required=True, metavar="DIR")
-    data_dir = parser.parse_args(arguments).data_dir
-    try:
-        before, after = defragment(data_dir)
-    except (DataDirError, StorageError, OSError) as error:
-        sys.stderr.write(f"Error: {error}\n")
-        return 1
-    sys.stdout.write(f"Defragmented {data_dir} from {before} to {after} bytes\n")
-    return 0
 
 
 def defragment(data_dir: Path) -> tuple[int, int]:

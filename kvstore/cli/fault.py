@@ -45,7 +45,7 @@ class NoCluster(FaultError):
     """No cluster runs in the data directory."""
 
 
-def _parser() -> argparse.ArgumentParser:
+def parser() -> Parser:
     parser = Parser(
         prog="kvstore fault",
         description="Inject a fault into the cluster of a running kvstore local.",
@@ -161,7 +161,7 @@ def _send(options: argparse.Namespace) -> Answer:
 
 def main(arguments: Sequence[str]) -> int:
     """Run ``kvstore fault`` with ``arguments``; return the exit code."""
-    options = _parser().parse_args(arguments or ["--help"])
+    options = parser().parse_args(arguments or ["--help"])
     try:
         answer = _send(options)
     except NoCluster as error:

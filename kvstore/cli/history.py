@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
+from kvstore.cli.actions import EXIT_ERROR, Invocation, failing_as, run
 from kvstore.cli.connection import add_flags
 from kvstore.cli.history_output import Change, History, as_json, text_lines
-from kvstore.cli.keys import run_connected
 from kvstore.cli.parser import Parser
 from kvstore.client import Client, Compacted
 
@@ -21,15 +21,18 @@ REPLAY_S: Final = 30.0
 
 
 def main(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) -> int:
-    """Run ``kvstore history`` with ``arguments``; return the exit code, which is as for ``get``."""
-    options = _parser(environment).parse_args(arguments)
+    """Run ``kvstore history`` with ``arguments``; return the exit code."""
+    options = parser(environment).parse_args(arguments)
     plain = environment.get("NO_COLOR") or environment.get("TERM") == "dumb"
     options.colour = sys.stdout.isatty() and not plain
-    return run_connected(_print_history, options)
+    return run(_print_history, options)
 
 
-def _print_history(client: Client, options: argparse.Namespace) -> None:
-    history = read(client, os.fsencode(options.key_name), max(REPLAY_S, options.command_timeout))
+def _print_history(call: Invocation) -> None:
+    options = call.options
+    key, timeout_s = os.fsencode(options.key_name), max(REPLAY_S, options.command_timeout)
+    with failing_as(EXIT_ERROR, options.endpoints):
+        history = read(call.client, key, timeout_s)
     if options.write_out == "json":
         lines = iter([as_json(history, options.limit)])
     else:
@@ -77,7 +80,7 @@ def _is_readable(client: Client, key: bytes, revision: int) -> bool:
     return True
 
 
-def _parser(environment: Mapping[str, str]) -> Parser:
+def parser(environment: Mapping[str, str] = os.environ) -> Parser:
     parser = Parser(
         prog="kvstore history",
         usage="%(prog)s [options] KEY",

@@ -1,44 +1,25 @@
-"""Print the responses of ``kvstore put | get | del | watch`` exactly as etcdctl does."""
+"""Print the responses of ``kvstore put | get | del | watch | txn`` exactly as etcdctl does."""
 
 from __future__ import annotations
 
 import argparse
-import base64
-import json
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from kvstore.pb import rpc_pb2
-from kvstore.pb.fields import is_repeated
 
 
-def as_json(response: Message) -> bytes:
-    """Return a response as one line of JSON, with Go's names and base64 for keys and values."""
-    record = _record(response)
-    if isinstance(response, rpc_pb2.WatchResponse):
-        record = {
-            "Header": record["header"],
-            "Events": record.get("events", []),
-            "CompactRevision": response.compact_revision,
-            "Canceled": response.canceled,
-            "Created": response.created,
-        }
-    return json.dumps(record, separators=(",", ":")).encode() + b"\n"
-
-
-def _record(message: Message) -> dict[str, Any]:
-    return {field.name: _value(field, value) for field, value in message.ListFields()}
-
-
-def _value(field: FieldDescriptor, value: Any) -> Any:
-    if is_repeated(field):
-        return [_record(item) for item in value]
-    if isinstance(value, Message):
-        return _record(value)
-    return base64.b64encode(value).decode() if isinstance(value, bytes) else value
+def watch_record(response: rpc_pb2.WatchResponse) -> dict[str, object]:
+    """Return a watch's response for JSON, with the names that Go's client gives it."""
+    return {
+        "Header": response.header,
+        "Events": list(response.events),
+        "CompactRevision": response.compact_revision,
+        "Canceled": response.canceled,
+        "Created": response.created,
+    }
 
 
 def as_text(response: Message, options: argparse.Namespace) -> bytes:
@@ -62,12 +43,17 @@ def _lines(response: Message, options: argparse.Namespace) -> Iterator[bytes]:
         case rpc_pb2.DeleteRangeResponse():
             yield b"%d" % response.deleted
             yield from pairs(response.prev_kvs)
-        case rpc_pb2.RangeResponse() if options.count_only:
+        case rpc_pb2.RangeResponse() if getattr(options, "count_only", False):
             yield b"%d" % response.count
-        case rpc_pb2.RangeResponse() if options.print_value_only:
+        case rpc_pb2.RangeResponse() if getattr(options, "print_value_only", False):
             yield from (shown(kv.value) for kv in response.kvs)
         case rpc_pb2.RangeResponse():
             yield from pairs(response.kvs)
+        case rpc_pb2.TxnResponse():
+            yield b"SUCCESS" if response.succeeded else b"FAILURE"
+            for each in response.responses:
+                yield b""
+                yield from _lines(getattr(each, each.WhichOneof("response") or ""), options)
         case rpc_pb2.WatchResponse():
             if not (response.events or response.canceled):
                 yield b"progress notify: %d" % response.header.revision

@@ -32,7 +32,7 @@ MAX_SIZE: Final = 9
 """More voters would not make a cluster safer in practice, only the machine slower."""
 
 
-def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
+def parser() -> Parser:
     parser = Parser(
         prog="kvstore local",
         description="Run a cluster of real server processes on 127.0.0.1 until Ctrl-C.",
@@ -75,14 +75,18 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
         "--ui-port", type=int, default=0, help="port of the dashboard (default: a free one)"
     )
     ui.add_argument("--no-ui", action="store_true", help="do not start the dashboard")
-    options = parser.parse_args(arguments)
+    return parser
+
+
+def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
+    options = (used := parser()).parse_args(arguments)
     if not 0 <= options.ui_port <= MAX_PORT:
-        parser.error(f"--ui-port must be 0 to {MAX_PORT} (set to {options.ui_port})")
+        used.error(f"--ui-port must be 0 to {MAX_PORT} (set to {options.ui_port})")
     options.data_dir = options.data_dir or (DEFAULT_TLS_DIR if options.tls else DEFAULT_DATA_DIR)
     if not 1 <= options.size <= MAX_SIZE:
-        parser.error(f"--size must be 1 to {MAX_SIZE} (set to {options.size})")
+        used.error(f"--size must be 1 to {MAX_SIZE} (set to {options.size})")
     if not 1 <= options.base_port <= MAX_PORT - 1:
-        parser.error(f"--base-port must be 1 to {MAX_PORT - 1} (set to {options.base_port})")
+        used.error(f"--base-port must be 1 to {MAX_PORT - 1} (set to {options.base_port})")
     return options
 
 

@@ -9,58 +9,16 @@ from __future__ import annotations
 import gc
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Final
 
+from kvstore.cli.commands import COMMANDS, NOT_HERE, ONLY_IN_ETCDCTL, SYNONYMS, usage
 from kvstore.text.spelling import did_you_mean, meant
 from kvstore.version import version_lines
 
 GC_OBJECTS: Final = 50_000
 """New objects between two collections. With the default of 700, they take a fifth of a start."""
-
-NOT_HERE: Final = {
-    "gateway": "a TCP forwarder; use any TCP load balancer, or give clients several endpoints",
-    "grpc-proxy": "a caching proxy; clients connect to the members directly",
-}
-"""Subcommands of etcd that this program does not have, with the reasons."""
-
-ETCDCTL_COMMANDS: Final = frozenset(
-    ("alarm", "auth", "check", "compaction", "elect", "endpoint", "lease", "lock",
-     "make-mirror", "member", "move-leader", "role", "txn", "user")
-)  # fmt: skip
-
-KEY_COMMANDS: Final = frozenset({"put", "get", "del", "watch"})
-
-CLIENT_COMMANDS: Final = KEY_COMMANDS | {"history", "snapshot", "status", "ui"}
-"""Commands whose flags may come first: etcdctl's documentation writes ``--endpoints=... get``."""
-
-_COMMANDS: Final = CLIENT_COMMANDS.union(
-    ("certs", "chaos", "defrag", "fault", "help", "local", "server", "version")
-)
-
-_SYNONYMS: Final = {"delete": "del", "rm": "del", "set": "put", "ls": "get", "log": "history",
-                    "health": "status", "dashboard": "ui", "backup": "snapshot save",
-                    "restore": "snapshot restore"}  # fmt: skip
-"""Names that other programs use for our commands. They are suggested, not accepted."""
-
-_USAGE = """Usage:
-
-  kvstore server [flags]     run one member; the flags are etcd's
-  kvstore local [options]    run a whole cluster on this machine
-  kvstore fault NAME ...     inject a fault into that cluster, to test your own program
-  kvstore put | get | del | watch ...
-                             read and write keys; flags and output are etcdctl's
-  kvstore history KEY        show how a key has changed, with diffs
-  kvstore status [options]   say whether the cluster is healthy, and what helps if not
-  kvstore ui [options]       serve a dashboard for any etcd cluster
-  kvstore certs [options]    make the certificates of a cluster, and show the flags that use them
-  kvstore snapshot ...       save, check or restore a snapshot; files and flags are etcd's
-  kvstore defrag --data-dir DIR
-                             defragment the database of a stopped member
-  kvstore chaos [options]    inject faults into a real cluster and check its guarantees
-  kvstore version            print the version (also: --version)
-"""
 
 EXIT_USAGE: Final = 2
 
@@ -78,7 +36,7 @@ def _operands(words: Sequence[str]) -> list[int]:
     """Return the positions of the words that are neither flags nor values of connection flags."""
     from kvstore.cli.connection import FLAGS
 
-    take_values = {f"--{name}" for name in FLAGS}
+    take_values = {"-w", "-o", "--write-out", *(f"--{name}" for name in FLAGS)}
     return [
         at
         for at, (before, word) in enumerate(pairwise(["", *words]))
@@ -87,19 +45,19 @@ def _operands(words: Sequence[str]) -> list[int]:
 
 
 def _command_first(words: list[str]) -> list[str]:
-    """Move flags that precede a command to the place where that command expects them."""
+    """Move flags that precede a command: etcdctl's documentation writes ``--endpoints=... get``."""
     if not words or not words[0].startswith("-") or len(words) == 1:
         return words
     for at in _operands(words):
-        if words[at] in CLIENT_COMMANDS | ETCDCTL_COMMANDS:
+        if words[at] in ONLY_IN_ETCDCTL or (words[at] in COMMANDS and COMMANDS[words[at]].connects):
             end = at + (2 if words[at] == "snapshot" else 1)
             return [*words[at:end], *words[:at], *words[end:]]
     return words
 
 
 def _command_meant(word: str) -> str:
-    similar = meant(word, [*sorted(_COMMANDS), *_SYNONYMS, *sorted(ETCDCTL_COMMANDS)])
-    return f"etcdctl {similar}" if similar in ETCDCTL_COMMANDS else _SYNONYMS.get(similar, similar)
+    similar = meant(word, [*sorted(COMMANDS), *SYNONYMS, *ONLY_IN_ETCDCTL])
+    return f"etcdctl {similar}" if similar in ONLY_IN_ETCDCTL else SYNONYMS.get(similar, similar)
 
 
 def _unknown_command(words: Sequence[str]) -> str:
@@ -113,12 +71,26 @@ def _unknown_command(words: Sequence[str]) -> str:
     if flag := meant(words[0].partition("=")[0], [*BY_NAME, "help", "version"]):
         return f'unknown command "{words[0]}"{did_you_mean(f"--{flag}")}'
     for word in (words[at] for at in _operands(words)):
-        if word not in _COMMANDS and (similar := _command_meant(word)):
+        if word not in COMMANDS and (similar := _command_meant(word)):
             return f'unknown command "{word}"{did_you_mean(similar)}'
     return f'expected a command before "{words[0]}"'
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
+def _run(name: str, words: list[str], environment: Mapping[str, str]) -> int:
+    module = COMMANDS[name].load()
+    if not hasattr(module, "ACTIONS"):
+        return int(module.main(words))
+    from kvstore.cli import actions
+
+    if name not in module.ACTIONS:  # flags may also come before the second word
+        for at in _operands(words)[:1]:
+            words = [words[at], *words[:at], *words[at + 1 :]]
+    return actions.main(name, module.ACTIONS, words, environment)
+
+
+def main(
+    arguments: Sequence[str] | None = None, environment: Mapping[str, str] = os.environ
+) -> int:
     """Run the command; return its exit code."""
     if arguments is None:  # the process is ours
         gc.set_threshold(GC_OBJECTS)
@@ -126,50 +98,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     as_etcd = arguments is None and os.path.basename(sys.argv[0]) == "etcd"
     if as_etcd or (words and _is_server_flag(words[0])):
         words.insert(0, "server")  # launchers made for etcd take a program and no subcommand
+    if words[:1] == ["help"] and words[1:2] not in ([], ["help"]):
+        words = [*words[1:], "--help"]
     words = _command_first(words)
     command, rest = (words[0], words[1:]) if words else ("", [])
     if command == "server" and rest and rest[0] in NOT_HERE:
         command = rest[0]
-    if command == "server":
-        from kvstore.cli import server
-
-        return server.main(rest)
-    if command == "local":
-        from kvstore.cli import local
-
-        return local.main(rest)
-    if command == "fault":
-        from kvstore.cli import fault
-
-        return fault.main(rest)
-    if command == "certs":
-        from kvstore.cli import certs
-
-        return certs.main(rest)
-    if command == "snapshot":
-        from kvstore.cli import snapshot
-
-        return snapshot.main(rest)
-    if command == "defrag":
-        from kvstore.cli import defrag
-
-        return defrag.main(rest)
-    if command in KEY_COMMANDS:
-        from kvstore.cli import keys
-
-        return keys.main(words)
-    if command == "history":
-        from kvstore.cli import history
-
-        return history.main(rest)
-    if command == "status":
-        from kvstore.cli import status
-
-        return status.main(rest)
-    if command == "ui":
-        from kvstore.cli import ui
-
-        return ui.main(rest)
+    if command in COMMANDS and COMMANDS[command].module:
+        return _run(command, rest, environment)
     if command == "chaos":
         # Run as a separate program: the server must not depend on the code that breaks it.
         # -P: modules in the working directory must not hide ours.
@@ -178,13 +114,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stdout.write(version_lines())
         return 0
     if command in ("help", "-h", "--help"):
-        sys.stdout.write(_USAGE)
+        sys.stdout.write(usage())
         return 0
     if command in NOT_HERE:
         sys.stderr.write(f"kvstore: {command} is not part of this program: {NOT_HERE[command]}\n")
         return EXIT_USAGE
-    if command in ETCDCTL_COMMANDS:
-        sys.stderr.write(f"kvstore: use etcdctl for {command}; all its commands work here\n")
+    if command in ONLY_IN_ETCDCTL:
+        sys.stderr.write(f"kvstore: use etcdctl for {command}; it works with this server\n")
         return EXIT_USAGE
-    sys.stderr.write(f"kvstore: {_unknown_command(words)}\n{_USAGE}")
+    sys.stderr.write(f"kvstore: {_unknown_command(words)}\n{usage()}")
     return EXIT_USAGE

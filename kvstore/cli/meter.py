@@ -22,12 +22,16 @@ _UNITS: Final = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 
 
 @contextmanager
-def progress_on(stream: TextIO | None) -> Iterator[Progress]:
-    """Yield a function that shows progress on `stream` if that is a terminal, and else nothing."""
+def progress_on(stream: TextIO | None, unit: str = "") -> Iterator[Progress]:
+    """Yield a function that shows progress on `stream` if that is a terminal, and else nothing.
+
+    Args:
+        unit: what is counted, such as "keys"; by default bytes.
+    """
     if stream is None or not stream.isatty():
         yield unreported
         return
-    meter = _Meter(stream.fileno())
+    meter = _Meter(stream.fileno(), unit)
     try:
         yield meter.report
     finally:
@@ -35,8 +39,8 @@ def progress_on(stream: TextIO | None) -> Iterator[Progress]:
 
 
 class _Meter:
-    def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor
+    def __init__(self, descriptor: int, unit: str) -> None:
+        self._descriptor, self._unit = descriptor, unit
         self._step = ""
         self._started = self._drawn = 0.0
         self._columns_used = 0
@@ -48,7 +52,7 @@ class _Meter:
         elif now - self._drawn < REDRAW_S and done != total:
             return
         self._drawn = now
-        self._draw(describe(step, done, total, now - self._started))
+        self._draw(describe(step, done, total, now - self._started, self._unit))
 
     def erase(self) -> None:
         if self._columns_used:
@@ -63,12 +67,16 @@ class _Meter:
             os.write(self._descriptor, f"\r{line.ljust(self._columns_used)[:room]}{end}".encode())
 
 
-def describe(step: str, done: int, total: int, elapsed_s: float) -> str:
-    """Return the line for a step that has handled `done` bytes of `total` (0: unknown)."""
+def describe(step: str, done: int, total: int, elapsed_s: float, unit: str = "") -> str:
+    """Return the line for a step that has handled `done` of `total` (0: unknown)."""
+
+    def amount(number: int) -> str:
+        return f"{number:,} {unit}" if unit else human_bytes(number)
+
     if not total:
-        return f"{step} {human_bytes(done)}" if done else step
+        return f"{step} {amount(done)}" if done else step
     bar = ("#" * (_BAR_COLUMNS * done // total)).ljust(_BAR_COLUMNS, "-")
-    line = f"{step} {100 * done // total:3}% [{bar}] {human_bytes(done)} of {human_bytes(total)}"
+    line = f"{step} {100 * done // total:3}% [{bar}] {amount(done)} of {amount(total)}"
     if elapsed_s >= 1 and 0 < done < total:
         line += f", {math.ceil(elapsed_s * (total - done) / done)} s left"
     return line

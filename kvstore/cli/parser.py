@@ -53,7 +53,7 @@ class Parser(argparse.ArgumentParser):
         return words
 
     def _flags_meant(self, words: Sequence[str]) -> Iterator[str]:
-        commands = self._commands()
+        commands = self.commands()
         own = list(takewhile(lambda word: word != "--" and word not in commands, words))
         command, *rest = words[len(own) :] or [""]
         subparser = commands.get(command)
@@ -65,7 +65,8 @@ class Parser(argparse.ArgumentParser):
         if subparser:
             yield from subparser._flags_meant(rest)
 
-    def _commands(self) -> dict[str, Parser]:
+    def commands(self) -> dict[str, Parser]:
+        """Return the subparsers by name."""
         return {
             name: parser
             for action in self._actions

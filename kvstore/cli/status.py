@@ -27,8 +27,7 @@ EXIT_CTRL_C: Final = 130
 _WIDTH: Final = 100
 
 
-def main(arguments: Sequence[str]) -> int:
-    """Run ``kvstore status`` with ``arguments``; return the exit code."""
+def parser() -> Parser:
     parser = Parser(
         prog="kvstore status",
         description="Say whether an etcd cluster is healthy, and what helps if it is not.",
@@ -38,7 +37,12 @@ def main(arguments: Sequence[str]) -> int:
     add_flags(parser, os.environ)
     out = "json" if os.environ.get("ETCDCTL_WRITE_OUT") == "json" else "simple"
     parser.add_argument("-w", "--write-out", choices=("simple", "table", "json"), default=out)
-    options = parser.parse_args(arguments)
+    return parser
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run ``kvstore status`` with ``arguments``; return the exit code."""
+    options = parser().parse_args(arguments)
     try:
         settings = settings_of(options)
         state, endpoints = asyncio.run(_observe(settings))

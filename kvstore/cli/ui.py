@@ -29,7 +29,7 @@ MAX_PORT: Final = 65_535
 EXIT_CTRL_C: Final = 130
 
 
-def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
+def parser() -> Parser:
     parser = Parser(
         prog="kvstore ui",
         description="Serve a dashboard for any etcd cluster, on 127.0.0.1, until Ctrl-C.",
@@ -46,13 +46,17 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
     )
     parser.add_argument("--inherit", type=int, help=argparse.SUPPRESS)  # see `local.dashboard`
     add_flags(parser, os.environ)
-    options = parser.parse_args(arguments)
+    return parser
+
+
+def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
+    options = (used := parser()).parse_args(arguments)
     if not 0 <= options.port <= MAX_PORT:
-        parser.error(f"--port must be 0 to {MAX_PORT} (set to {options.port})")
+        used.error(f"--port must be 0 to {MAX_PORT} (set to {options.port})")
     if options.data_dir and not options.write:
-        parser.error("--data-dir allows faults, so it needs --write")
+        used.error("--data-dir allows faults, so it needs --write")
     if options.data_dir and not (options.data_dir / fault_socket.SOCKET_FILE).is_socket():
-        parser.error(f"--data-dir {options.data_dir}: no kvstore local runs there")
+        used.error(f"--data-dir {options.data_dir}: no kvstore local runs there")
     return options
 
 

@@ -102,7 +102,7 @@ def how_it_ended(cluster: LocalCluster, member: Member) -> str:
     else:
         why, remove = f"could not join the cluster{log_tail(cluster, member)}\nIt has no data", ""
     return f"""{member.name} {why}. To replace it:
-{remove}  etcdctl member add {member.name} --peer-urls={member.peer_url}
+{remove}  {_command()} member add {member.name} --peer-urls={member.peer_url}
   {start}
 """
 

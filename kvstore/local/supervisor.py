@@ -210,7 +210,7 @@ class Supervisor:
             healing.start()
             self._wait(healing.is_alive, HEAL_S)
             if any(fault.name == "nospace" for fault in cluster.faults):
-                self._printer.write("NOSPACE stays. After the next start: etcdctl alarm disarm\n")
+                self._printer.write("NOSPACE stays. After the next start: kvstore alarm disarm\n")
         for member in self._members:
             _signal(member, signal.SIGTERM)
         self._wait(

@@ -1,7 +1,7 @@
 """Shell commands that people can paste. Keys and values may hold any bytes.
 
 A process's arguments cannot contain a null byte. Such keys, and all guarded writes, go through
-``etcdctl txn``, which reads Go's string literals from standard input.
+``kvstore txn``, which reads Go's string literals from standard input.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _ASK_PASSWORD: Final = (
     ' ETCDCTL_PASSWORD; [ "$ETCDCTL_PASSWORD" ] ||'
     " { printf 'Password: '; read -rs ETCDCTL_PASSWORD; echo; }"
 )
-"""etcdctl's own prompt would read the transaction from standard input."""
+"""So that a series of commands asks only once."""
 _ESCAPES: Final = {"\n": r"\n", "\t": r"\t", "\r": r"\r"}
 
 
@@ -36,15 +36,12 @@ def shell_word(text: str) -> str:
 
 
 def go_string(text: str) -> str:
-    """Quote one argument for ``etcdctl txn`` and ``etcdctl watch -i``."""
+    """Quote one argument for ``kvstore txn``."""
     return _literal(text, '"')
 
 
 def exports(settings: Settings, endpoints: str) -> str:
-    """Return the line that points etcdctl at a cluster. It asks for the password once.
-
-    Variables are used because etcdctl refuses a flag whose variable is also set.
-    """
+    """Return the line that points commands at a cluster. It asks for the password once."""
     variables = {"ENDPOINTS": endpoints, "USER": settings.user}
     if tls := settings.tls:
         files = {"CACERT": tls.cacert, "CERT": tls.cert, "KEY": tls.key}
@@ -53,17 +50,14 @@ def exports(settings: Settings, endpoints: str) -> str:
     return f"export {' '.join(words)}{_ASK_PASSWORD if settings.user else ''}"
 
 
-def etcdctl(verb: str, key: str, *flags: str) -> str:
-    """Return ``get``, ``del`` or ``watch`` of a key."""
-    words, like_a_flag = [verb, *flags], key.startswith("-")
-    if "\0" in key and verb == "watch":
-        line = shlex.quote(" ".join([*words, go_string(key)]))
-        return f"{{ printf '%s\\n' {line}; cat; }} | etcdctl watch -i"
+def on_key(verb: str, key: str, *flags: str) -> str:
+    """Return a command such as ``get``, ``del`` or ``watch`` for a key."""
+    if "\0" in key and verb == "watch":  # the narrowest range that arguments can name
+        start, words = key.partition("\0")[0], [flag for flag in flags if flag != "--prefix"]
+        return " ".join(["kvstore watch", *words, "--", *map(shell_word, (start, f"{start}\x01"))])
     if "\0" in key:
-        return _txn("", " ".join([*words, "--", go_string(key)]))
-    if like_a_flag and verb == "watch":  # there, "--" introduces a program to run
-        return " ".join([f"ETCDCTL_WATCH_KEY={shell_word(key)}", "etcdctl", *words])
-    return " ".join(["etcdctl", *words, *["--"] * like_a_flag, shell_word(key)])
+        return _txn("", " ".join([verb, *flags, "--", go_string(key)]))
+    return " ".join(["kvstore", verb, *flags, *["--"] * key.startswith("-"), shell_word(key)])
 
 
 def grep(command: str, wanted: str) -> str:
@@ -89,4 +83,4 @@ def _unchanged(key: str, mod_revision: int) -> str:
 
 
 def _txn(compare: str, request: str) -> str:
-    return f"etcdctl txn <<'END'\n{compare}\n{request}\n\n\nEND"
+    return f"kvstore txn <<'END'\n{compare}\n{request}\n\n\nEND"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -13,12 +14,9 @@ MAX_LAG: Final = 10_000
 """Entries. Members are asked at slightly different times, which under load looks like lag."""
 FULL: Final = 0.8
 """Share of the quota at which the server starts to warn, too."""
-_STATUS: Final = "etcdctl endpoint status --cluster -w table"
-_REVISION: Final = """$(etcdctl get health -w fields | awk '/^"Revision"/ {print $3}')"""
-_PATIENT: Final = "ETCDCTL_COMMAND_TIMEOUT=10m etcdctl"
-_FREE_SPACE: Final = f"{_PATIENT} compaction --physical {_REVISION}\n{_PATIENT} defrag --cluster"
-"""Defragmenting frees nothing before the compaction has ended, which may take more than etcdctl's
-5 s. Compacting twice at one revision is an error, which must not keep the rest from running."""
+_STATUS: Final = "kvstore endpoint status --cluster -w table"
+FREE_SPACE: Final = "kvstore compaction --physical now && kvstore defrag --cluster"
+"""Defragmenting frees nothing before the compaction has ended."""
 
 
 def summary_of(state: ClusterState) -> str:
@@ -44,18 +42,19 @@ def problems_of(state: ClusterState, strays: Sequence[MemberState] = ()) -> list
         strays: endpoints that the user gave and that belong to no member.
     """
     problems = [*_of_cluster(state), *_of_space(state)]
+    problems += _of_silent(state)
     for member in state.members:
         problems += _of_member(member, state)
     problems += _of_links(state)
     for stray in strays:
         why = "is not a member of this cluster" if stray.answers else _silence(stray)
         text = f"The endpoint {stray.endpoint} {why}. Compare it with the member list."
-        problems.append(Problem("endpoint", text, "etcdctl member list -w table"))
+        problems.append(Problem("endpoint", text, "kvstore member list -w table"))
     return problems
 
 
 def _at(member: MemberState, command: str) -> str:
-    return f"ETCDCTL_ENDPOINTS={shell_word(member.endpoint)} etcdctl {command}"
+    return f"ETCDCTL_ENDPOINTS={shell_word(member.endpoint)} kvstore {command}"
 
 
 def _silence(member: MemberState) -> str:
@@ -78,10 +77,11 @@ def _no_quorum(newest: MemberState) -> Problem:
         "Nothing can be written, and reads may be stale. Service resumes when a majority of the"
         f" members is connected. If they are lost for good, {newest.name} has the newest data: "
     )
+    restart = "stop all members, and start it once with --force-new-cluster."
     if newest.version:  # Status has answered, and Snapshot needs the same permission
-        text += "save it, then follow docs/lost-quorum.md."
+        text += f"save it, {restart}"
         return Problem("quorum", text, _at(newest, "snapshot save backup.db"))
-    text += "follow docs/lost-quorum.md. A login needs a quorum, so etcdctl may get no snapshot."
+    text += f"copy its data directory, {restart} A login needs a quorum."
     return Problem("quorum", text, "kvstore status -w json")
 
 
@@ -92,12 +92,12 @@ def _corrupt(id_: str, members: Sequence[MemberState]) -> Problem:
     listed = all(member.name != member.endpoint for member in members)
     if listed and id_ not in names and id_ != "0":
         text = f"Alarm CORRUPT is left from the removed member {id_}: the cluster refuses writes."
-        return Problem("corrupt", text, "etcdctl alarm disarm")
+        return Problem("corrupt", text, "kvstore alarm disarm")
     text = (
         f"Alarm CORRUPT from {names.get(id_, 'a member')}: the cluster refuses writes. Find the"
-        " member whose hash differs, replace it, then run etcdctl alarm disarm."
+        " member whose hash differs, replace it, then run kvstore alarm disarm."
     )
-    return Problem("corrupt", text, "etcdctl endpoint hashkv --cluster -w table")
+    return Problem("corrupt", text, "kvstore endpoint hashkv --cluster -w table")
 
 
 def _alarms(state: ClusterState, kind: str) -> set[str]:
@@ -107,34 +107,50 @@ def _alarms(state: ClusterState, kind: str) -> set[str]:
 
 
 def _of_space(state: ClusterState) -> Iterator[Problem]:
-    advice = "Delete keys that you do not need, then discard the history and defragment."
+    advice = (
+        "Delete keys that you do not need (kvstore du shows the largest), then discard the history"
+        " and defragment."
+    )
     if _alarms(state, "NOSPACE"):
         text = f"Alarm NOSPACE: a database has reached its quota, so puts are refused. {advice}"
-        yield Problem("nospace", text, f"{_FREE_SPACE} && etcdctl alarm disarm")
+        yield Problem("nospace", text, f"{FREE_SPACE} && kvstore alarm disarm")
         return
     shares = [
         (m.db_bytes / m.quota_bytes, m.name) for m in state.members if m.db_bytes and m.quota_bytes
     ]
     share, name = max(shares, default=(0.0, ""))
     if share >= FULL:
-        yield Problem("quota", f"{name} has used {share:.0%} of its quota. {advice}", _FREE_SPACE)
+        yield Problem("quota", f"{name} has used {share:.0%} of its quota. {advice}", FREE_SPACE)
+
+
+def _of_silent(state: ClusterState) -> Iterator[Problem]:
+    """Yield one problem for all members that are silent in the same way."""
+    groups = defaultdict[tuple[str, bool], list[MemberState]](list)
+    for member in state.members:
+        if member.endpoint and not member.answers:
+            connected = any(other.peers.get(member.id) for other in state.members)
+            groups[member.error, connected and member.error != REFUSED].append(member)
+    for (error, connected), members in groups.items():
+        *others, last = (member.name for member in members)
+        who = f"{', '.join(others)} and {last} do" if others else f"{last} does"
+        each, its = ("each", "their") if others else ("it", "its")
+        if error == REFUSED:
+            advice = f"Start {each} (in kvstore local: kvstore fault heal), or check {its} address."
+        elif connected:
+            advice = f"Peers are still connected to {each}: it may be frozen, or cut off from here."
+        else:
+            advice = f"Check {its} address, load and log."
+        endpoints = shell_word(",".join(member.endpoint for member in members))
+        command = f"ETCDCTL_ENDPOINTS={endpoints} kvstore endpoint health"
+        yield Problem("down", f"{who} not answer ({error}). {advice}", command)
 
 
 def _of_member(member: MemberState, state: ClusterState) -> Iterator[Problem]:
     name = member.name
     if not member.endpoint:
         text = f"Member {name} was added but has not started. Start it, or remove it."
-        yield Problem("unstarted", text, f"etcdctl member remove {member.id}")
-    elif not member.answers:
-        if member.error == REFUSED:
-            advice = "Start it (in kvstore local: kvstore fault heal), or check its address."
-        elif any(other.peers.get(member.id) for other in state.members):
-            advice = "Its peers are still connected to it: it may be frozen, or cut off from here."
-        else:
-            advice = "Check its address, its load and its log."
-        text = f"{name} {_silence(member)}. {advice}"
-        yield Problem("down", text, _at(member, "endpoint health"))
-    elif not member.serves and state.quorum:
+        yield Problem("unstarted", text, f"kvstore member remove {member.id}")
+    elif member.answers and not member.serves and state.quorum:
         text = f"{name} answers but does not serve ({member.error}). Check its load, links and log."
         yield Problem("not-serving", text, _STATUS)
     elif member.lag is not None and member.lag > MAX_LAG:
@@ -148,4 +164,4 @@ def _of_links(state: ClusterState) -> Iterator[Problem]:
         if link.up is False and all(end in serving for end in link.ends):
             one, other = (serving[end] for end in link.ends)
             text = f"{one} and {other} are not connected. Check their peer URLs and the network."
-            yield Problem("link", text, "etcdctl member list -w table")
+            yield Problem("link", text, "kvstore member list -w table")

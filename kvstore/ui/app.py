@@ -17,11 +17,13 @@ from aiohttp.typedefs import Handler
 from kvstore import client
 from kvstore.client.settings import Settings
 from kvstore.monitor.cluster import ClusterMonitor
-from kvstore.monitor.commands import exports
+from kvstore.monitor.commands import exports, on_key
+from kvstore.monitor.diagnosis import FREE_SPACE
 from kvstore.monitor.silence import reason_of
 from kvstore.monitor.state import Problem
+from kvstore.monitor.usage import measure
 from kvstore.ui import edits, events, guard, history, keys
-from kvstore.ui.arguments import Arguments, Json, Refused
+from kvstore.ui.arguments import Arguments, Json, Refused, text
 from kvstore.ui.diff import diff
 from kvstore.ui.faults import Experiments, Faults
 from kvstore.ui.leases import Leases
@@ -67,6 +69,7 @@ class Dashboard:
             "put-command": edits.put_command,
             "delete-command": edits.delete_command,
             "leases": leases.page,
+            "usage": self._usage,
         }
         self._writes: dict[str, Call] = {
             "put": partial(edits.put, store),
@@ -109,12 +112,21 @@ class Dashboard:
 
     async def _cluster(self, _: Arguments) -> Json:
         state = await self._monitor.state()
-        return asdict(replace(state, problems=list(map(self._advise, state.problems))))
+        problems = [self._advise(problem) for problem in state.problems]
+        if self._experiments:
+            problems = self._experiments.advise(problems)
+        return asdict(replace(state, problems=problems))
+
+    async def _usage(self, arguments: Arguments) -> Json:
+        prefix = arguments.data("prefix")
+        command = on_key("du", text(prefix).partition("\0")[0]) if prefix else "kvstore du"
+        usage = await measure(self._store, prefix)
+        return asdict(usage) | {"command": command, "free_command": FREE_SPACE}
 
     def _advise(self, problem: Problem) -> Problem:
         if problem.kind == "login":
             return replace(problem, command="kvstore ui --user root")
-        return self._experiments.advise(problem) if self._experiments else problem
+        return problem
 
     async def _page(self, request: web.Request) -> web.Response:
         admitted = guard.matches(request.query.get("token", ""), self._token)

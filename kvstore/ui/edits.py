@@ -52,7 +52,7 @@ async def count(store: Store, arguments: Arguments) -> Json:
     return {
         "count": answer.count,
         "revision": answer.header.revision,
-        "command": commands.etcdctl("del", text(prefix), "--prefix"),
+        "command": commands.on_key("del", text(prefix), "--prefix"),
     }
 
 
@@ -63,5 +63,5 @@ async def delete_prefix(store: Store, arguments: Arguments) -> Json:
     result = await store.txn(no_new_key, then=Delete(prefix, prefix=True))
     if not result:
         raise Refused(409, "Keys were added after the count, so nothing was deleted.")
-    command = commands.etcdctl("del", text(prefix), "--prefix")
+    command = commands.on_key("del", text(prefix), "--prefix")
     return {"revision": result.revision, "deleted": result.results[0], "command": command}

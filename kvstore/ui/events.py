@@ -9,7 +9,7 @@ from typing import Final
 
 from kvstore.client.values import with_range
 from kvstore.client.watch import Watch, checked
-from kvstore.monitor.commands import etcdctl
+from kvstore.monitor.commands import on_key
 from kvstore.pb import kv_pb2
 from kvstore.ui.arguments import Arguments, Json, preview, text
 from kvstore.ui.store import Store
@@ -50,7 +50,7 @@ async def live(store: Store, arguments: Arguments) -> AsyncGenerator[Json, None]
     checked(await watch.open())
     reading = asyncio.create_task(_read(watch, batch))
     try:
-        yield {"command": etcdctl("watch", text(prefix), "--prefix"), "connected": True}
+        yield {"command": on_key("watch", text(prefix), "--prefix"), "connected": True}
         while not reading.done():
             await asyncio.wait([reading], timeout=BATCH_S)
             yield batch.take() | {"connected": watch.connected}

@@ -12,7 +12,7 @@ from typing import Final
 
 from kvstore.client.settings import Settings
 from kvstore.monitor.cluster import ClusterMonitor
-from kvstore.monitor.commands import etcdctl, shell_word
+from kvstore.monitor.commands import on_key, shell_word
 from kvstore.monitor.state import Problem
 from kvstore.ui.arguments import Arguments, Json, Refused, text
 from kvstore.ui.probe import INTERVAL_S, PREFIX, Probe
@@ -84,20 +84,22 @@ class Experiments:
         if not arguments.flag("on"):
             await self.close()
             return {
-                "command": etcdctl("del", self._probe.prefix if self._probe else PREFIX, "--prefix")
+                "command": on_key("del", self._probe.prefix if self._probe else PREFIX, "--prefix")
             }
         if self._probe is None or not self._probe.running:
             self._probe, self._measuring = Probe(self._settings), None
-        put = f"etcdctl put {self._probe.prefix}$((n++)) probe"
+        put = f"kvstore put {self._probe.prefix}$((n++)) probe"
         return {"command": f"n=0; while sleep {INTERVAL_S}; do {put}; done"}
 
-    def advise(self, problem: Problem) -> Problem:
-        """Return a problem with the command that helps in a local cluster."""
-        if problem.kind not in _HEALABLE:
-            return problem
-        what = problem.text.partition(". ")[0]
+    def advise(self, problems: list[Problem]) -> list[Problem]:
+        """Merge the problems that healing may solve, because one command helps with all."""
+        healable = [problem for problem in problems if problem.kind in _HEALABLE]
+        if not healable:
+            return problems
+        what = ". ".join(problem.text.partition(". ")[0] for problem in healable)
         advice = f"{what}. If a fault is the cause, heal it. That also starts ended members."
-        return Problem(problem.kind, advice, f"{self._faults.command} heal")
+        merged = Problem(healable[0].kind, advice, f"{self._faults.command} heal")
+        return [merged, *(problem for problem in problems if problem not in healable)]
 
     async def close(self) -> None:
         if self._probe is not None:

@@ -12,7 +12,7 @@ from collections import OrderedDict, deque
 from collections.abc import AsyncIterator
 from typing import Final
 
-from kvstore.monitor.commands import etcdctl
+from kvstore.monitor.commands import on_key
 from kvstore.ui.arguments import Arguments, Json, Refused, preview, text
 from kvstore.ui.store import Store, View
 
@@ -54,7 +54,7 @@ async def versions(store: Store, arguments: Arguments) -> Json:
         "rows": rows,
         "cursor": at if at >= view.oldest else None,
         "needs_replay": needs_replay,
-        "command": etcdctl("watch", text(key), f"--rev={view.oldest}"),
+        "command": on_key("watch", text(key), f"--rev={view.oldest}"),
     }
 
 
@@ -87,7 +87,7 @@ async def deleted_keys(store: Store, arguments: Arguments) -> Json:
         "view": view.json(),
         "rows": [{"key": text(key), "revision": found[key]} for key in gone],
         "complete": complete,
-        "command": etcdctl("watch", text(prefix), "--prefix", f"--rev={view.oldest}"),
+        "command": on_key("watch", text(prefix), "--prefix", f"--rev={view.oldest}"),
     }
 
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from kvstore.client import prefix_end
 from kvstore.client.kv import MAX_PAGE_KEYS, PAGE_BYTES, Pages
-from kvstore.monitor.commands import etcdctl, grep
+from kvstore.monitor.commands import grep, on_key
 from kvstore.pb import kv_pb2
 from kvstore.ui.arguments import Arguments, Json, text
 from kvstore.ui.store import Store, View
@@ -23,7 +23,7 @@ SEPARATOR: Final = b"/"
 
 
 def revision_flags(arguments: Arguments) -> list[str]:
-    """Return etcdctl's flag for the revision that was asked for."""
+    """Return the flag for the revision that was asked for."""
     return [f"--rev={revision}"] if (revision := arguments.number("revision")) else []
 
 
@@ -66,7 +66,7 @@ async def children(store: Store, arguments: Arguments) -> Json:
                 rows.append({"key": text(path), "count": 1})
             if page.more:
                 cursor = prefix_end(path) if separator else path + b"\0"
-    command = etcdctl("get", text(prefix), "--prefix", "--keys-only", *revision_flags(arguments))
+    command = on_key("get", text(prefix), "--prefix", "--keys-only", *revision_flags(arguments))
     return _listing(view, rows, cursor) | {"command": command}
 
 
@@ -92,7 +92,7 @@ async def search(store: Store, arguments: Arguments) -> Json:
                     break
         if not left or len(rows) == ROWS or monotonic() > began + 4 * STEP_S:
             break
-    listing = etcdctl("get", text(prefix), "--prefix", "--keys-only", *revision_flags(arguments))
+    listing = on_key("get", text(prefix), "--prefix", "--keys-only", *revision_flags(arguments))
     return _listing(view, rows, cursor + b"\0" if cursor and left else None) | {
         "left": left,
         "command": grep(listing, text(arguments.data("text"))),
@@ -114,5 +114,5 @@ async def read(store: Store, arguments: Arguments) -> Json:
         "view": view.json(),
         "entry": describe(kvs[0]) if kvs else None,
         "current_revision": now[0].mod_revision if now else 0,
-        "command": etcdctl("get", text(key), *revision_flags(arguments)),
+        "command": on_key("get", text(key), *revision_flags(arguments)),
     }

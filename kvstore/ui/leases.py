@@ -13,7 +13,7 @@ from time import monotonic
 from typing import Final
 
 from kvstore.client import PermissionDenied
-from kvstore.monitor.commands import etcdctl
+from kvstore.monitor.commands import on_key
 from kvstore.pb import rpc_pb2
 from kvstore.ui.arguments import Arguments, Json, Refused, preview, text
 from kvstore.ui.store import Store
@@ -55,7 +55,7 @@ class Leases:
             "offset": offset,
             "page": PAGE,
             "stale": stale,
-            "command": "etcdctl lease list",
+            "command": "kvstore lease list",
         }
 
     async def revoke(self, arguments: Arguments) -> Json:
@@ -104,7 +104,7 @@ class Leases:
 
     async def _lock(self, name: bytes) -> Json:
         prefix = name + b"/"
-        order = {"sort_target": "CREATE", "sort_order": "ASCEND", "limit": QUEUE_SHOWN}
+        order: Json = {"sort_target": "CREATE", "sort_order": "ASCEND", "limit": QUEUE_SHOWN}
         try:
             answer = await self._store.get(prefix, prefix=True, **order)
         except PermissionDenied:
@@ -122,7 +122,7 @@ class Leases:
             "name": text(name),
             "queue": queue,
             "more": answer.count - len(answer.kvs),
-            "command": etcdctl("get", text(prefix), "--prefix", "--sort-by=CREATE"),
+            "command": on_key("get", text(prefix), "--prefix", "--sort-by=CREATE"),
         }
 
 
@@ -131,4 +131,4 @@ def _is_id(word: str) -> bool:
 
 
 def _lease_command(verb: str, id_: str) -> str:
-    return f"etcdctl lease {verb} {'-- ' * id_.startswith('-')}{id_}"
+    return f"kvstore lease {verb} {'-- ' * id_.startswith('-')}{id_}"

@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import AsyncGenerator, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from kvstore.client import AsyncClient, Compacted, Unavailable
-from kvstore.client.history import PROGRESS_S
-from kvstore.client.policy import LOCAL_READ
+from kvstore.client.history import REPLAY_OPTIONS, replay
 from kvstore.client.settings import Settings
-from kvstore.client.values import with_range
-from kvstore.client.watch import IDLE_S, Watch, checked, orders_progress
+from kvstore.client.watch import IDLE_S, Watch
 from kvstore.pb import kv_pb2, rpc_pb2
 from kvstore.ui.arguments import Json, Refused
-
-MEMORY_OPTIONS: Final = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 1 << 20))
-"""A fixed window. Otherwise gRPC buffers the events that the dashboard cannot keep up with."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +47,7 @@ class Store(AsyncClient):
             password=settings.password,
             timeout_s=settings.timeout_s,
             dial_timeout_s=settings.dial_timeout_s,
-            options=MEMORY_OPTIONS,
+            options=REPLAY_OPTIONS,
         )
         self.has_quorum = has_quorum
         self._oldest = 1
@@ -107,21 +103,8 @@ class Store(AsyncClient):
         self, key: bytes, after: int, until: int, *, prefix: bool
     ) -> AsyncGenerator[kv_pb2.KeyValue, None]:
         """Yield the deletions of a key or prefix between two revisions, oldest first."""
-        if after >= until:
-            return
-        connection = self._connection
-        if await connection.fail_over(partial(orders_progress, connection), LOCAL_READ):
-            fields = with_range(key, prefix, {"filters": ["NOPUT"]})
-        else:  # only an event shows that such a server has reached `until`
-            fields = with_range(b"", True, {})
-        watch = self.new_watch(PROGRESS_S, start_revision=after + 1, **fields)
-        try:
-            checked(await watch.open())
-            while watch.revision < until:
-                for event in checked(await watch.read()).events:
-                    kv = event.kv
-                    wanted = kv.key.startswith(key) if prefix else kv.key == key
-                    if event.type and wanted and kv.mod_revision <= until:
-                        yield kv
-        finally:
-            watch.close()
+        events = replay(self._connection, key, after, until, prefix=prefix, filters=["NOPUT"])
+        async with contextlib.aclosing(events):
+            async for event in events:
+                if event.type:
+                    yield event.kv

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.keys import main
+from kvstore.cli.main import main
 from kvstore.client import Client
 from kvstore.testing.cluster import Cluster
 from tests.harness.etcdctl import distro_binary

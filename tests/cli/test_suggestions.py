@@ -36,7 +36,9 @@ def refusal(words: str, capsys: pytest.CaptureFixture[str]) -> str:
         ("stauts", "status"),
         ("delete a", "del"),
         ("restore file", "snapshot restore"),
-        ("memebr list", "etcdctl member"),
+        ("memebr list", "member"),
+        ("member lsit", "list"),
+        ("make-miror", "etcdctl make-mirror"),
         ("--verison", "--version"),
         ("--data-dri x", "--data-dir"),
         ("--endpoints 127.0.0.1:1 wacth a", "watch"),
@@ -112,7 +114,9 @@ def test_abbreviations_work_where_they_are_allowed() -> None:
         ("--user status get a --limit x", "kvstore get: error"),
         ("-w json history", "kvstore history: error"),
         ("--endpoints=127.0.0.1:1 snapshot save", "kvstore snapshot save: error"),
-        ("--endpoints=127.0.0.1:1 endpoint status", "use etcdctl for endpoint"),
+        ("--endpoints=127.0.0.1:1 endpoint status --rev 1", "kvstore endpoint status: error"),
+        ("member -w json list --rev 1", "kvstore member list: error"),
+        ("--endpoints=127.0.0.1:1 check perf", "use etcdctl for check"),
     ],
 )
 def test_flags_may_precede_the_command(

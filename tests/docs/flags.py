@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from itertools import groupby
 from pathlib import Path
 
-from kvstore.cli.main import NOT_HERE
+from kvstore.cli.commands import NOT_HERE
 from kvstore.config.features import GATES, INERT
 from kvstore.flags.config_file import GO_FIELDS
 from kvstore.flags.deprecated import DEPRECATED

@@ -86,6 +86,12 @@ def test_the_commands_for_a_local_cluster_work(terminal: Terminal) -> None:
 
 
 @pytest.mark.long
+def test_the_commands_for_export_and_space_work(terminal: Terminal) -> None:
+    with terminal.running('make cluster ARGS="$ARGS --size=1 --no-ui"', ready="Ctrl-C stops"):
+        terminal.shell("".join(blocks("docs/commands.md", "sh")))
+
+
+@pytest.mark.long
 def test_the_commands_for_the_dashboard_work(terminal: Terminal) -> None:
     ui, status = blocks("docs/dashboard.md", "sh")
     with terminal.running("make cluster", ready="Dashboard: http"):

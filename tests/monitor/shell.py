@@ -5,8 +5,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.client.peers import etcd_binary
-
 WAIT_S = 60
 HOSTILE = [
     b"<img src=x onerror=alert(1)><script>alert(2)</script>",
@@ -21,7 +19,7 @@ HOSTILE = [
 
 def environment():
     inherited = {name: value for name, value in os.environ.items() if "ETCD" not in name}
-    folders = [Path(etcd_binary("etcdctl")).parent, Path(sys.executable).parent, os.environ["PATH"]]
+    folders = [Path(sys.executable).parent, os.environ["PATH"]]
     patient = {"ETCDCTL_COMMAND_TIMEOUT": f"{WAIT_S}s"}
     return inherited | patient | {"PATH": os.pathsep.join(map(str, folders))}
 

@@ -1,4 +1,4 @@
-"""The commands that are shown do in bash, with the real etcdctl, exactly what they claim."""
+"""The commands that are shown do in bash exactly what they claim."""
 
 import os
 import signal
@@ -30,7 +30,7 @@ def test_any_bytes_are_written_read_and_deleted(shared_etcd, tmp_path, data):
     client.put("bystander", "1")
     assert b"SUCCESS" in run(commands.guarded_put(text, text, 0, keep_lease=False))
     assert client.value(data) == data
-    assert data + b"\n" + data in run(commands.etcdctl("get", text))
+    assert data + b"\n" + data in run(commands.on_key("get", text))
     assert b"FAILURE" in run(commands.guarded_put(text, "late", 0, keep_lease=False))
     assert b"FAILURE" in run(commands.guarded_delete(text, 1))
 
@@ -43,16 +43,16 @@ def test_any_bytes_are_written_read_and_deleted(shared_etcd, tmp_path, data):
     assert client.value(data) is None
 
     client.put(data + b"/child", "x")
-    listing = commands.etcdctl("get", text, "--prefix", "--keys-only")
+    listing = commands.on_key("get", text, "--prefix", "--keys-only")
     assert b"/child" in run(commands.grep(listing, "/CHILD"))
-    run(commands.etcdctl("del", text, "--prefix"))
+    run(commands.on_key("del", text, "--prefix"))
     assert [entry.key for entry in client.scan("")] == ["bystander"]
 
 
 @pytest.mark.parametrize("data", HOSTILE)
 def test_any_key_is_watched(shared_etcd, tmp_path, data):
     revision = shared_etcd.client(timeout_s=WAIT_S).put(data, "seen").header.revision
-    command = commands.etcdctl("watch", decode(data, ""), f"--rev={revision}")
+    command = commands.on_key("watch", decode(data, ""), f"--rev={revision}")
     output = tmp_path / "output"
     with (
         output.open("wb") as file,

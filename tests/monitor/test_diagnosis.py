@@ -39,7 +39,9 @@ def cluster(links=(), **last):
 def test_each_problem_is_reported_once_with_a_command(changes, kinds):
     problems = problems_of(cluster(**changes))
     assert [problem.kind for problem in problems] == kinds
-    assert all("etcdctl " in problem.command for problem in problems)
+    assert all(
+        "kvstore " in problem.command and "etcdctl" not in problem.text for problem in problems
+    )
 
 
 @pytest.mark.parametrize(
@@ -75,7 +77,7 @@ def test_names_from_the_cluster_reach_the_terminal_as_text():
     state.summary, state.problems = summary_of(state), problems_of(state)
     words = in_words(state, Settings(""), "a:1")
     assert words.replace("\n", "").isprintable()
-    assert r"ETCDCTL_ENDPOINTS=$'http://c;rm\x1b' etcdctl" in words
+    assert r"ETCDCTL_ENDPOINTS=$'http://c;rm\x1b' kvstore" in words
 
 
 def test_metrics_are_read_as_go_prints_them():
@@ -86,3 +88,13 @@ def test_metrics_are_read_as_go_prints_them():
     assert metrics.value("etcd_server_quota_backend_bytes") == 2**31
     assert metrics.value("etcd_server_is_leader") is None
     assert metrics.series("etcd_network_active_peers") == [({"Local": "a", "Remote": "b"}, 1)]
+
+
+def test_members_that_are_silent_in_the_same_way_share_one_remedy():
+    state = cluster(serves=False, answers=False, error="timed out")
+    for member in state.members[:2]:
+        member.serves, member.answers, member.error = False, False, "connection refused"
+    refused, timed_out = problems_of(state)
+    assert refused.text.startswith("a and b do not answer (connection refused). Start each")
+    assert refused.command == "ETCDCTL_ENDPOINTS=http://a:1,http://b:1 kvstore endpoint health"
+    assert timed_out.text.startswith("c does not answer (timed out).")

@@ -32,6 +32,8 @@ def advertised(user: Environment) -> Iterator[str]:
 def use_the_store(user: Environment) -> None:
     """Write to a local cluster, back it up, and serve the backup. Both use TLS."""
     assert f"kvstore Version: {PROJECT['project']['version']}" in user.run("kvstore version")
+    assert "kvstore" in user.run("kvstore completion bash")
+    assert "usage: kvstore put" in user.run("kvstore help put")
     port = free_base_port()
     url, peer_url = f"https://127.0.0.1:{port}", f"http://127.0.0.1:{port + 1}"
 
@@ -56,6 +58,7 @@ def use_the_store(user: Environment) -> None:
         assert "hit 1 member" in user.run("kvstore fault restart leader --data-dir=local")
         assert user.run(f"kvstore del {local} greeting") == "1\n"
         assert "deleted\n- hello" in user.run(f"kvstore history {local} greeting")
+        look_after(user, local)
 
     assert json.loads(user.run("kvstore snapshot status -w json backup.db"))["revision"] == 2
     member = {
@@ -76,6 +79,30 @@ def use_the_store(user: Environment) -> None:
     user.write("member.yml", json.dumps(member | listeners))
     with user.running("kvstore server --config-file=member.yml", "ready to serve"):
         assert user.run(f"kvstore get {flags('tls')} greeting") == "greeting\nhello\n"
+
+
+def look_after(user: Environment, flags: str) -> None:
+    """Run the commands for leases, locks, space, members and users on a cluster of one."""
+    user.write("keys.jsonl", '{"key": "a", "value": "1"}\n')
+    user.run(f"kvstore import {flags} keys.jsonl")
+    member = user.run(f"kvstore member list {flags}").partition(",")[0]
+    for line, expected in {
+        "export a": '"1"',
+        "lease grant 60": "granted with TTL(60s)",
+        "lock door true": "",
+        "du": "history",
+        "endpoint health": "is healthy",
+        f"move-leader {member}": "Leadership transferred",
+        "alarm list": "",
+        "compaction 2": "compacted revision 2",
+        "role add reader": "Role reader created",
+        "user add ada:secret": "User ada created",
+        "auth status": "Authentication Status: false",
+    }.items():
+        assert expected in user.run(f"kvstore {line} {flags}")
+    assert "must end with an empty line" in user.run(f"kvstore txn {flags}", 3)
+    with user.running(f"kvstore elect {flags} office ada", "\nada") as elected:
+        assert elected.startswith("office/")
 
 
 def inject_faults(user: Environment) -> None:

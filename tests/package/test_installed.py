@@ -43,10 +43,13 @@ for package in (jepsen, kvstore, raft):
 """
 MISTYPED = """
 from jepsen.history import read
-from kvstore.client import Client
+from kvstore.client import Client, Get
 from raft import Entry
 
 value: str = Client("").get(b"a").kvs[0].value  # type: ignore[assignment]
+Client("").get("a", limt=3)  # type: ignore[call-arg]
+Client("").add_user("a", b"b")  # type: ignore[arg-type]
+found: list[str] = Client("").txn(then=Get("a")).results  # type: ignore[assignment]
 read(1)  # type: ignore[arg-type]
 entry: Entry = 1  # type: ignore[assignment]
 """

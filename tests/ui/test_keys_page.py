@@ -33,7 +33,7 @@ def test_the_tree_is_browsed_searched_and_follows_changes(ui, client, visit):
     page = visit(ui, "keys")
     expect(item(page, "users/")).to_contain_text("120")
     item(page, "users/").click()
-    expect(page.locator("footer code")).to_have_text("etcdctl get --prefix --keys-only users/")
+    expect(page.locator("footer code")).to_have_text("kvstore get --prefix --keys-only users/")
     page.get_by_text("Show more").click()
     item(page, "119").click()
     expect(value(page)).to_have_text("x")
@@ -121,6 +121,19 @@ def test_a_concurrent_change_is_shown_and_never_overwritten(ui, client, visit):
     assert client.value("key") == "mine"
 
 
+def test_a_value_that_is_no_longer_json_is_saved_only_after_a_question(ui, client, visit):
+    client.put("config", '{"a": 1}')
+    page = visit(ui, "keys?key=config")
+    button(page, "Edit").click()
+    page.get_by_label("New value").fill('{"a": ')
+    button(page, "Save").click()
+    expect(page.get_by_role("dialog")).to_contain_text("no longer valid JSON")
+    assert client.value("config") == '{"a": 1}'
+    button(page, "Save anyway").click()
+    expect(page.get_by_role("status")).to_contain_text("Saved")
+    assert client.value("config") == '{"a": '
+
+
 def test_a_delete_shows_its_count_and_takes_no_more(ui, client, visit):
     client.txn(then=[Put(name, "x") for name in ("a/1", "a/2", "a/b/3", "a0", "single")])
     page = visit(ui, "keys?key=single")
@@ -158,7 +171,7 @@ def test_the_slider_history_and_restore_reach_back_to_the_compaction(ui, client,
     expect(value(page)).to_contain_text('"n": 2')
     expect(page.get_by_role("treeitem")).to_have_text(["rate"])
     slider.press("ArrowRight")
-    expect(page.locator("footer code")).to_have_text(f"etcdctl get --rev={three} rate")
+    expect(page.locator("footer code")).to_have_text(f"kvstore get --rev={three} rate")
     page.get_by_label("Revision", exact=True).fill(str(two - 1))
     expect(page.get_by_label("Key", exact=True)).to_contain_text(f"The oldest one is {two:,}")
     button(page, "Now").click()

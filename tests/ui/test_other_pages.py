@@ -15,7 +15,7 @@ def test_events_are_listed_filtered_and_paused(ui, client, visit):
     page = visit(ui, "live")
     events = page.get_by_label("Events")
     page.get_by_label("Watch prefix").fill("app/")
-    expect(page.locator("footer code")).to_have_text("etcdctl watch --prefix app/")
+    expect(page.locator("footer code")).to_have_text("kvstore watch --prefix app/")
     client.put("elsewhere", "")
     client.put(b"app/" + HOSTILE[0], HOSTILE[0])
     client.delete("app/", prefix=True)
@@ -112,3 +112,26 @@ def test_the_dashboard_outlives_its_members_and_marks_stale_data(program, visit,
             cluster.start()
             expect(key).not_to_contain_text("may be stale")
         expect(page.locator(".banner")).to_contain_text("process does not answer")
+
+
+def test_the_space_page_measures_prefixes_and_goes_down_into_one(ui, client, visit):
+    for key in (b"big/a/" + HOSTILE[0], b"big/a/" + HOSTILE[0], "big/b/1"):
+        client.put(key, "x" * 50_000)
+    client.put("small/1", "x")
+    page = visit(ui, "space")
+    page.get_by_role("button", name="Measure").click()
+    prefixes = page.get_by_label("Largest prefixes").get_by_role("rowheader")
+    expect(prefixes).to_have_text(["big/", "small/"])
+    expect(page.get_by_label("Largest keys").get_by_role("link").first).to_contain_text("a/<img")
+    page.get_by_role("button", name="big/").click()
+    expect(prefixes).to_have_text(["big/a/", "big/b/"])
+    expect(page.locator("footer code")).to_have_text("kvstore du big/")
+
+
+def test_a_page_whose_scripts_are_refused_says_so(ui, visit):
+    page = visit(ui)
+    heading = page.get_by_role("heading", name="The dashboard's scripts did not run")
+    expect(heading).to_have_count(0)
+    page.route("**/static/*.js", lambda request: request.fulfill(status=403))
+    page.reload()
+    expect(heading).to_be_visible()

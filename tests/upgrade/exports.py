@@ -32,6 +32,10 @@ COMMANDS = {
         *("server", "local", "fault", "certs", "put", "get", "del", "watch", "version"),
         *("snapshot save", "snapshot status", "snapshot restore"),
         *("defrag", "history", "status", "ui"),
+        *("txn", "lock", "elect", "export", "import", "du", "compaction", "move-leader"),
+        *("member add", "member list", "member update", "endpoint health", "endpoint hashkv"),
+        *("lease keep-alive", "lease timetolive", "user add", "user get", "user passwd"),
+        *("role grant-permission", "role revoke-permission", "completion"),
     ),
     "jepsen.__main__": (
         *("chaos", "power", "sim", "soak", "check", "mutants", "emptied", "hunts", "fuzz"),

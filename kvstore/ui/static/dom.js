@@ -79,6 +79,7 @@ let due = false;
 
 export function mount(content) {
   view = content;
+  document.body.replaceChildren();
   draw();
 }
 

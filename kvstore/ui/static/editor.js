@@ -64,7 +64,20 @@ export async function noticeChange(key, entry) {
   draw();
 }
 
-async function save(key, draft, expected) {
+const breaksJson = (draft) => draft.wasJson && draft.format === "Text" && !isJson(draft.text);
+
+function save(key, draft, expected) {
+  if (!breaksJson(draft)) return write(key, draft, expected);
+  return dialog({
+    title: "Save a value that is no longer valid JSON?",
+    body: () => h("p", "Programs that read this key may fail."),
+    action: "Save anyway",
+    danger: true,
+    confirm: () => write(key, draft, expected),
+  });
+}
+
+async function write(key, draft, expected) {
   if (draft.saving) return;
   Object.assign(draft, {saving: true, error: null});
   try {
@@ -87,7 +100,7 @@ function input(draft, submit, focus) {
   const onkeydown = (event) => event.key === "Enter" && (event.ctrlKey || event.metaKey) && submit(event);
   return [
     h("div.row", choice("Format", ["Text", "Hex"], draft.format, (format) => switchFormat(draft, format)),
-      draft.wasJson && draft.format === "Text" && !isJson(draft.text) && h("span.badge.warn", "no longer valid JSON")),
+      breaksJson(draft) && h("span.badge.warn", "no longer valid JSON")),
     h("textarea", {value: draft.text, oninput, onkeydown, rows: 9, spellcheck: "false", "aria-label": "New value", created: (element) => focus && element.focus()}),
     alert(draft.error),
   ];

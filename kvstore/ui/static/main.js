@@ -8,12 +8,13 @@ import * as keys from "./keys.js";
 import * as leases from "./leases.js";
 import * as live from "./live.js";
 import {address, current} from "./route.js";
+import * as space from "./space.js";
 import {visible} from "./text.js";
 import {button, closeDialog, command, dialog, dialogView} from "./widgets.js";
 
 const POLL_MS = 1000;
 // A page has title and view(), and may have enter(parameters), leave() and tick().
-const pages = {cluster, keys, live, leases, break: breakIt};
+const pages = {cluster, keys, live, leases, space, break: breakIt};
 let shown = null;
 
 const offered = () => Object.keys(pages).filter((page) => page !== "break" || app.session?.faults);

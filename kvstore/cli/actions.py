@@ -1,0 +1,242 @@
+"""Parses and runs the commands that talk to a cluster as etcdctl's do.
+
+Flags, variables (``ETCDCTL_ENDPOINTS`` ...), output and exit codes are etcdctl's, so scripts can
+use either program. docs/commands.md lists the differences.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Final
+
+from kvstore.cli import output
+from kvstore.cli.connection import add_flags, connect, explain, settings_of
+from kvstore.cli.parser import Parser
+from kvstore.client import Client, ClientError, InvalidSetting, parse_endpoints
+from kvstore.client.channels import uses_tls
+from kvstore.client.endpoints import split_endpoints
+from kvstore.errors import AUTH_FAILED
+from kvstore.go_syntax import ValueSyntaxError, parse_bool
+
+EXIT_ERROR: Final = 1
+EXIT_BAD_CONNECTION: Final = 2
+EXIT_INVALID_INPUT: Final = 3
+EXIT_INTERRUPTED: Final = 5
+EXIT_BAD_ARGUMENTS: Final = 128
+EXIT_CTRL_C: Final = 130
+
+Flag = Callable[[argparse.ArgumentParser], object]
+
+
+class Failed(Exception):
+    """Ends a command with an exit code. An empty text says that the cause is printed already."""
+
+    def __init__(self, text: str, code: int = EXIT_ERROR) -> None:
+        super().__init__(text)
+        self.code = code
+
+
+class BadArguments(Failed):
+    """The arguments do not make a valid request."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text, EXIT_BAD_ARGUMENTS)
+
+
+class Invocation(contextlib.ExitStack):
+    """One run of a command: its options, its operands, and its clients, which it closes."""
+
+    def __init__(self, options: argparse.Namespace) -> None:
+        super().__init__()
+        self.options = options
+        self.words: list[str] = getattr(options, "words", [])
+
+    @cached_property
+    def client(self) -> Client:
+        return self.client_of(self.options.endpoints)
+
+    def client_of(self, endpoints: str) -> Client:
+        return self.enter_context(connect(self.options, endpoints))
+
+    def endpoints(self, *, all_members: bool) -> list[str]:
+        """Return the given endpoints, or those that the members advertise."""
+        if not all_members:
+            parse_endpoints(self.options.endpoints)  # for its errors
+            return list(split_endpoints(self.options.endpoints))
+        urls = [url for member in self.client.members() for url in member.clientURLs]
+        given = settings_of(self.options)
+        if given.user and any(uses_tls(e, given.tls) for e in parse_endpoints(given.endpoints)):
+            for url in [url for url in urls if url.startswith("http://")]:
+                sys.stderr.write(f"Left out {url!r}: the password would travel without TLS\n")
+                urls.remove(url)
+        return urls
+
+    def show(self, text: str | bytes, record: object, table: output.Table | None = None) -> None:
+        """Print a result in the format that was asked for. Without a table, that is the text."""
+        if self.options.write_out == "json":
+            text = output.as_json(record)
+        elif self.options.write_out == "table" and table is not None:
+            text = output.as_table(table)
+        output.write(text)
+
+
+@dataclass(frozen=True, slots=True)
+class Action:
+    """A command such as "member add".
+
+    Attributes:
+        operands: as the usage shows them. Their number follows from [brackets] and "...".
+        miscounted: the error for a wrong number of operands, where etcdctl's text matters.
+        patient: unless ``--command-timeout`` is given, a request may take long.
+        formats: it has ``--write-out`` and ``--hex``.
+    """
+
+    run: Callable[[Invocation], None]
+    operands: str
+    description: str
+    flags: Sequence[Flag] = ()
+    miscounted: str = ""
+    patient: bool = False
+    formats: bool = True
+
+    def check(self, name: str, words: Sequence[str]) -> None:
+        """Raise BadArguments for a wrong number of operands."""
+        least, most = len(self.operands.partition("[")[0].split()), len(self.operands.split())
+        if len(words) < least or (len(words) > most and "..." not in self.operands):
+            raise BadArguments(self.miscounted or f"{name} takes {self.operands or 'no arguments'}")
+
+
+def switch(*names: str, text: str) -> Flag:
+    """Return a flag without a value."""
+    return lambda parser: parser.add_argument(*names, action="store_true", help=text)
+
+
+def option(*names: str, text: str, **how: Any) -> Flag:
+    """Return a flag with a value. `how` is for `add_argument`."""
+    return lambda parser: parser.add_argument(*names, help=text, **how)
+
+
+def number(text: str, what: str, *, base: int = 10, signed: bool = True) -> int:
+    """Parse an operand of 64 bits. Raises BadArguments."""
+    with contextlib.suppress(ValueError):
+        lowest = -(2**63) if signed else 0
+        if lowest <= (found := int(text.encode("ascii"), base)) < lowest + 2**64:
+            return found
+        raise BadArguments(f"{what} {text!r} is out of range")
+    raise BadArguments(f"{what} must be a {'hexadecimal ' * (base == 16)}number, not {text!r}")
+
+
+def parser_of(
+    command: str, actions: Mapping[str, Action], environment: Mapping[str, str]
+) -> Parser:
+    """Return the parser of a command, with subparsers if it has several actions."""
+    if command in actions:
+        return _define(Parser(allow_abbrev=False), command, actions[command], environment)
+    parser = Parser(prog=f"kvstore {command}", allow_abbrev=False)
+    subparsers = parser.add_subparsers(required=True, metavar="COMMAND", title="commands")
+    for name, action in actions.items():
+        first, _, second = name.partition(" ")
+        if first == command:
+            summary = action.description.partition(". ")[0]
+            subparser = subparsers.add_parser(second, help=summary, allow_abbrev=False)
+            _define(subparser, name, action, environment)
+    return parser
+
+
+def _define(parser: Parser, name: str, action: Action, environment: Mapping[str, str]) -> Parser:
+    parser.prog, parser.description = f"kvstore {name}", action.description
+    parser.usage = f"%(prog)s [options] {action.operands}".rstrip()
+    parser.add_argument("words", nargs="*", help=argparse.SUPPRESS)
+    for add in action.flags:
+        add(parser)
+    shared = parser.add_argument_group("shared options")
+    add_flags(shared, environment, patient=action.patient)
+    if action.formats:
+        out, formats = environment.get("ETCDCTL_WRITE_OUT") or "simple", ("simple", "json", "table")
+        shared.add_argument("-w", "-o", "--write-out", choices=formats, default=out, help="format")
+        shared.add_argument("--hex", action="store_true", help="print keys and values in hex")
+    return parser
+
+
+def main(
+    command: str, actions: Mapping[str, Action], words: Sequence[str], variables: Mapping[str, str]
+) -> int:
+    """Run a command with the words after it, and return the exit code."""
+    parser, name = parser_of(command, actions, variables), command
+    if command not in actions:
+        if not words or (name := f"{command} {words[0]}") not in actions:
+            parser.parse_args(words[:1] or ["--help"])  # exits with the help, or a suggestion
+        parser, words = parser.commands()[words[0]], words[1:]
+    options = parse(parser, words)
+
+    def checked(call: Invocation) -> None:
+        actions[name].check(name, call.words)
+        actions[name].run(call)
+
+    return run(checked, options)
+
+
+def parse(parser: Parser, words: Sequence[str]) -> argparse.Namespace:
+    """Parse flags and operands in any order. As in Go, a switch may be ``--name=false``."""
+    end = words.index("--") if "--" in words else len(words)
+    switches = {
+        flag: a.dest for a in parser._actions if a.const is True for flag in a.option_strings
+    }
+    rest, set_to = [], {}
+    for word in words[:end]:
+        flag, equals, value = word.partition("=")
+        if not (equals and flag in switches):
+            rest.append(word)
+            continue
+        try:
+            set_to[switches[flag]] = parse_bool(value)
+        except ValueSyntaxError:
+            parser.error(f"argument {flag}: {value!r} is neither true nor false")
+    options = parser.parse_intermixed_args(rest)
+    options.words += words[end + 1 :]
+    vars(options).update(set_to)
+    return options
+
+
+def run(command: Callable[[Invocation], None], options: argparse.Namespace) -> int:
+    """Run a command; report its errors as etcdctl does, and return the exit code."""
+    try:
+        with Invocation(options) as call:
+            command(call)
+    except Failed as error:
+        return _fail(str(error), error.code)
+    except InvalidSetting as error:
+        return _fail(str(error), EXIT_BAD_ARGUMENTS)
+    except ClientError as error:
+        code = EXIT_BAD_CONNECTION if error.details() == AUTH_FAILED.message else EXIT_ERROR
+        return _fail(explain(error, options.endpoints), code)
+    except UnicodeEncodeError as error:
+        return _fail(f"{error.object!r} is not UTF-8", EXIT_BAD_ARGUMENTS)
+    except OSError as error:
+        output.drop_unwritten()
+        text = f"{error.filename}: {error.strerror}" if error.filename else str(error)
+        return 0 if isinstance(error, BrokenPipeError) else _fail(text, EXIT_ERROR)
+    except KeyboardInterrupt:
+        return EXIT_CTRL_C
+    return 0
+
+
+@contextlib.contextmanager
+def failing_as(code: int, endpoints: str, form: str = "{}") -> Iterator[None]:
+    """Give the client's errors another exit code or text, where etcdctl does."""
+    try:
+        yield
+    except InvalidSetting:
+        raise
+    except ClientError as error:
+        raise Failed(form.format(explain(error, endpoints)), code) from None
+
+
+def _fail(text: str, code: int) -> int:
+    sys.stderr.write(text and f"Error: {text}\n")
+    return code

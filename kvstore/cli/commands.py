@@ -1,0 +1,100 @@
+"""The table of commands. Dispatch, help, suggestions, completion and the reference all read it.
+
+A command's module has either `ACTIONS` (see `actions`), or ``main(words)`` and ``parser()``. It is
+imported only when it is needed.
+"""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Mapping
+from dataclasses import dataclass
+from types import ModuleType
+from typing import Final
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """One word after ``kvstore``.
+
+    Attributes:
+        module: in this package; "" for a command that `main` runs itself.
+        connects: it takes the flags of `connection`, which may also come before it.
+        synonyms: what other programs call it. These are suggested, not accepted.
+    """
+
+    module: str
+    summary: str
+    connects: bool = True
+    synonyms: tuple[str, ...] = ()
+
+    def load(self) -> ModuleType:
+        return importlib.import_module(f"kvstore.cli.{self.module}")
+
+
+GROUPS: Final[Mapping[str, Mapping[str, Command]]] = {
+    "Run a cluster": {
+        "local": Command("local", "run a whole cluster on this machine", False),
+        "server": Command("server", "run one member; the flags are etcd's", False),
+        "certs": Command("certs", "make certificates, and show each host's command", False),
+    },
+    "Read and write": {
+        "put": Command("keys", "write a key", synonyms=("set",)),
+        "get": Command("keys", "read keys", synonyms=("ls",)),
+        "del": Command("keys", "delete keys", synonyms=("delete", "rm")),
+        "watch": Command("keys", "print changes as they happen"),
+        "txn": Command("txn", "run a transaction from standard input"),
+        "history": Command("history", "show how a key has changed, with diffs", synonyms=("log",)),
+        "lease": Command("lease", "grant, renew, list and revoke leases"),
+        "lock": Command("lock", "hold a lock, or run a command under it"),
+        "elect": Command("lock", "take part in an election, or observe it"),
+        "export": Command("transfer", "print keys as JSON lines", synonyms=("dump",)),
+        "import": Command("transfer", "write the keys of such a file", synonyms=("load",)),
+    },
+    "Look after a cluster": {
+        "status": Command("status", "say what is wrong, and what helps", synonyms=("health",)),
+        "ui": Command("ui", "serve a dashboard", synonyms=("dashboard",)),
+        "du": Command("du", "show what fills the database", synonyms=("size", "usage")),
+        "endpoint": Command("endpoint", "ask members for their health, status or hash"),
+        "member": Command("member", "list, add, promote, update and remove members"),
+        "move-leader": Command("member", "let another member lead"),
+        "alarm": Command("space", "list and disarm alarms"),
+        "compaction": Command("space", "discard the history before a revision"),
+        "defrag": Command("space", "shrink the databases of members"),
+        "snapshot": Command("snapshot", "save, check or restore a snapshot"),
+        "user": Command("users", "manage users"),
+        "role": Command("users", "manage roles and their permissions"),
+        "auth": Command("users", "turn authentication on or off"),
+    },
+    "Test with faults": {
+        "fault": Command("fault", "inject a fault into the local cluster", False),
+        "chaos": Command("", "check a program, or a cluster's guarantees, under faults", False),
+    },
+    "Other": {
+        "completion": Command("completion", "print a completion script for a shell", False),
+        "version": Command("", "print the version (also: --version)", False),
+        "help": Command("", "print this list, or the help of a command", False),
+    },
+}
+COMMANDS: Final = {name: each for group in GROUPS.values() for name, each in group.items()}
+SYNONYMS: Final = {
+    **{word: name for name, command in COMMANDS.items() for word in command.synonyms},
+    "backup": "snapshot save",
+    "restore": "snapshot restore",
+}
+
+NOT_HERE: Final = {
+    "gateway": "a TCP forwarder; use any TCP load balancer, or give clients several endpoints",
+    "grpc-proxy": "a caching proxy; clients connect to the members directly",
+}
+"""Subcommands of etcd that this program does not have, with the reasons."""
+ONLY_IN_ETCDCTL: Final = ("check", "make-mirror")
+
+
+def usage() -> str:
+    """Return the list of commands."""
+    lines = ["Usage: kvstore COMMAND [options]. COMMAND --help shows the options."]
+    for heading, group in GROUPS.items():
+        lines += ["", f"{heading}:"]
+        lines += [f"  kvstore {name:12} {command.summary}" for name, command in group.items()]
+    return "\n".join(lines) + "\n"

@@ -1,0 +1,73 @@
+"""``kvstore completion``: shtab turns the parsers of all commands into a script for a shell."""
+
+from __future__ import annotations
+
+import argparse
+import re
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+import shtab
+
+from kvstore.cli import actions
+from kvstore.cli.commands import COMMANDS
+from kvstore.cli.parser import Parser
+from kvstore.flags.table import FLAGS, Kind, Status
+
+
+def parser() -> Parser:
+    parser = Parser(
+        prog="kvstore completion",
+        description="Print a script that completes commands and flags.",
+        epilog='For bash or zsh, add eval "$(kvstore completion SHELL)" to its rc file. For'
+        " fish, write it to ~/.config/fish/completions/kvstore.fish.",
+    )
+    parser.add_argument("shell", choices=("bash", "zsh", "fish"))
+    return parser
+
+
+def parser_of(name: str) -> Parser:
+    """Return the parser of a command. For one that parses by itself, it has only the flags."""
+    command, stand_in = COMMANDS[name], Parser(prog=f"kvstore {name}")
+    if name == "server":
+        for flag in (flag for flag in FLAGS if flag.status is Status.IMPLEMENTED):
+            how = "store_true" if flag.kind is Kind.BOOL else "store"
+            stand_in.add_argument(
+                f"--{flag.name}", action=how, help=flag.description.replace("%", "%%")
+            )
+    elif name == "chaos":  # it is another program, which this one does not import
+        asked = [sys.executable, "-P", "-m", "jepsen", "chaos", "--help"]
+        text = subprocess.run(asked, capture_output=True, text=True, check=False).stdout
+        for word, value in re.findall(r"(?m)^  (--[\w-]+)( \S)?", text):
+            stand_in.add_argument(word, action="store" if value else "store_true")
+    elif command.module:
+        module = command.load()
+        own = getattr(module, "ACTIONS", None)
+        return actions.parser_of(name, own, {}) if own else module.parser()
+    return stand_in
+
+
+def _mark_files(parser: Parser) -> None:
+    for action in parser._actions:
+        is_file = action.type is Path or action.dest in ("cacert", "cert", "key", "filename")
+        if is_file or action.dest.endswith(("_file", "_dir")) or action.dest == "words":
+            action.complete = shtab.FILE  # type: ignore[attr-defined]
+        if action.dest == "words":
+            action.help = "operands"
+    for subparser in parser.commands().values():
+        _mark_files(subparser)
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run ``kvstore completion`` with ``arguments``; return the exit code."""
+    shell, top = parser().parse_args(arguments).shell, argparse.ArgumentParser("kvstore")
+    commands = top.add_subparsers()
+    for name, command in COMMANDS.items():
+        commands.add_parser(name, help=command.summary)
+        _mark_files(own := parser_of(name))
+        own.description = command.summary
+        commands.choices[name] = own
+    print(shtab.complete(top, shell))
+    return 0

@@ -1,0 +1,128 @@
+"""``kvstore endpoint health | status | hashkv``: asks each endpoint by itself, all at once."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, TypeVar
+
+from kvstore.cli.actions import Action, Failed, Invocation, option, switch
+from kvstore.cli.connection import explain
+from kvstore.cli.meter import human_bytes
+from kvstore.cli.output import Table, as_lines, boolean, duration
+from kvstore.client import Client, ClientError, PermissionDenied
+from kvstore.pb import rpc_pb2
+
+T = TypeVar("T")
+
+_STATUS_HEADER: Final = (
+    *("endpoint", "ID", "version", "db size", "is leader", "is learner"),
+    *("raft term", "raft index", "raft applied index", "errors"),
+)
+
+
+def _ask_each(call: Invocation, ask: Callable[[Client], T]) -> dict[str, T | ClientError]:
+    def attempt(client: Client) -> T | ClientError:
+        try:
+            return ask(client)
+        except ClientError as error:
+            return error
+
+    endpoints = call.endpoints(all_members=call.options.cluster)
+    threads = ThreadPoolExecutor(max(len(endpoints), 1))
+    call.callback(threads.shutdown)  # after the clients have closed, which ends their calls
+    return dict(zip(endpoints, threads.map(attempt, map(call.client_of, endpoints)), strict=True))
+
+
+def _reason(error: ClientError, endpoint: str) -> str:
+    return explain(error, endpoint).partition("\n")[0]
+
+
+def _answers(call: Invocation, what: str, ask: Callable[[Client], T]) -> tuple[dict[str, T], bool]:
+    """Report each failure. Return the answers, and whether all endpoints gave one."""
+    results, answers = _ask_each(call, ask), {}
+    for endpoint, result in results.items():
+        if isinstance(result, ClientError):
+            why = _reason(result, endpoint)
+            sys.stderr.write(f"Failed to get the {what} of endpoint {endpoint} ({why})\n")
+        else:
+            answers[endpoint] = result
+    return answers, len(answers) == len(results)
+
+
+def _status(call: Invocation) -> None:
+    answers, complete = _answers(call, "status", Client.status)
+    rows = [
+        (
+            *(endpoint, f"{s.header.member_id:x}", s.version, human_bytes(s.dbSize)),
+            *(boolean(s.leader == s.header.member_id), boolean(s.isLearner)),
+            *(str(s.raftTerm), str(s.raftIndex), str(s.raftAppliedIndex), ", ".join(s.errors)),
+        )
+        for endpoint, s in answers.items()
+    ]
+    table = Table(_STATUS_HEADER, rows)
+    call.show(as_lines(table), [{"Endpoint": e, "Status": s} for e, s in answers.items()], table)
+    if not complete:
+        raise Failed("")
+
+
+def _hash_kv(call: Invocation) -> None:
+    answers, complete = _answers(call, "hash", lambda client: client.hash_kv(call.options.rev))
+    table = Table(("endpoint", "hash"), [(e, str(found.hash)) for e, found in answers.items()])
+    call.show(as_lines(table), [{"Endpoint": e, "HashKV": h} for e, h in answers.items()], table)
+    if not complete:
+        raise Failed("")
+
+
+def _probe(client: Client) -> tuple[float, str]:
+    """Return the time of a linearizable read, and what is wrong."""
+    began = time.monotonic()
+    with contextlib.suppress(PermissionDenied):  # which only a member with a leader can say
+        client.get("health")
+    took = time.monotonic() - began
+    try:
+        names = [rpc_pb2.AlarmType.Name(each.alarm) for each in client.list_alarms().alarms]
+    except ClientError:
+        return took, "Unable to fetch the alarm list"
+    return took, f"Active Alarm(s): {' '.join(names)} " if names else ""
+
+
+def _health(call: Invocation) -> None:
+    began, records, rows, lines = time.monotonic(), [], [], []
+    for endpoint, result in _ask_each(call, _probe).items():
+        if isinstance(result, ClientError):
+            took, error = duration(time.monotonic() - began), _reason(result, endpoint)
+        else:
+            took, error = duration(result[0]), result[1]
+        record = {"endpoint": endpoint, "health": not error, "took": took}
+        records.append(record | ({"error": error} if error else {}))
+        rows.append((endpoint, boolean(not error), took, error))
+        if not error:
+            lines.append(f"{endpoint} is healthy: successfully committed proposal: took = {took}")
+        elif call.options.write_out == "simple":
+            sys.stderr.write(f"{endpoint} is unhealthy: failed to commit proposal: {error}\n")
+    call.show("\n".join(lines), records, Table(("endpoint", "health", "took", "error"), rows))
+    if len(lines) < len(rows):
+        raise Failed("unhealthy cluster")
+
+
+CLUSTER: Final = switch("--cluster", text="use the endpoints that all members advertise")
+
+ACTIONS: Final = {
+    "endpoint health": Action(
+        _health, "", "Check that each endpoint can read, and that no alarm is raised.", (CLUSTER,)
+    ),
+    "endpoint status": Action(
+        _status, "", "Print each endpoint's role, size and position in the log.", (CLUSTER,)
+    ),
+    "endpoint hashkv": Action(
+        _hash_kv,
+        "",
+        "Print a hash of each endpoint's keys and history. At one revision, all must be equal.",
+        (CLUSTER, option("--rev", type=int, default=0, text="hash up to this revision")),
+        patient=True,
+    ),
+}

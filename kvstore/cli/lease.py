@@ -1,0 +1,112 @@
+"""``kvstore lease``. Its JSON has the names that Go's client gives to leases."""
+
+from __future__ import annotations
+
+import os
+import time
+from typing import Final
+
+from kvstore.cli import output
+from kvstore.cli.actions import (
+    EXIT_BAD_CONNECTION,
+    EXIT_ERROR,
+    Action,
+    Failed,
+    Invocation,
+    failing_as,
+    number,
+    switch,
+)
+from kvstore.cli.output import fields_of
+from kvstore.client import Unavailable
+from kvstore.errors import LEASE_NOT_FOUND
+from kvstore.pb import rpc_pb2
+
+RENEW_AFTER: Final = 1 / 3
+"""Share of the TTL."""
+
+
+def _id(call: Invocation) -> int:
+    return number(call.words[0], "the lease's ID", base=16)
+
+
+def _grant(call: Invocation) -> None:
+    ttl = number(call.words[0], "the TTL")
+    with failing_as(EXIT_ERROR, call.options.endpoints, "failed to grant lease ({})"):
+        lease = call.client.grant_lease(ttl)
+    record = fields_of(lease.header) | {"ID": lease.ID, "TTL": lease.TTL, "Error": lease.error}
+    call.show(f"lease {lease.ID:016x} granted with TTL({lease.TTL}s)", record)
+
+
+def _revoke(call: Invocation) -> None:
+    lease_id = _id(call)
+    with failing_as(EXIT_ERROR, call.options.endpoints, "failed to revoke lease ({})"):
+        response = call.client.revoke_lease(lease_id)
+    call.show(f"lease {lease_id:016x} revoked", response)
+
+
+def _time_to_live(call: Invocation) -> None:
+    lease_id = _id(call)
+    with failing_as(EXIT_BAD_CONNECTION, call.options.endpoints):
+        lease = call.client.get_lease(lease_id, keys=call.options.keys)
+    text = f"granted with TTL({lease.grantedTTL}s), remaining({lease.TTL}s)"
+    if call.options.keys:
+        text += f", attached keys([{' '.join(map(os.fsdecode, lease.keys))}])"
+    if not lease.grantedTTL and lease.TTL == -1:
+        text = "already expired"
+    record = {"id": lease.ID, "ttl": lease.TTL, "granted-ttl": lease.grantedTTL}
+    keys = {"keys": list(lease.keys) or None}
+    call.show(f"lease {lease.ID:016x} {text}", fields_of(lease.header) | record | keys)
+
+
+def _list(call: Invocation) -> None:
+    with failing_as(EXIT_BAD_CONNECTION, call.options.endpoints):
+        response = call.client.list_leases()
+    ids = [lease.ID for lease in response.leases]
+    record = fields_of(response.header) | {"leases": [{"id": each} for each in ids]}
+    call.show("\n".join([f"found {len(ids)} leases", *(f"{each:016x}" for each in ids)]), record)
+
+
+def _keep_alive(call: Invocation) -> None:
+    lease_id = _id(call)
+    with failing_as(EXIT_BAD_CONNECTION, call.options.endpoints):
+        lease = call.client.renew_lease(lease_id)
+        while lease.TTL > 0:
+            record = fields_of(lease.header) | {"ID": lease.ID, "TTL": lease.TTL}
+            call.show(f"lease {lease.ID:016x} keepalived with TTL({lease.TTL})", record)
+            if call.options.once:
+                return
+            time.sleep(min(RENEW_AFTER * lease.TTL, 3600))
+            lease = _renew_after_outage(call, lease_id)
+    if call.options.once:
+        raise Failed(LEASE_NOT_FOUND.message, EXIT_BAD_CONNECTION)
+    if call.options.write_out != "json":
+        output.write(f"lease {lease_id:016x} expired or revoked.")
+
+
+def _renew_after_outage(call: Invocation, lease_id: int) -> rpc_pb2.LeaseKeepAliveResponse:
+    """Try until the cluster answers: a new leader gives every lease its whole time again."""
+    while True:
+        try:
+            return call.client.renew_lease(lease_id)
+        except Unavailable:
+            time.sleep(0.1)
+
+
+ACTIONS: Final = {
+    "lease grant": Action(_grant, "TTL", "Grant a lease of TTL seconds, for put --lease."),
+    "lease keep-alive": Action(
+        _keep_alive,
+        "ID",
+        "Renew a lease until Ctrl-C.",
+        (switch("--once", text="renew it only once"),),
+    ),
+    "lease timetolive": Action(
+        _time_to_live,
+        "ID",
+        "Print the time that a lease has left.",
+        (switch("--keys", text="also print its keys"),),
+    ),
+    "lease list": Action(_list, "", "List all leases."),
+    "lease revoke": Action(_revoke, "ID", "End a lease, and delete its keys."),
+}

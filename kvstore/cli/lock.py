@@ -1,0 +1,121 @@
+"""``kvstore lock`` and ``kvstore elect``. SIGINT and SIGTERM release what they hold."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import signal
+import subprocess
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from kvstore.cli.actions import Action, BadArguments, Failed, Flag, Invocation, option, switch
+from kvstore.cli.key_output import as_text
+from kvstore.client import Lock
+
+_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+_EXIT_BY_SIGNAL: Final = 128
+"""Plus the signal's number, as shells report it."""
+
+
+@contextlib.contextmanager
+def _on_signals(handler: Callable[[int], None]) -> Iterator[None]:
+    before = [signal.signal(each, lambda number, _: handler(number)) for each in _SIGNALS]
+    try:
+        yield
+    finally:
+        for number, old in zip(_SIGNALS, before, strict=True):
+            signal.signal(number, old)
+
+
+def _interrupt(_: int) -> None:
+    raise KeyboardInterrupt
+
+
+def _name(call: Invocation) -> bytes:
+    if not call.words[0]:
+        raise BadArguments("the name must not be empty")
+    return os.fsencode(call.words[0])
+
+
+def _acquire(call: Invocation, wait: Callable[[], Lock]) -> Lock:
+    call.enter_context(_on_signals(_interrupt))
+    try:
+        return call.enter_context(wait())
+    except KeyboardInterrupt:
+        raise Failed("context canceled") from None
+
+
+def _hold(call: Invocation, lock: Lock) -> None:
+    with contextlib.suppress(KeyboardInterrupt):
+        response = lock.get(lock.key)
+        call.show(as_text(response, call.options), response)
+        lock.lost.wait()
+        raise Failed(f"session expired: {lock.lost.reason}")
+
+
+def _lock(call: Invocation) -> None:
+    name, command = _name(call), call.words[1:]
+    lock = _acquire(call, lambda: call.client.lock(name, ttl=call.options.ttl))
+    if not command:
+        return _hold(call, lock)
+    variables = {"ETCD_LOCK_KEY": os.fsdecode(lock.key), "ETCD_LOCK_REV": str(lock.revision)}
+    child = subprocess.Popen(command, stdin=subprocess.DEVNULL, env=os.environ | variables)
+    # The lock is kept until the command has ended. Ctrl-C reaches the command by itself.
+    with _on_signals(lambda number: child.terminate() if number == signal.SIGTERM else None):
+        code = child.wait()
+    if code < 0:
+        raise Failed(f"signal: {signal.strsignal(-code)}", _EXIT_BY_SIGNAL - code)
+    if code:
+        raise Failed(f"exit status {code}", code)
+    if lock.lost:
+        raise Failed(f"the lock was lost while the command ran: {lock.lost.reason}")
+    return None
+
+
+def _elect(call: Invocation) -> None:
+    name, proposal = _name(call), call.words[1:]
+    if call.options.listen == bool(proposal):
+        raise BadArguments("give either a proposal or -l")
+    election = call.client.election(name, ttl=call.options.ttl)
+    if proposal:
+        return _hold(call, _acquire(call, lambda: election.campaign(os.fsencode(proposal[0]))))
+    shown = None
+    with _on_signals(_interrupt), contextlib.suppress(KeyboardInterrupt):
+        for _ in election.observe():
+            first = call.client.get(
+                name + b"/", prefix=True, sort_target="CREATE", sort_order="ASCEND", limit=1
+            )
+            if first.kvs and first.kvs[0] != shown:
+                shown = first.kvs[0]
+                call.show(as_text(first, call.options), first)
+    return None
+
+
+def _seconds(text: str) -> int:
+    if not (text.isascii() and text.isdigit() and 0 < int(text) < 2**63):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a whole number of seconds above 0")
+    return int(text)
+
+
+def _ttl(default: int) -> Flag:
+    text = f"seconds for which it is held after this process has died ({default})"
+    return option("--ttl", type=_seconds, default=default, text=text)
+
+
+ACTIONS: Final = {
+    "lock": Action(
+        _lock,
+        "NAME [COMMAND...]",
+        "Wait for a lock. Then print its key and hold it until Ctrl-C, or run a command, which gets"
+        " ETCD_LOCK_KEY and ETCD_LOCK_REV. Write -- before a command that has flags.",
+        (_ttl(10),),
+    ),
+    "elect": Action(
+        _elect,
+        "NAME [PROPOSAL]",
+        "Wait until elected, print the key and the proposal, and lead until Ctrl-C.",
+        (switch("-l", "--listen", text="only print each leader"), _ttl(60)),
+    ),
+}

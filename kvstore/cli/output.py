@@ -1,0 +1,79 @@
+"""etcdctl's formats of output: JSON with Go's names, tables and durations."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import sys
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from google.protobuf.message import Message
+
+from kvstore.pb import rpc_pb2
+from kvstore.pb.fields import is_repeated
+
+
+class Table(NamedTuple):
+    header: Sequence[str]
+    rows: Sequence[Sequence[str]]
+
+
+def write(text: str | bytes) -> None:
+    """Print bytes as they are, or text as lines. An empty text prints nothing."""
+    if isinstance(text, str):
+        text = f"{text}\n".encode(errors="surrogateescape") if text else b""
+    sys.stdout.buffer.write(text)
+    sys.stdout.buffer.flush()
+
+
+def drop_unwritten() -> None:
+    """After an error, give up on output that cannot be written, or the exit would fail again."""
+    try:
+        sys.stdout.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def as_json(record: object) -> str:
+    """Return one line. Messages have only the fields that are set, and bytes are in base64."""
+    return json.dumps(record, separators=(",", ":"), default=_plain)
+
+
+def _plain(value: bytes | Message) -> object:
+    if isinstance(value, bytes):
+        return base64.b64encode(value).decode()
+    record = fields_of(value)
+    return {"Response": record} if isinstance(value, rpc_pb2.ResponseOp) else record
+
+
+def fields_of(message: Message) -> dict[str, object]:
+    """Return the fields that are set."""
+    return {f.name: list(value) if is_repeated(f) else value for f, value in message.ListFields()}
+
+
+def as_lines(table: Table) -> str:
+    """Return a table in the format "simple"."""
+    return "\n".join(", ".join(row) for row in table.rows)
+
+
+def as_table(table: Table) -> str:
+    """Return a table with its frame."""
+    widths = [max(map(len, column)) for column in zip(table.header, *table.rows, strict=True)]
+    line = "+".join(["", *("-" * (width + 2) for width in widths), ""])
+    rows = [
+        [f"{text.upper():^{width}}" for text, width in zip(table.header, widths, strict=True)],
+        *([text.rjust(width) for text, width in zip(r, widths, strict=True)] for r in table.rows),
+    ]
+    title, *body = (f"| {' | '.join(cells)} |" for cells in rows)
+    return "\n".join([line, title, line, *body, line])
+
+
+def boolean(value: bool) -> str:
+    return str(value).lower()
+
+
+def duration(seconds: float) -> str:
+    """Return a time that Go's ``ParseDuration`` reads."""
+    return f"{seconds * 1000:.3f}ms" if seconds < 1 else f"{seconds:.3f}s"

@@ -1,0 +1,95 @@
+"""``kvstore alarm``, ``compaction`` and ``defrag``: the commands that give space back."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Final
+
+from kvstore.cli import output
+from kvstore.cli.actions import Action, BadArguments, Failed, Invocation, number, option, switch
+from kvstore.cli.connection import explain
+from kvstore.cli.endpoint import CLUSTER
+from kvstore.client import ClientError
+from kvstore.pb import rpc_pb2
+
+
+def _show_alarms(call: Invocation, response: rpc_pb2.AlarmResponse) -> None:
+    lines = [
+        f"memberID:{each.memberID} " * bool(each.memberID)
+        + f"alarm:{rpc_pb2.AlarmType.Name(each.alarm)} "
+        for each in response.alarms
+    ]
+    call.show("\n".join(lines), response)
+
+
+def _compact(call: Invocation) -> None:
+    [word], physical = call.words, call.options.physical
+    if word == "now":
+        revision = call.client.get(b"\0", count_only=True).header.revision
+        call.client.compact(revision, physical=physical)
+    else:
+        try:
+            revision = number(word, 'the revision, unless it is "now",')
+        except BadArguments as error:
+            raise Failed(str(error)) from None
+        request = rpc_pb2.CompactionRequest(revision=revision, physical=physical)
+        call.client.call("KV/Compact", request)
+    output.write(f"compacted revision {revision}")
+
+
+def _defragment(call: Invocation) -> None:
+    if call.options.data_dir is not None:
+        return _defragment_stopped(call.options.data_dir)
+    failed = False
+    for endpoint in call.endpoints(all_members=call.options.cluster):
+        client = call.client_of(endpoint)
+        try:
+            client.defragment(timeout_s=call.options.command_timeout)
+        except ClientError as error:
+            why, failed = explain(error, endpoint).partition("\n")[0], True
+            sys.stderr.write(f"Failed to defragment etcd member[{endpoint}] ({why})\n")
+        else:
+            output.write(f"Finished defragmenting etcd member[{endpoint}]")
+    if failed:
+        raise Failed("")
+    return None
+
+
+def _defragment_stopped(data_dir: Path) -> None:
+    # Imported late: the other commands need nothing of the server.
+    from kvstore.bootstrap.datadir import DataDirError
+    from kvstore.cli.defrag import defragment
+    from kvstore.storage.errors import StorageError
+
+    try:
+        before, after = defragment(data_dir)
+    except (DataDirError, StorageError) as error:
+        raise Failed(str(error)) from None
+    output.write(f"Defragmented {data_dir} from {before} to {after} bytes")
+
+
+ACTIONS: Final = {
+    "alarm list": Action(
+        lambda call: _show_alarms(call, call.client.list_alarms()), "", "List the alarms."
+    ),
+    "alarm disarm": Action(
+        lambda call: _show_alarms(call, call.client.disarm_alarms()),
+        "",
+        "Disarm all alarms, and print them. Remove their cause first.",
+    ),
+    "compaction": Action(
+        _compact,
+        "REVISION",
+        'Discard the history before a revision, or with "now" all of it. Then run defrag.',
+        (switch("--physical", text="wait until the old versions have left the database"),),
+        patient=True,
+    ),
+    "defrag": Action(
+        _defragment,
+        "",
+        "Shrink the databases of the endpoints, one after the other, or that of a stopped member.",
+        (CLUSTER, option("--data-dir", type=Path, metavar="DIR", text="of a stopped member")),
+        patient=True,
+    ),
+}

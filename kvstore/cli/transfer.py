@@ -1,0 +1,95 @@
+"""``kvstore export`` and ``kvstore import``."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+from typing import Final
+
+from kvstore.cli import output
+from kvstore.cli.actions import EXIT_INVALID_INPUT, Action, Failed, Invocation, option, switch
+from kvstore.cli.meter import progress_on
+from kvstore.client import Compacted, NoSpace
+from kvstore.report.words import count
+from kvstore.transfer.importer import Conflict, Importer
+from kvstore.transfer.records import BadFile, line_of, read_records
+
+
+def _export(call: Invocation) -> None:
+    prefix, client, revision = os.fsencode("".join(call.words)), call.client, call.options.rev
+    revision = max(revision, 0)  # as for get, 0 or less is the newest
+    counted = client.get(prefix, prefix=True, count_only=True, revision=revision)
+    revision, out = revision or counted.header.revision, sys.stdout.buffer
+    with progress_on(None if sys.stdout.isatty() else sys.stderr, "keys") as progress:
+        try:
+            for done, entry in enumerate(client.scan(prefix, revision=revision), 1):
+                out.write(line_of(entry))
+                progress("Exporting", done, counted.count)
+        except Compacted:
+            text = f"revision {revision} was compacted during the export, so that is incomplete"
+            raise Failed(text) from None
+    out.flush()
+    sys.stderr.write(f"Exported {count(counted.count, 'key')} at revision {revision}.\n")
+
+
+def _import(call: Invocation) -> None:
+    [name], options = call.words, call.options
+    file = sys.stdin.buffer if name == "-" else call.enter_context(open(name, "rb"))  # noqa: SIM115
+    progress = call.enter_context(contextlib.ExitStack())
+    report = progress.enter_context(progress_on(sys.stderr, "keys"))
+    importer = call.enter_context(contextlib.closing(Importer(report)))
+    try:
+        importer.read(read_records(file), leased=options.leased)
+        importer.compare(call.client)
+        if importer.different and not options.overwrite:
+            raise Conflict(importer.conflicts())
+        if not options.dry_run:
+            importer.write(call.client, overwrite=options.overwrite)
+    except BadFile as error:
+        raise Failed(f"{name}: {error}\nNothing was written.", EXIT_INVALID_INPUT) from None
+    except NoSpace as error:
+        advice = "kvstore status says how to free space; the keys may need a larger quota."
+        raise Failed(f"{error.details()}\n{advice}") from None
+    except Conflict as error:
+        nothing = "" if importer.written else " Nothing was written."
+        raise Failed(f"{error}; pass --overwrite to replace such values.{nothing}") from None
+    finally:
+        progress.close()
+        if 0 < importer.written < importer.new + importer.different:
+            written = count(importer.written, "key")
+            sys.stderr.write(f"{written} written so far. The same command does the rest.\n")
+    verb = "Would import" if options.dry_run else "Imported"
+    counts = (
+        f"{importer.new:,} new, {importer.different:,} overwritten, {importer.equal:,} unchanged"
+    )
+    output.write(f"{verb} {count(importer.total, 'key')}: {counts}.")
+    if importer.leased:
+        left_out = count(importer.leased, "key")
+        output.write(f"Left out {left_out} with a lease; --leased imports such keys without it.")
+
+
+ACTIONS: Final = {
+    "export": Action(
+        _export,
+        "[PREFIX]",
+        "Print keys and values as JSON lines, all at one revision.",
+        (
+            option("--rev", type=int, default=0, text="an earlier revision"),
+            switch("--prefix", text="changes nothing, since the operand is always a prefix"),
+        ),
+        formats=False,
+    ),
+    "import": Action(
+        _import,
+        "FILE",
+        "Write the keys of a file from kvstore export or etcdctl get -w json. It checks the whole"
+        " file first. The name - stands for standard input.",
+        (
+            switch("--dry-run", text="only check, and say what would change"),
+            switch("--overwrite", text="replace values that differ"),
+            switch("--leased", text="also import keys that had a lease, which then never expire"),
+        ),
+        formats=False,
+    ),
+}

@@ -1,0 +1,131 @@
+"""``kvstore txn``: reads a transaction in etcdctl's syntax, whose strings are Go's literals."""
+
+from __future__ import annotations
+
+import functools
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator
+from typing import Final, NoReturn, TypeVar
+
+from kvstore.cli import actions, keys, output
+from kvstore.cli.actions import EXIT_INVALID_INPUT, Action, BadArguments, Failed, Invocation
+from kvstore.cli.key_output import as_text
+from kvstore.cli.parser import Parser
+from kvstore.pb.rpc_pb2 import Compare, RequestOp, TxnRequest
+
+T = TypeVar("T")
+
+_STRING: Final = r'"(?:[^"\\]|\\.)*"'
+_WORD: Final = re.compile(rf"""\s*({_STRING}|'[^']*'|[^'"\s]\S*)""")
+_COMPARE: Final = re.compile(rf"(\w+)\(\s*({_STRING})\s*\)\s*(=|!=|<|>)\s*({_STRING})")
+_ESCAPE: Final = re.compile(rb"\\(x[\da-fA-F]{2}|[0-3][0-7]{2}|u[\da-fA-F]{4}|U[\da-fA-F]{8}|.)")
+_LETTERS: Final = dict(zip(b'abfnrtv\\"', b'\a\b\f\n\r\t\v\\"', strict=True))
+_RESULTS: Final = {"=": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER"}
+_TARGETS: Final = {
+    **dict.fromkeys(("val", "value"), ("VALUE", "value")),
+    **dict.fromkeys(("ver", "version"), ("VERSION", "version")),
+    **dict.fromkeys(("c", "create"), ("CREATE", "create_revision")),
+    **dict.fromkeys(("m", "mod"), ("MOD", "mod_revision")),
+    "lease": ("LEASE", "lease"),
+}
+_REQUESTS: Final = {
+    "put": ("request_put", keys.put_fields),
+    "get": ("request_range", keys.get_fields),
+    "del": ("request_delete_range", keys.delete_fields),
+}
+
+
+def _unescaped(found: re.Match[bytes]) -> bytes:
+    code = found[1]
+    if len(code) == 1:
+        if code[0] not in _LETTERS:
+            raise ValueError(f"\\{os.fsdecode(code)} is not an escape")
+        return bytes([_LETTERS[code[0]]])
+    if code[:1] in b"uU":
+        return chr(int(code[1:], 16)).encode()
+    return bytes([int(code[1:], 16) if code[:1] == b"x" else int(code, 8)])
+
+
+def _unquoted(word: str) -> bytes:
+    if word.startswith('"'):
+        return _ESCAPE.sub(_unescaped, os.fsencode(word[1:-1]))
+    return os.fsencode(word[1:-1] if word.startswith("'") else word)
+
+
+def _compare(line: str) -> Compare:
+    if not (found := _COMPARE.fullmatch(line)):
+        raise ValueError('expected the form mod("key") > "0", with both quotes and =, !=, < or >')
+    if found[1] not in _TARGETS:
+        raise ValueError('expected value, version, create, mod or lease, as in mod("key") > "0"')
+    (target, field), operand = _TARGETS[found[1]], _unquoted(found[4])
+    compare = Compare(key=_unquoted(found[2]), target=target, result=_RESULTS[found[3]])
+    base = 16 if field == "lease" else 10
+    value = operand if field == "value" else actions.number(os.fsdecode(operand), field, base=base)
+    setattr(compare, field, value)
+    return compare
+
+
+def _refuse(message: str) -> NoReturn:
+    raise ValueError(message)
+
+
+@functools.cache
+def _parser(verb: str) -> Parser:
+    """Return a parser that raises ValueError, and has only the request's own flags."""
+    parser = Parser(add_help=False, allow_abbrev=False)
+    parser.add_argument("words", nargs="*")
+    for add in keys.ACTIONS[verb].flags:
+        add(parser)
+    parser.error = _refuse  # type: ignore[method-assign]
+    return parser
+
+
+def _request(line: str) -> RequestOp:
+    if _WORD.sub("", line):
+        raise ValueError("a quote is not closed")
+    verb, *words = (os.fsdecode(_unquoted(word)) for word in _WORD.findall(line))
+    if verb not in _REQUESTS:
+        raise ValueError("expected put, get or del")
+    options, (name, fields) = actions.parse(_parser(verb), words), _REQUESTS[verb]
+    if verb == "put" and len(options.words) == 1 and not options.ignore_value:
+        raise ValueError("put needs a key and a value")
+    keys.ACTIONS[verb].check(verb, options.words)
+    return RequestOp(**{name: fields(options)})
+
+
+def _section(call: Invocation, title: str, parse: Callable[[str], T]) -> Iterator[T]:
+    """Yield what the lines up to the next empty one say."""
+    if call.options.interactive:
+        output.write(f"{title}:")
+    while (data := sys.stdin.buffer.readline()).endswith(b"\n"):
+        if not (line := os.fsdecode(data.removeprefix(b"\xef\xbb\xbf").strip())):
+            return
+        try:
+            yield parse(line)
+        except (ValueError, BadArguments) as error:
+            raise Failed(f"in the {title}, {line!r}: {error}", EXIT_INVALID_INPUT) from None
+    # A script that was cut short must not run half of its transaction.
+    raise Failed(f"EOF: the {title} must end with an empty line", EXIT_INVALID_INPUT)
+
+
+def _txn(call: Invocation) -> None:
+    request = TxnRequest(
+        compare=list(_section(call, "compares", _compare)),
+        success=list(_section(call, "success requests (get, put, del)", _request)),
+        failure=list(_section(call, "failure requests (get, put, del)", _request)),
+    )
+    response = call.client.call("KV/Txn", request)
+    call.show(as_text(response, call.options), response)
+
+
+ACTIONS: Final = {
+    "txn": Action(
+        _txn,
+        "",
+        'Run a transaction. Standard input has the compares, such as value("a") = "1", then the'
+        " requests for success, such as put a 2, then those for failure. An empty line ends each.",
+        (actions.switch("-i", "--interactive", text="ask for each part"),),
+    )
+}

@@ -1,0 +1,188 @@
+"""A line has the same result when kvstore runs it on one cluster and etcdctl on its twin."""
+
+import json
+import re
+import shlex
+
+import pytest
+
+from kvstore.pb import rpc_pb2
+from kvstore.testing import Cluster
+from kvstore.testing.processes import PROGRAM
+from tests.cli.here import kvstore
+from tests.client.peers import etcd_binary
+from tests.harness.etcdctl import run_etcdctl
+
+VARYING = {
+    r" *\b[0-9a-f]{12,20}\b": " ID",
+    r"127\.0\.0\.1:\d+": "ENDPOINT",
+    r"took = \S+": "took",
+    r"remaining\(\d+s\)": "remaining",
+    r"\d+ [kM]B": "SIZE",
+    r"(new=[^,]+),(m0=[^,\"]+)": r"\2,\1",  # members are listed by their ids
+}
+VARYING_FIELDS = {"cluster_id", "member_id", "ID", "id", "memberID", "took", "ttl"}
+NEWER_FIELDS = {"storageVersion", "dbSizeQuota", "downgradeInfo", "hash_revision"}
+"""etcdctl 3.5 drops them."""
+ASCII_FRAMES = str.maketrans("─│┌┬┐├┼┤└┴┘", "-|+++++++++")
+"""Debian builds etcdctl with a newer library for tables than etcd's releases have."""
+
+
+def plain(value):
+    if isinstance(value, dict):
+        return {
+            name: type(each) if name in VARYING_FIELDS else plain(each)
+            for name, each in value.items()
+            if name not in NEWER_FIELDS
+        }
+    if isinstance(value, list):
+        return [plain(each) for each in value]
+    for pattern, replacement in VARYING.items() if isinstance(value, str) else ():
+        value = re.sub(pattern, replacement, value)
+    return value
+
+
+def comparable(done):
+    lines = done.stdout.splitlines(keepends=True)
+    return done.returncode, [plain(json.loads(x) if x[:1] in "[{" else x) for x in lines]
+
+
+def etcdctl(cluster, line, stdin=""):
+    patient = ("--command-timeout=60s", "--dial-timeout=60s")
+    return run_etcdctl([*patient, *shlex.split(line)], cluster.endpoints[:1], stdin, 120)
+
+
+@pytest.fixture(scope="module", params=["kvstore", pytest.param("etcd", marks=pytest.mark.long)])
+def twins(request, tmp_path_factory):
+    program = PROGRAM if request.param == "kvstore" else [etcd_binary("etcd")]
+    options = {"program": program, "links": False, "flags": ["--bcrypt-cost=4"]}
+    with (
+        Cluster(1, tmp_path_factory.mktemp("ours"), **options) as ours,
+        Cluster(1, tmp_path_factory.mktemp("theirs"), **options) as theirs,
+    ):
+        ours.start()
+        theirs.start()
+        yield ours, theirs
+
+
+def same(twins, line, stdin="", ids=("", "")):
+    """Run a line on both, with each one's own id in place of {}. Return both outputs."""
+    ours = kvstore(twins[0], line.format(ids[0]), stdin.encode())
+    theirs = etcdctl(twins[1], line.format(ids[1]), stdin)
+    assert comparable(ours) == comparable(theirs), (line, ours.stderr, theirs.stderr)
+    if theirs.returncode and "etcdserver: " in theirs.stderr:
+        assert ours.stderr.splitlines()[-1] == theirs.stderr.splitlines()[-1], line
+    assert bool(ours.stderr) == bool(ours.returncode)
+    return ours.stdout, theirs.stdout
+
+
+def script(twins, text, **options):
+    for line in filter(None, map(str.strip, re.split(r"[;\n]", text))):
+        same(twins, line, **options)
+
+
+def test_users_roles_and_authentication(twins):
+    script(twins, """
+        user list; auth enable; user add app:se:cret; user add app:x; user add :x; user add
+        user add a:b --new-user-password c -w json; user add cn --no-password; user list -w json
+        role add r; role add r; role add s -w json; role list; role list -w json; role get none
+        role grant-permission r read a; role grant-permission r WRITE a b
+        role grant-permission --prefix=true r readwrite p/
+        role grant-permission r read z --from-key
+        role grant-permission s read '' --prefix; role grant-permission r all a
+        role grant-permission r
+        role grant-permission r read a b --prefix; role get r; role get r -w json; role get s
+        user grant-role app r; user grant-role app none; user get app; user get cn
+        user get app -w json; user get app --detail; user get none
+        role revoke-permission r a; role revoke-permission r a b; role revoke-permission r a
+        role revoke-permission r z --from-key; role revoke-permission r --prefix p/ -w json
+    """)  # fmt: skip
+    same(twins, "user add root --interactive=false", "first\n")
+    same(twins, "user passwd root --interactive=false", "secret\n")
+    script(twins, """
+        auth status; auth enable; role add t; --user root:first user list
+        --user app:se:cret user list
+        --user root:secret auth status -w json; role --user root:secret get root
+        endpoint health --user app:se:cret; auth disable --user root --password secret
+        user revoke-role app r; user revoke-role app r; user delete app
+        role delete r; role delete r
+    """)  # fmt: skip
+
+
+def test_leases(twins):
+    ids = [text.split()[1] for text in same(twins, "lease grant 600")]
+    script(twins, """
+        lease timetolive {} -w json; put leased 1 --lease {}; lease timetolive {} --keys
+        lease timetolive --keys {} -w json; lease list; lease list -w json
+        lease keep-alive --once {}; lease keep-alive {} --once -w json; lease revoke {}
+        lease revoke {}; lease timetolive {}; lease keep-alive --once {}; lease keep-alive {}
+        lease list -w json; lease grant 600 -w json; lease grant x; lease grant; lease revoke xyz
+        lease grant 99999999999; lease revoke 1ffffffffffffffff
+    """, ids=ids)  # fmt: skip
+
+
+@pytest.mark.parametrize("form", ["simple", "json"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        '\nput t/a 1\nput "t/b c" "x\\ty\\xff\\u00e9\\101\\""\nput -- t/- -1\n\n\n',
+        'value("t/a") = "1"\nver("t/a") > "0"\nc("no") < "1"\n\nget t/ --prefix --limit 2\n\n\n',
+        'mod("t/a") != "0"\r\n\r\nput t/a 2 --prev-kv\r\ndel t/x t/y\r\n\r\nget t/a\r\n\r\n',
+        'val("t/a") = "no"\n\nput t/a 3\n\nget t/a --keys-only\ndel --prefix t/b --prev-kv\n\n',
+        "\nput t/a 1\nput t/a 2\n\n\n",
+        "\nput t/a cut-short\n",
+        'size("t/a") = "1"\n\n\n\n',
+        'mod("t/a") = "x"\n\n\n\n',
+        "\nwatch t/a\n\n\n",
+    ],
+)
+def test_transactions(twins, text, form):
+    same(twins, f"txn -w {form}", text)
+
+
+def test_alarms_compaction_and_defragmentation(twins):
+    same(twins, "alarm list")
+    for cluster in twins:
+        with cluster.client(timeout_s=60) as client:
+            request = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=7, alarm="NOSPACE")
+            client.put("k", "v")
+            client.call("Maintenance/Alarm", request)
+    script(twins, """
+        alarm list; alarm list -w json; alarm list x; endpoint health; endpoint health -w json
+        compaction 2 --physical; compaction 2; compaction 9999; compaction x; compaction
+        defrag; defrag --cluster; alarm disarm; alarm disarm -w json; endpoint health --cluster
+    """)  # fmt: skip
+
+
+def test_members(twins):
+    def added():
+        line = "member add new --learner --peer-urls=http://127.0.0.1:1"
+        return [text.split()[1] for text in same(twins, line)]
+
+    script(
+        twins, "member list; member list -w json; member add x; member remove xyz; member remove"
+    )
+    script(twins, "member remove 1; member update 1")
+    ids = added()
+    script(twins, """
+        member promote {}; member update {} --peer-urls http://127.0.0.1:2; move-leader xyz
+        member remove {}; member remove {}
+    """, ids=ids)  # fmt: skip
+
+
+@pytest.mark.parametrize("form", ["simple", "table", "json"])
+@pytest.mark.parametrize("line", ["member list", "endpoint status", "endpoint hashkv --cluster"])
+def test_on_one_cluster_even_the_ids_and_the_frames_are_equal(twins, line, form):
+    def equal():  # the size and the log may just be changing
+        results = [run(twins[0], f"{line} -w {form}") for run in (kvstore, etcdctl)]
+        texts = [result.stdout.translate(ASCII_FRAMES) for result in results]
+        seen.append([plain(json.loads(text)) if form == "json" else text for text in texts])
+        return seen[-1][0] == seen[-1][1]
+
+    seen = []
+    assert any(equal() for _ in range(20)), seen[-1]
+
+
+def test_locks_run_commands(twins):
+    script(twins, "lock job true; lock; elect; elect a; elect a b -l; lock job no-such-program")
+    assert kvstore(twins[0], "lock job -- sh -c 'exit 7'").returncode == 7
