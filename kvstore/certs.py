@@ -71,7 +71,7 @@ class Folder:
         return [*flags, f"--peer-cert-allowed-cn={PEER}"]
 
     def hosts(self) -> tuple[str, ...]:
-        """Return the hosts of the members' certificate; none if there is no readable one."""
+        """Return the hosts in the members' certificate, or () if it cannot be read."""
         try:
             return hosts_of(self.files(SERVER)[0].read_bytes())
         except (OSError, ValueError):

@@ -16,7 +16,16 @@ os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # its lines would not be in the
 
 from kvstore import errors
 from kvstore.bootstrap.join import FETCH_TIMEOUT_S, JoinError, Remote, check_joinable, fetch
-from kvstore.client import Client, ClientError, InvalidSetting, OutcomeUnknown, Tls, Unavailable
+from kvstore.client import (
+    AuthenticationFailed,
+    Client,
+    ClientError,
+    InvalidSetting,
+    OutcomeUnknown,
+    PermissionDenied,
+    Tls,
+    Unavailable,
+)
 from kvstore.config.config import Config
 from kvstore.config.urls import same_address
 from kvstore.membership.cluster import MemberInfo
@@ -28,6 +37,7 @@ log = logging.getLogger("server")
 RETRY_S: Final = 0.5
 REPEAT_S: Final = 10.0
 """Time after which the same reason for waiting is logged again."""
+_REFUSED: Final = "--join: the cluster refuses: "
 _PASSING: Final = frozenset(
     status.message
     for status in (
@@ -57,12 +67,12 @@ def join(config: Config) -> tuple[int, Remote]:
                 continue
             except (_NotYet, Unavailable, OutcomeUnknown) as error:
                 why = str(error)
+            except (AuthenticationFailed, PermissionDenied) as error:
+                advice = "--join-user or --join-cert must have the role root"
+                raise JoinError(f"{_REFUSED}{error.details()}; {advice}") from None
             except ClientError as error:
                 if (why := error.details()) not in _PASSING:
-                    advice = (
-                        "with authentication, --join-user or --join-cert must have the role root"
-                    )
-                    raise JoinError(f"--join: the cluster refuses: {why}; {advice}") from None
+                    raise JoinError(f"{_REFUSED}{why}") from None
             if why != said or time.monotonic() > said_at + REPEAT_S:
                 said, said_at = why, time.monotonic()
                 log.warning("cannot join yet: %s", why, extra={"endpoints": config.join.endpoints})
@@ -125,7 +135,7 @@ def _require_lost(config: Config, old: MemberInfo) -> None:
             raise JoinError(f"{which}, and is running at {url}; choose another --name and URL")
     if not config.join.replace:
         raise JoinError(
-            f"{which}, but there is no data in {config.data_dir}. Is its disk not mounted? If its"
+            f"{which}, but {config.data_dir} is empty. Check that its disk is mounted. If its"
             " data is lost, add --join-replace, which removes it from the cluster"
         )
 

@@ -7,6 +7,7 @@ import contextlib
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -15,6 +16,7 @@ from kvstore.cli.key_output import as_text
 from kvstore.client import Lock
 
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+_CHECK_S: Final = 0.2
 _EXIT_BY_SIGNAL: Final = 128
 """Plus the signal's number, as shells report it."""
 
@@ -64,7 +66,7 @@ def _lock(call: Invocation) -> None:
     child = subprocess.Popen(command, stdin=subprocess.DEVNULL, env=os.environ | variables)
     # The lock is kept until the command has ended. Ctrl-C reaches the command by itself.
     with _on_signals(lambda number: child.terminate() if number == signal.SIGTERM else None):
-        code = child.wait()
+        code = _wait(child, lock)
     if code < 0:
         raise Failed(f"signal: {signal.strsignal(-code)}", _EXIT_BY_SIGNAL - code)
     if code:
@@ -72,6 +74,15 @@ def _lock(call: Invocation) -> None:
     if lock.lost:
         raise Failed(f"the lock was lost while the command ran: {lock.lost.reason}")
     return None
+
+
+def _wait(child: subprocess.Popen[bytes], lock: Lock) -> int:
+    """Return the command's exit code. Warn at once if it goes on without the lock."""
+    while not lock.lost:
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            return child.wait(_CHECK_S)
+    sys.stderr.write(f"Warning: the lock is lost, but the command still runs: {lock.lost.reason}\n")
+    return child.wait()
 
 
 def _elect(call: Invocation) -> None:

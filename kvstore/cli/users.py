@@ -33,7 +33,9 @@ def _new_password(call: Invocation, name: str) -> str:
                 f"Type password of {name} again for confirmation: "
             )
     except EOFError:
-        raise BadArguments("there is no password: pass --interactive=false to pipe one") from None
+        raise BadArguments(
+            "no password was entered; to pipe one, pass --interactive=false"
+        ) from None
     if not password:
         raise BadArguments("empty password")
     if password != again:

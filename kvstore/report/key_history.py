@@ -73,7 +73,7 @@ class KeyHistory:
         """The leased keys of each lock, oldest first. Any other leased key is a lock by itself."""
         self._holders: dict[bytes, str] = {}
         self._lost: dict[str, tuple[_Held, Change]] = {}
-        """What each process has lost with a lease, until it writes or claims something."""
+        """Each process's last expired claim. It is dropped at the process's next write."""
         for _, group in groupby(changes, lambda change: change.revision):
             self._on_revision(list(group))
 

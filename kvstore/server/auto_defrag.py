@@ -43,7 +43,7 @@ _SPACE: Final = struct.Struct(">????")
 
 
 class Space(NamedTuple):
-    """What a member says about its database.
+    """A member's report on the space in its database.
 
     Attributes:
         freed: a defragmentation has shrunk it under the present alarm, or just before.
@@ -156,7 +156,7 @@ class AutoDefrag:
         return False
 
     async def _ask(self, member_id: int, method: PeerMethod, round_: bytes) -> bytes:
-        """Return b"" if there is no answer."""
+        """Call a member and return its answer, or b"" if the call fails."""
         core = self._core
         try:
             if member_id == core.member.raft.id:

@@ -114,6 +114,16 @@ def test_a_member_that_is_killed_on_the_way_goes_on(tmp_path, step):
 
 
 @pytest.mark.long
+def test_a_refusal_for_another_reason_is_not_blamed_on_the_login(tmp_path):
+    with (
+        joiner(tmp_path, call_faults=True) as new,
+        new.cluster.fail("no-space", method="MemberAdd"),
+    ):
+        said = new.refusal()
+    assert "database space exceeded" in said and "role root" not in said
+
+
+@pytest.mark.long
 def test_a_learner_that_was_added_by_hand_stays_one(tmp_path):
     with joiner(tmp_path) as new:
         new.client.add_member(new.member.peer_url, learner=True)
@@ -136,7 +146,7 @@ def test_an_emptied_member_replaces_itself_only_when_told_and_while_there_is_a_q
         before = {member.ID for member in new.client.members()}
         new.member.kill()
         shutil.rmtree(new.member.data_dir)
-        assert "Is its disk not mounted?" in new.refusal()
+        assert "Check that its disk is mounted" in new.refusal()
         new.cluster.kill(1)
         new.start("--join-replace")
         new.logs("cannot join yet")

@@ -77,6 +77,16 @@ def test_a_command_under_a_lock_gets_sigterm_and_keeps_the_lock_until_it_has_end
 
 
 @pytest.mark.long
+def test_a_lost_lock_is_reported_while_its_command_runs(shared_etcd, tmp_path):
+    script = 'echo $ETCD_LOCK_KEY; for i in $(seq 600); do [ -e "$0" ] && exit; sleep 0.1; done'
+    with running(shared_etcd, "lock", "job", "--", "sh", "-c", script, tmp_path / "end") as process:
+        shared_etcd.client(timeout_s=60).delete(process.stdout.readline().strip())
+        assert "the lock is lost, but the command still runs" in process.stdout.readline()
+        (tmp_path / "end").touch()
+        assert process.wait(HANGS_S) == 1
+
+
+@pytest.mark.long
 def test_an_observer_sees_each_leader_and_a_lost_session_fails(shared_etcd):
     with (
         running(shared_etcd, "elect", "e", "one") as one,

@@ -60,7 +60,7 @@ class Fault(ABC):
     needs: ClassVar[str] = ""
     """What clients must have or do for the fault to hit: "a lease"."""
     felt_with: ClassVar[str] = ""
-    """What a program must have or do to feel it, if that is more than `needs`."""
+    """A further requirement on the program, beyond `needs`, such as "a write"."""
     length: ClassVar[float] = 1.0
     """How long it lasts, as a multiple of the usual time. 0: it is over at once."""
     takes_long: ClassVar[bool] = False

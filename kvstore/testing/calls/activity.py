@@ -86,7 +86,7 @@ class Breakpoint:
 
 
 class Activity:
-    """What the callers have done so far.
+    """The callers' methods, claims and writes so far.
 
     Attributes:
         methods: all that were called.

@@ -1,4 +1,4 @@
-"""What the proxy records of a call."""
+"""The proxy's record of a call."""
 
 from __future__ import annotations
 
