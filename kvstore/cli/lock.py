@@ -63,10 +63,7 @@ def _lock(call: Invocation) -> None:
     if not command:
         return _hold(call, lock)
     variables = {"ETCD_LOCK_KEY": os.fsdecode(lock.key), "ETCD_LOCK_REV": str(lock.revision)}
-    child = subprocess.Popen(command, stdin=subprocess.DEVNULL, env=os.environ | variables)
-    # The lock is kept until the command has ended. Ctrl-C reaches the command by itself.
-    with _on_signals(lambda number: child.terminate() if number == signal.SIGTERM else None):
-        code = _wait(child, lock)
+    code = _run(command, os.environ | variables, lock)
     if code < 0:
         raise Failed(f"signal: {signal.strsignal(-code)}", _EXIT_BY_SIGNAL - code)
     if code:
@@ -76,13 +73,22 @@ def _lock(call: Invocation) -> None:
     return None
 
 
-def _wait(child: subprocess.Popen[bytes], lock: Lock) -> int:
-    """Return the command's exit code. Warn at once if it goes on without the lock."""
-    while not lock.lost:
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            return child.wait(_CHECK_S)
-    sys.stderr.write(f"Warning: the lock is lost, but the command still runs: {lock.lost.reason}\n")
-    return child.wait()
+def _run(command: list[str], environment: dict[str, str], lock: Lock) -> int:
+    """Run a command to its end, and return its exit code. Warn if it goes on without the lock."""
+    signals: list[int] = []
+    warned = False
+    # The handlers come first: a signal during the start must not release the lock.
+    with _on_signals(signals.append):
+        child = subprocess.Popen(command, stdin=subprocess.DEVNULL, env=environment)
+        while True:
+            while signals:
+                if signals.pop() == signal.SIGTERM:  # Ctrl-C reaches the command by itself
+                    child.terminate()
+            if lock.lost and not warned:
+                warned, why = True, lock.lost.reason
+                sys.stderr.write(f"Warning: the lock is lost, but the command still runs: {why}\n")
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                return child.wait(_CHECK_S)
 
 
 def _elect(call: Invocation) -> None:
