@@ -6,6 +6,7 @@ import pytest
 
 from kvstore.client import Put
 from kvstore.monitor import usage
+from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, User, wait_until
 from kvstore.testing.processes import PROGRAM
 from tests.cli.here import kvstore, output
@@ -45,7 +46,11 @@ def test_history_counts_and_the_prediction_holds(server, tmp_path):
         assert counts(du(cluster, "/r/pods/")["prefixes"]) == [("/r/pods/ns/", 100, 0)]
         assert "/r/gone\\x1b" in output(cluster, "du")
 
-        wait_until(lambda: client.status().dbSizeInUse > 2_800_000, 60, "all is committed")
+        if server == "etcd":
+            # Its size in use depends on how the writes were batched. This call makes it commit.
+            client.call("Maintenance/Hash", rpc_pb2.HashRequest())
+        else:
+            wait_until(lambda: client.status().dbSizeInUse > 2_800_000, 60, "all is committed")
         found = du(cluster)
         output(cluster, "compaction --physical now")
         output(cluster, "defrag")
