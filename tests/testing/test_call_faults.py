@@ -316,6 +316,24 @@ def test_a_compacted_watch_cannot_resume(cluster, rpc, client, key):
     assert client.get(calls.SCRATCH_KEY) is None
 
 
+def test_a_compaction_that_fails_halfway_leaves_no_key(cluster, client, key, monkeypatch):
+    call, errors = cluster._admin.call, [grpc.RpcError("the leader has died")]
+
+    def fail_once(number, name, request):
+        if name == "KV/DeleteRange" and errors:
+            raise errors.pop()
+        return call(number, name, request)
+
+    watch = client.watch(key)
+    client.put(key)
+    assert next(watch) == ([b"1"], 0)
+    monkeypatch.setattr(cluster._admin, "call", fail_once)
+    with pytest.raises(grpc.RpcError, match="has died"):
+        cluster.compact_watch(prefix=key)
+    monkeypatch.undo()
+    assert client.get(calls.SCRATCH_KEY) is None
+
+
 def test_renewals_fail_by_default_and_watches_only_by_name(cluster, rpc, key):
     lease = rpc.call("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=60)).ID
     requests = queue.Queue()

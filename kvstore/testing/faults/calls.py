@@ -2,23 +2,28 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import grpc
+
 from kvstore import errors
 from kvstore.pb import rpc_pb2
 from kvstore.testing.calls import rules
 from kvstore.testing.faults.injection import FaultMissed, FaultUnavailable, Injection
-from kvstore.testing.faults.targets import require_leader
-from kvstore.testing.rpc_errors import ignoring
+from kvstore.testing.faults.targets import ELECTION_S, require_leader
+from kvstore.testing.processes import NotInTime
+from kvstore.testing.rpc_errors import ignoring, retry
 
 if TYPE_CHECKING:
     from kvstore.testing.calls.proxy import CallProxy
     from kvstore.testing.cluster import Cluster
 
 SCRATCH_KEY: Final = b"/kvstore-fault/compact-watch"
+_DELETE_SCRATCH: Final = rpc_pb2.DeleteRangeRequest(key=SCRATCH_KEY)
 
 
 def lose_answer(
@@ -131,9 +136,12 @@ def compact_watch(self: Cluster, *, prefix: str | bytes = "") -> Injection:
     try:
         if not watches:
             raise _no_watch(prefix)
-        call("KV/Put", rpc_pb2.PutRequest(key=SCRATCH_KEY))
-        deleted = call("KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=SCRATCH_KEY))
-        revision = deleted.header.revision
+        try:
+            call("KV/Put", rpc_pb2.PutRequest(key=SCRATCH_KEY))
+            revision = call("KV/DeleteRange", _DELETE_SCRATCH).header.revision
+        except grpc.RpcError:
+            _remove_scratch_key(self)
+            raise
         with ignoring(errors.COMPACTED):
             call("KV/Compact", rpc_pb2.CompactionRequest(revision=revision))
         if not (hits := proxy.compact(watches, revision)):
@@ -142,6 +150,16 @@ def compact_watch(self: Cluster, *, prefix: str | bytes = "") -> Injection:
         resume()
     detail = f"{_under(prefix)} at revision {revision}".lstrip()
     return self._injections.add("compact-watch", [], detail, unit="watch", hits=lambda: hits)
+
+
+def _remove_scratch_key(cluster: Cluster) -> None:
+    """Ask the next leader, so that the program's own checks do not find the key."""
+
+    def delete() -> None:
+        cluster._admin.call(require_leader(cluster), "KV/DeleteRange", _DELETE_SCRATCH)
+
+    with contextlib.suppress(FaultMissed, NotInTime, grpc.RpcError):
+        retry(delete, 2 * ELECTION_S, "the fault's own key is deleted")
 
 
 def expire_tokens(self: Cluster) -> Injection:
