@@ -100,6 +100,8 @@ def test_real_servers_agree_with_the_lists(maker: Maker, program: str, tmp_path:
 
     with (tmp_path / "log").open("w") as log, subprocess.Popen(command, stderr=log) as server:
         try:
+            # Before that, the start may reset a connection, and `wrap_socket` then leaks it.
+            wait_until(lambda: "serving client" in Path(log.name).read_text(), START_S, "it serves")
             wait_until(lambda: served(PLAIN), START_S, "the server answers")
             assert {name for name, kind in cases.items() if served(kind)} == set(ACCEPTED)
         finally:
