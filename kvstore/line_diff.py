@@ -19,7 +19,7 @@ Matching takes quadratic time, so more count as one replaced block."""
 class Line(NamedTuple):
     """A line of a diff, not yet safe to print."""
 
-    mark: Literal["-", "+", " ", "note"]
+    mark: Literal["-", "+", "~", " ", "note"]
     text: str
 
 

@@ -1,0 +1,1 @@
+"""Kubernetes' stored objects for people: as YAML, and as changes of fields."""
