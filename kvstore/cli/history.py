@@ -13,6 +13,7 @@ from typing import Final
 from kvstore.cli.actions import EXIT_ERROR, Invocation, failing_as, run
 from kvstore.cli.connection import add_flags
 from kvstore.cli.history_output import Change, History, as_json, text_lines
+from kvstore.cli.key_output import SHOW_SECRETS
 from kvstore.cli.parser import Parser
 from kvstore.client import Client, Compacted
 
@@ -36,7 +37,9 @@ def _print_history(call: Invocation) -> None:
     if options.write_out == "json":
         lines = iter([as_json(history, options.limit)])
     else:
-        lines = text_lines(history, options.limit, colour=options.colour)
+        lines = text_lines(
+            history, options.limit, colour=options.colour, secrets=options.show_secrets
+        )
     for line in lines:
         # On a terminal with another encoding, bytes of UTF-8 can be control characters.
         sys.stdout.buffer.write(f"{line}\n".encode(sys.stdout.encoding, "backslashreplace"))
@@ -85,14 +88,16 @@ def parser(environment: Mapping[str, str] = os.environ) -> Parser:
         prog="kvstore history",
         usage="%(prog)s [options] KEY",
         description="Show how a key has changed, newest first, back to the last compaction.",
-        epilog="JSON on one line is compared field by field. Control characters and bytes that are"
-        r" not UTF-8 appear as \xNN. kvstore get KEY --rev N prints a value whole and unchanged.",
+        epilog="JSON on one line and Kubernetes' objects are compared field by field. Control"
+        r" characters and bytes that are not UTF-8 appear as \xNN."
+        " kvstore get KEY --rev N prints a value whole and unchanged.",
         allow_abbrev=False,
     )
     parser.add_argument("key_name", metavar="KEY", help="it may have been deleted")
     parser.add_argument(
         "-n", "--limit", type=_count, default=0, metavar="N", help="only the newest N changes"
     )
+    SHOW_SECRETS(parser)
     add_flags(parser, environment)
     parser.add_argument(
         "-w",

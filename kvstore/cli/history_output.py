@@ -9,13 +9,14 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.cli.json_diff import json_diff
+from kvstore.kube.changes import Difference, compare
 from kvstore.line_diff import Line, line_diff, lines_of, shortened
 from kvstore.text.printable import as_text, printable
 
 MAX_LINES: Final = 200
 """Of one change."""
 _HEADING: Final = "1"
-_STYLES: Final = {"-": "31", "+": "32", " ": "", "note": "2"}
+_STYLES: Final = {"-": "31", "+": "32", "~": "33", " ": "", "note": "2"}
 """Parameters of ANSI's "select graphic rendition", by a line's mark."""
 
 
@@ -64,24 +65,32 @@ def as_json(history: History, limit: int) -> str:
     return json.dumps(record, separators=(",", ":"))
 
 
-def text_lines(history: History, limit: int, *, colour: bool) -> Iterator[str]:
+def text_lines(
+    history: History, limit: int, *, colour: bool, secrets: bool = False
+) -> Iterator[str]:
     """Yield the newest `limit` changes (0: all) as diffs, then what is missing and why."""
 
     def styled(text: str, style: str) -> str:
         return f"\x1b[{style}m{text}\x1b[0m" if colour and style else text
 
-    shown = history.changes[: limit or None]
+    shown, hidden = history.changes[: limit or None], False
     for number, change in enumerate(shown):
         if number:
             yield ""
-        yield styled(f"revision {change.revision}: {_what_happened(change)}", _HEADING)
-        lines = list(_diff(change))
+        found = compare(history.key, change.previous, change.value, secrets=secrets)
+        by = (
+            f" by {printable(found.writer)}" if found and found.writer and _is_known(change) else ""
+        )
+        yield styled(f"revision {change.revision}: {_what_happened(change)}{by}", _HEADING)
+        lines = list(_diff(change) if found is None else _object_diff(change, found))
+        hidden |= found is not None and found.hidden
         if (cut := len(lines) - MAX_LINES) > 1:
             lines[MAX_LINES:] = [Line("note", f"{cut} more lines; -w json has the whole values")]
         for mark, text in lines:
             line = f"  ({text})" if mark == "note" else f"{mark} {printable(text)}"
             yield styled(line, _STYLES[mark])
     gaps = list(_gaps(history, len(history.changes) - len(shown)))
+    gaps += ["--show-secrets shows what is hidden."] * hidden
     if shown and gaps:
         yield ""
     yield from gaps
@@ -94,12 +103,21 @@ def _what_happened(change: Change) -> str:
     return f"{'changed' if known else 'oldest value left'} (version {change.version})"
 
 
+def _is_known(change: Change) -> bool:
+    """Return whether the state before a change is known."""
+    return change.previous is not None or change.version <= 1
+
+
+def _object_diff(change: Change, found: Difference) -> Iterator[Line]:
+    return (line if _is_known(change) else Line(" ", line.text) for line in found.lines)
+
+
 def _diff(change: Change) -> Iterator[Line]:
     old, new = as_text(change.previous or b""), as_text(change.value or b"")
     if change.value == change.previous:
         yield Line("note", "same value")
         return
-    if change.previous is None and change.version > 1:
+    if not _is_known(change):
         yield from (Line(" ", shortened(line)) for line in lines_of(new))
     elif "\n" in old.strip() + new.strip() or (fields := json_diff(old, new)) is None:
         yield from line_diff(old, new)

@@ -4,11 +4,22 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
+from kvstore.cli.actions import BadArguments, switch
 from kvstore.pb import rpc_pb2
+from kvstore.text.printable import printable
+
+SHOW_SECRETS: Final = switch("--show-secrets", text="do not hide the data of Kubernetes' Secrets")
+DECODE_FLAGS: Final = (switch("--decode", text="show Kubernetes' objects as YAML"), SHOW_SECRETS)
+
+
+def check_decoding(options: argparse.Namespace) -> None:
+    """Raise BadArguments if another flag would undo ``--decode``, and so show what it hides."""
+    if options.decode and (options.hex or options.write_out == "json"):
+        raise BadArguments("--decode prints YAML, so it cannot be used with --hex or -w json")
 
 
 def watch_record(response: rpc_pb2.WatchResponse) -> dict[str, object]:
@@ -30,10 +41,15 @@ def as_text(response: Message, options: argparse.Namespace) -> bytes:
 def _lines(response: Message, options: argparse.Namespace) -> Iterator[bytes]:
     shown = _as_hex if options.hex else bytes
 
+    decodes, secrets = getattr(options, "decode", False), getattr(options, "show_secrets", False)
+
+    def value(kv: Any) -> bytes:
+        return _decoded(kv, secrets) if decodes else shown(kv.value)
+
     def pairs(kvs: Iterable[Any]) -> Iterator[bytes]:
         for kv in kvs:
-            yield shown(kv.key)
-            yield shown(kv.value)
+            yield _printable(kv.key) if decodes else shown(kv.key)
+            yield value(kv)
 
     match response:
         case rpc_pb2.PutResponse():
@@ -46,7 +62,7 @@ def _lines(response: Message, options: argparse.Namespace) -> Iterator[bytes]:
         case rpc_pb2.RangeResponse() if getattr(options, "count_only", False):
             yield b"%d" % response.count
         case rpc_pb2.RangeResponse() if getattr(options, "print_value_only", False):
-            yield from (shown(kv.value) for kv in response.kvs)
+            yield from map(value, response.kvs)
         case rpc_pb2.RangeResponse():
             yield from pairs(response.kvs)
         case rpc_pb2.TxnResponse():
@@ -59,8 +75,43 @@ def _lines(response: Message, options: argparse.Namespace) -> Iterator[bytes]:
                 yield b"progress notify: %d" % response.header.revision
             for event in response.events:
                 yield b"DELETE" if event.type else b"PUT"
-                yield from pairs([event.prev_kv] if event.HasField("prev_kv") else [])
+                if decodes and not options.prev_kv and (changes := _changes(event, secrets)):
+                    yield from changes
+                    continue
+                yield from pairs([event.prev_kv] if _shows_previous(event, options) else [])
                 yield from pairs([event.kv])
+
+
+def _decoded(kv: Any, secrets: bool) -> bytes:
+    from kvstore.kube.objects import decode  # only --decode needs it
+
+    if (stored := decode(kv.key, kv.value, secrets=secrets)) is None:
+        return bytes(kv.value)
+    return f"---\n{stored.text(kv.mod_revision)}".encode().removesuffix(b"\n")
+
+
+def _shows_previous(event: Any, options: argparse.Namespace) -> bool:
+    return bool(event.HasField("prev_kv") and options.prev_kv)
+
+
+def _changes(event: Any, secrets: bool) -> list[bytes]:
+    """Return the lines for a change of an object's fields; none for any other event."""
+    from kvstore.kube.changes import compare
+
+    if event.type or not event.HasField("prev_kv"):
+        return []
+    found = compare(event.kv.key, event.prev_kv.value, event.kv.value, secrets=secrets)
+    lines = [text for mark, text in found.lines if mark == "~"] if found else []
+    by = [f"by {found.writer}"] if found and found.writer else []
+    return (
+        [_printable(event.kv.key), *(printable(line).encode() for line in by + lines)]
+        if lines
+        else []
+    )
+
+
+def _printable(key: bytes) -> bytes:
+    return printable(key.decode(errors="surrogateescape")).encode()
 
 
 def _as_hex(data: bytes) -> bytes:

@@ -16,7 +16,7 @@ from kvstore.cli.actions import (
     option,
     switch,
 )
-from kvstore.cli.key_output import as_text, watch_record
+from kvstore.cli.key_output import DECODE_FLAGS, as_text, check_decoding, watch_record
 from kvstore.client import prefix_end
 
 _SORT: Final = {"KEY": 0, "VERSION": 1, "CREATE": 2, "MODIFY": 3, "VALUE": 4}
@@ -81,6 +81,7 @@ def _put(call: Invocation) -> None:
 
 
 def _get(call: Invocation) -> None:
+    check_decoding(call.options)
     fields = get_fields(call.options)
     response = call.client.get(**fields)
     call.show(as_text(response, call.options), response)
@@ -94,10 +95,11 @@ def _delete(call: Invocation) -> None:
 
 def _watch(call: Invocation) -> None:
     options, keys = call.options, key_range(call.options, call.words)
+    check_decoding(options)
     for response in call.client.watch(
         **keys,
         start_revision=options.rev,
-        prev_kv=options.prev_kv,
+        prev_kv=options.prev_kv or options.decode,
         progress_notify=options.progress_notify,
     ):
         if not response.created or response.canceled:
@@ -145,6 +147,7 @@ ACTIONS: Final = {
             switch("--count-only", text="print only the number of keys"),
             switch("--print-value-only", text="do not print keys"),
             option("--rev", type=int, default=0, text="revision to read"),
+            *DECODE_FLAGS,
         ),
         f"get {_RANGE_NEEDS}",
     ),
@@ -164,6 +167,7 @@ ACTIONS: Final = {
             _PREV_KV,
             option("--rev", type=int, default=0, text="revision to watch from"),
             switch("--progress-notify", text="print the revision from time to time"),
+            *DECODE_FLAGS,
         ),
         f"watch {_RANGE_NEEDS}",
     ),

@@ -20,7 +20,9 @@ _ON_CALLS: Final = frozenset(
     {"lose-answer", "fail", "delay", "silence-watch", "compact-watch", "expire-tokens"}
 )
 """The proxy marks every call that one of these hits."""
-_ON_PROCESSES: Final = frozenset({"pause-copy", "pause-holder", "kill-copy", "cut-copy"})
+_ON_PROCESSES: Final = frozenset(
+    {"pause-copy", "pause-holder", "kill-copy", "cut-copy", "restart-apiserver"}
+)
 
 
 def touching(faults: Sequence[Fault], processes: Sequence[Process], until: int) -> list[Fault]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from kvstore.kube.changes import compare
+from kvstore.kube.objects import decode
 from kvstore.report import page
 from kvstore.report.key_history import KeyHistory, Version
 from kvstore.report.page import text
@@ -14,6 +16,8 @@ from kvstore.report.words import count, quoted
 MAX_KEYS: Final = 60
 MAX_VERSIONS: Final = 30
 """For each key: those up to its first late write, or else the last ones."""
+MAX_OBJECT: Final = 4000
+"""Characters of a Kubernetes object, or of its changes."""
 _COLUMNS: Final = {"Time": "n", "Revision": "n", "Writer": "", "Value": "prose"}
 
 
@@ -34,14 +38,15 @@ def render(history: KeyHistory) -> str:
 def _key(key: bytes, versions: Sequence[Version], late: int | None) -> str:
     title = f"{text(quoted(key))}: {count(len(versions), 'change')}"
     end = len(versions) if late is None else sum(v.change.time <= late for v in versions) + 3
+    pairs = list(zip([None, *versions], versions[:end], strict=False))
     rows = [
         (
             f"{version.change.time / NS_PER_S:.3f} s",
             str(version.change.revision),
             text(version.writer),
-            text(_value(version)),
+            text(_value(version)) + _object(earlier, version),
         )
-        for version in versions[:end][-MAX_VERSIONS:]
+        for earlier, version in pairs[-MAX_VERSIONS:]
     ]
     some = f", {len(rows)} shown" if len(rows) < len(versions) else ""
     opened = "" if late is None else " open"
@@ -55,3 +60,17 @@ def _value(version: Version) -> str:
     if change.value is None:
         return "deleted"
     return change.value + (f" with lease {change.lease:x}" if change.lease else "")
+
+
+def _object(earlier: Version | None, version: Version) -> str:
+    """Return the changed fields of a Kubernetes object as markup, or the whole of a new one."""
+    change, old = version.change, earlier and earlier.change.stored
+    if not change.stored or (found := compare(change.key, old or None, change.stored)) is None:
+        return ""
+    by = text(f" by {found.writer}") * bool(found.writer)
+    if not old and (stored := decode(change.key, change.stored)):
+        return f"{by}<pre>{text(stored.text(change.revision), MAX_OBJECT)}</pre>"
+    lines = "\n".join(
+        line if mark in ("~", "note") else f"{mark} {line}" for mark, line in found.lines
+    )
+    return f"{by}<pre>{text(lines, MAX_OBJECT)}</pre>"

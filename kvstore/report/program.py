@@ -63,6 +63,8 @@ def _totals(run: ProgramRun) -> str:
         words = {"ok": "succeeded", "failed": "failed", "fault": "hit by a fault"}
         parts = ", ".join(f"{styles[style]:,} {words[style]}" for style in words if styles[style])
         calls = f"{count(styles.total(), 'call')}: {parts}"
+        if own := next((p.calls for p in run.processes if p.name == "kube-apiserver"), None):
+            calls += f"; kube-apiserver made {len(own):,} of them"
     lines = count(sum(len(process.output) for process in run.processes), "line")
     return f"{faults}. {calls}. {lines} of output."
 

@@ -8,7 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.report.records import Explain, Fault, Sample, Validity
+from kvstore.report.words import value_words
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +42,14 @@ class Change:
     key: bytes
     value: str | None
     lease: int = 0
+    stored: bytes = field(default=b"", repr=False)
+    """The whole value, if it is a Kubernetes object."""
+
+    @classmethod
+    def of(cls, time: int, pair: KeyValue, *, deleted: bool) -> Change:
+        value = None if deleted else value_words(pair.key, pair.value)
+        stored = pair.value if value and not value.startswith('"') else b""
+        return cls(time, pair.mod_revision, pair.key, value, pair.lease, stored)
 
 
 @dataclass(frozen=True, slots=True)

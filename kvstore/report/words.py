@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from kvstore.kube.objects import decode
+
 _ANSI: Final = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)|[()][0-9A-Z])")
 _CONTROL: Final = re.compile(
     r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
@@ -57,3 +59,9 @@ def quoted(data: bytes, limit: int = 60) -> str:
     if len(data) > limit:
         data = data[: limit * 2 // 3] + "…".encode() + data[-limit // 3 :]
     return '"' + printable(data).replace("\n", "\\n").replace("\t", "\\t") + '"'
+
+
+def value_words(key: bytes, value: bytes) -> str:
+    """Return a value quoted, or the kind and name of a Kubernetes object, which shows no data."""
+    stored = decode(key, value)
+    return quoted(value) if stored is None else f"({quoted(stored.title.encode(), 120)[1:-1]})"

@@ -22,7 +22,7 @@ from kvstore.monitor.diagnosis import FREE_SPACE
 from kvstore.monitor.silence import reason_of
 from kvstore.monitor.state import Problem
 from kvstore.monitor.usage import measure
-from kvstore.ui import edits, events, guard, history, keys
+from kvstore.ui import edits, events, guard, history, keys, objects
 from kvstore.ui.arguments import Arguments, Json, Refused, text
 from kvstore.ui.diff import diff
 from kvstore.ui.faults import Experiments, Faults
@@ -65,6 +65,7 @@ class Dashboard:
             "versions": partial(history.versions, store),
             "deleted": partial(history.deleted_keys, store),
             "diff": diff,
+            "changes": objects.changes,
             "count": partial(edits.count, store),
             "put-command": edits.put_command,
             "delete-command": edits.delete_command,

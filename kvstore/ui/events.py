@@ -11,7 +11,8 @@ from kvstore.client.values import with_range
 from kvstore.client.watch import Watch, checked
 from kvstore.monitor.commands import on_key
 from kvstore.pb import kv_pb2
-from kvstore.ui.arguments import Arguments, Json, preview, text
+from kvstore.ui.arguments import Arguments, Json, text
+from kvstore.ui.objects import summary
 from kvstore.ui.store import Store
 
 BATCH_EVENTS: Final = 25
@@ -22,20 +23,17 @@ class Batch:
     """The events since the last message to the page."""
 
     def __init__(self) -> None:
-        self._newest: deque[Json] = deque(maxlen=BATCH_EVENTS)
+        self._newest: deque[kv_pb2.Event] = deque(maxlen=BATCH_EVENTS)
         self._total = self._deletes = 0
 
     def add(self, events: Sequence[kv_pb2.Event]) -> None:
         self._total += len(events)
         self._deletes += sum(event.type for event in events)
-        for event in events[-BATCH_EVENTS:]:
-            kv = event.kv
-            row = {"key": text(kv.key), "revision": kv.mod_revision, "version": kv.version}
-            self._newest.append(row | {"preview": preview(kv.value)})
+        self._newest.extend(events[-BATCH_EVENTS:])
 
     def take(self) -> Json:
         """Return the newest events and the numbers of older ones, and start afresh."""
-        shown = list(self._newest)
+        shown = [_row(event) for event in self._newest]
         deletes = self._deletes - sum(not row["version"] for row in shown)
         skipped = {"puts": self._total - len(shown) - deletes, "deletes": deletes}
         self._newest.clear()
@@ -43,10 +41,17 @@ class Batch:
         return {"events": shown, "skipped": skipped}
 
 
+def _row(event: kv_pb2.Event) -> Json:
+    kv = event.kv
+    row = {"key": text(kv.key), "revision": kv.mod_revision, "version": kv.version}
+    old = None if kv.version == 1 else event.prev_kv.value
+    return row | {"preview": summary(kv.key, old, kv.value)}
+
+
 async def live(store: Store, arguments: Arguments) -> AsyncGenerator[Json, None]:
     """Yield the changes under a prefix from now on. Empty messages show a closed page."""
     prefix, batch = arguments.data("prefix"), Batch()
-    watch = store.new_watch(progress_notify=True, **with_range(prefix, True, {}))
+    watch = store.new_watch(progress_notify=True, prev_kv=True, **with_range(prefix, True, {}))
     checked(await watch.open())
     reading = asyncio.create_task(_read(watch, batch))
     try:

@@ -10,10 +10,12 @@ import asyncio
 import contextlib
 from collections import OrderedDict, deque
 from collections.abc import AsyncIterator
+from itertools import pairwise
 from typing import Final
 
 from kvstore.monitor.commands import on_key
-from kvstore.ui.arguments import Arguments, Json, Refused, preview, text
+from kvstore.ui.arguments import Arguments, Json, Refused, text
+from kvstore.ui.objects import summary
 from kvstore.ui.store import Store, View
 
 VERSIONS: Final = 20
@@ -32,10 +34,11 @@ async def versions(store: Store, arguments: Arguments) -> Json:
     rows: list[Json] = []
     deletions: deque[int] | None = None
     needs_replay = False
+    values: list[bytes] = []
     while at >= view.oldest and len(rows) < VERSIONS:
         if kvs := (await view.get(key, revision=at)).kvs:
             at, value = kvs[0].mod_revision, kvs[0].value
-            row = {"version": kvs[0].version, "size": len(value), "preview": preview(value)}
+            row = {"version": kvs[0].version, "size": len(value)}
         else:
             if deletions is None:
                 cheap = at - view.oldest <= CHEAP_REVISIONS and not view.stale
@@ -45,10 +48,12 @@ async def versions(store: Store, arguments: Arguments) -> Json:
             if not deletions:
                 at = 0
                 break
-            at, row = deletions.pop(), {"version": 0}
+            at, value, row = deletions.pop(), b"", {"version": 0}
+        values.append(value)
         # A value that outlived the compaction can be read only from the boundary on.
         rows.append(row | {"revision": at, "read_at": max(at, view.oldest)})
         at -= 1
+    await asyncio.to_thread(_add_previews, key, rows, values)
     return {
         "view": view.json(),
         "rows": rows,
@@ -56,6 +61,12 @@ async def versions(store: Store, arguments: Arguments) -> Json:
         "needs_replay": needs_replay,
         "command": on_key("watch", text(key), f"--rev={view.oldest}"),
     }
+
+
+def _add_previews(key: bytes, rows: list[Json], values: list[bytes]) -> None:
+    for row, (value, earlier) in zip(rows, pairwise([*values, b""]), strict=True):
+        if row["version"]:
+            row["preview"] = summary(key, earlier if row["version"] > 1 else None, value)
 
 
 async def _deletions_of(store: Store, key: bytes, after: int, until: int) -> deque[int]:

@@ -6,6 +6,7 @@ range for every page, so a level with many large folders takes several calls.
 
 from __future__ import annotations
 
+import asyncio
 from time import monotonic
 from typing import Final
 
@@ -14,6 +15,7 @@ from kvstore.client.kv import MAX_PAGE_KEYS, PAGE_BYTES, Pages
 from kvstore.monitor.commands import grep, on_key
 from kvstore.pb import kv_pb2
 from kvstore.ui.arguments import Arguments, Json, text
+from kvstore.ui.objects import decoded
 from kvstore.ui.store import Store, View
 
 ROWS: Final = 100
@@ -110,9 +112,14 @@ async def read(store: Store, arguments: Arguments) -> Json:
     kvs = now = (await view.get(key)).kvs
     if view.revision != view.newest:
         now = (await view.get(key, revision=view.newest, keys_only=True)).kvs
+    secrets = arguments.flag("secrets")
+    shown = await asyncio.to_thread(decoded, kvs[0], secrets=secrets) if kvs else None
+    flags = [*revision_flags(arguments), *["--decode"] * bool(shown)]
     return {
         "view": view.json(),
-        "entry": describe(kvs[0]) if kvs else None,
+        "entry": describe(kvs[0]) | ({"object": shown} if shown else {}) if kvs else None,
         "current_revision": now[0].mod_revision if now else 0,
-        "command": on_key("get", text(key), *revision_flags(arguments)),
+        "command": on_key(
+            "get", text(key), *flags, *["--show-secrets"] * (secrets and bool(shown))
+        ),
     }

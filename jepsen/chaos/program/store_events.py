@@ -9,7 +9,6 @@ from typing import Final
 from kvstore.client import ClientError, RolledBack
 from kvstore.pb.kv_pb2 import Event
 from kvstore.report.program_run import Change
-from kvstore.report.words import quoted
 from kvstore.testing import Cluster
 
 RETRY_S: Final = 0.2
@@ -24,9 +23,8 @@ async def follow(cluster: Cluster, now: Callable[[], int], take: Callable[[Chang
             try:
                 async for response in client.watch(b"", prefix=True, start_revision=revision):
                     for event in response.events:
-                        pair, revision = event.kv, event.kv.mod_revision + 1
-                        value = quoted(pair.value) if event.type == Event.PUT else None
-                        take(Change(now(), pair.mod_revision, pair.key, value, pair.lease))
+                        revision = event.kv.mod_revision + 1
+                        take(Change.of(now(), event.kv, deleted=event.type != Event.PUT))
                     if response.compact_revision:  # the report will lack some events
                         revision = response.compact_revision
             except RolledBack:

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from kvstore.client import prefix_end
 from kvstore.pb import rpc_pb2
-from kvstore.report.words import count, quoted
+from kvstore.report.words import count, quoted, value_words
 
 MAX_ITEMS: Final = 4
 """Compares, operations or keys that are spelled out in one list."""
@@ -24,7 +24,7 @@ def asked(request: Any) -> str:
         case "RangeRequest":
             return _keys(request) + (f" at revision {request.revision}" if request.revision else "")
         case "PutRequest":
-            return f"{quoted(request.key)} = {quoted(request.value)}{_with_lease(request.lease)}"
+            return _pair(request) + _with_lease(request.lease)
         case "DeleteRangeRequest":
             return _keys(request)
         case "TxnRequest":
@@ -59,10 +59,7 @@ def got(response: Any) -> str:
     """Return what a response holds, or "" if it says no more than that the call succeeded."""
     match response.DESCRIPTOR.name:
         case "RangeResponse":
-            pairs = (
-                f"{quoted(pair.key)} = {quoted(pair.value)} (revision {pair.mod_revision})"
-                for pair in response.kvs
-            )
+            pairs = (f"{_pair(pair)} (revision {pair.mod_revision})" for pair in response.kvs)
             return _listed(pairs, len(response.kvs)) or count(response.count, "key")
         case "DeleteRangeResponse":
             return f"{count(response.deleted, 'key')} deleted"
@@ -96,6 +93,10 @@ def _answered(response: Any) -> Iterator[Any]:
     return (op for op in response.responses if op.WhichOneof("response"))
 
 
+def _pair(pair: Any) -> str:
+    return f"{quoted(pair.key)} = {value_words(pair.key, pair.value)}"
+
+
 def _keys(request: Any) -> str:
     key, end = request.key, request.range_end
     if not end:
@@ -113,7 +114,9 @@ def _compare(compare: Any) -> str:
     names = {"version": 0, "create_revision": 1, "mod_revision": 2, "value": 3, "lease": 4}
     field = next((name for name, target in names.items() if target == compare.target), "version")
     value = getattr(compare, field)
-    shown = quoted(value) if field == "value" else f"{value:x}" if field == "lease" else value
+    shown = f"{value:x}" if field == "lease" else value
+    if field == "value":
+        shown = value_words(compare.key, value)
     known = compare.result in rpc_pb2.Compare.CompareResult.values()
     operator = _OPERATORS[rpc_pb2.Compare.CompareResult.Name(compare.result)] if known else "?"
     return f"{field.removesuffix('_revision')}({_keys(compare)}) {operator} {shown}"

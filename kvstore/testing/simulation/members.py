@@ -18,7 +18,6 @@ from kvstore.pb.kv_pb2 import Event as EventMessage
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.report.program_run import Change
 from kvstore.report.records import Sample
-from kvstore.report.words import quoted
 from kvstore.server.assembly import limits_of
 from kvstore.sim.disk import Disk
 from kvstore.sim.loop import Loop
@@ -192,10 +191,9 @@ class Members(Observer):
     def published(self, node: Node, revision: int, events: list[Event]) -> None:
         if revision > self._revision:  # the first member to apply it
             self._revision, now = revision, round(self._loop.now * 1e9)
-            for kind, key, stored, *_ in events:
+            for kind, _, stored, *_ in events:
                 pair = KeyValue.FromString(stored)
-                value = quoted(pair.value) if kind == EventMessage.PUT else None
-                self._on_change(Change(now, revision, key, value, pair.lease))
+                self._on_change(Change.of(now, pair, deleted=kind != EventMessage.PUT))
 
     def close(self) -> None:
         for member in self.all:

@@ -1,4 +1,4 @@
-// One key: its value in three formats, and what can be done with it.
+// One key: its value in several formats, and what can be done with it.
 
 import {app, call, Latest, notify} from "./api.js";
 import {draw, h} from "./dom.js";
@@ -17,18 +17,18 @@ let seen = "";
 
 export function load({quiet = false, replay = false} = {}) {
   const {key, rev} = place;
-  if (shown?.key !== key) shown = display = loading.error = null;
+  if (shown?.key !== key) [shown, display, loading.error, place.secrets] = [null, null, null, false];
   if (!key) return loading.abort();
   seen = moment();
   loading.run(async (signal) => {
     const before = shown;
-    const answer = await read("key", {key, revision: rev}, {quiet, signal}).catch((error) => {
+    const answer = await read("key", {key, revision: rev, secrets: place.secrets}, {quiet, signal}).catch((error) => {
       if (!quiet && !signal.aborted) app.command = "";
       if (error.body?.view) shown = null; // the old value is not the one at this revision
       throw error;
     });
     shown = {key, ...answer};
-    if (!before || before.entry?.mod_revision !== shown.entry?.mod_revision) format(display?.format);
+    if (!before || before.entry?.mod_revision !== shown.entry?.mod_revision || before.entry?.object?.yaml !== shown.entry?.object?.yaml) format(display?.format);
     if (!before || replay || before.current_revision !== shown.current_revision || before.view.oldest !== shown.view.oldest) {
       versions.load(key, {replay, fresh: !before || replay});
     }
@@ -42,12 +42,14 @@ export function tick() {
 
 function format(wanted, all = false) {
   if (!shown.entry) return (display = null);
-  const {value} = shown.entry;
+  const {value, object} = shown.entry;
   const json = isJson(value);
-  const chosen = !wanted || (wanted === "JSON" && !json) ? bestFormat(value) : wanted;
+  const fits = wanted && (wanted !== "JSON" || json) && (wanted !== "YAML" || object);
+  // A Secret stays hidden unless the user has chosen a raw format for it.
+  const chosen = fits && (!object || display?.object) ? wanted : object ? "YAML" : bestFormat(value);
   const limit = all ? Infinity : SHOWN;
-  const text = formatted(chosen === "Hex" ? value.slice(0, limit) : value, chosen);
-  display = {format: chosen, json, cut: text.length > limit, nodes: visible(text.slice(0, limit), {block: true})};
+  const text = chosen === "YAML" ? object.yaml : formatted(chosen === "Hex" ? value.slice(0, limit) : value, chosen);
+  display = {format: chosen, json, object: Boolean(object), cut: text.length > limit, nodes: visible(text.slice(0, limit), {block: true})};
   draw();
 }
 
@@ -74,15 +76,24 @@ function facts(entry) {
     entry.lease && h("span", "lease ", h("a", {href: address("leases", {id: entry.lease})}, entry.lease)));
 }
 
+function showSecrets(secrets) {
+  place.secrets = secrets;
+  load();
+  versions.compareAgain();
+}
+
 function valueView(entry) {
+  const decoded = display.format === "YAML";
   const old = entry.mod_revision !== shown.current_revision;
   const actions = old ? button("Restore this version", () => versions.askToRestore(entry.key, shown.view.revision))
-    : [button("Edit", () => editor.begin(entry, display.format)), button("Delete", () => askToDelete(entry), {class: "danger"})];
+    : [button("Edit", () => editor.begin(entry, display.format), decoded ? {disabled: true, title: "YAML is read-only. Choose a raw format to edit."} : {}), button("Delete", () => askToDelete(entry), {class: "danger"})];
   return h("div.stack",
     h("div.row.spread",
-      choice("Format", ["Text", "JSON", "Hex"], display.format, format, display.json ? [] : ["JSON"]),
+      choice("Format", [...(entry.object ? ["YAML"] : []), "Text", "JSON", "Hex"], display.format, format, display.json ? [] : ["JSON"]),
       app.session.write && h("div.row", actions)),
     h("pre.value", {tabindex: 0, "aria-label": "Value", class: display.format.toLowerCase()}, entry.value ? display.nodes : h("i.dim", "empty")),
+    decoded && entry.object.hidden && button("Show the Secret's data", () => showSecrets(true), {class: "small"}),
+    place.secrets && button("Hide the Secret's data", () => showSecrets(false), {class: "small"}),
     display.cut && button("Show all", () => format(display.format, true), {class: "small"}));
 }
 
@@ -101,5 +112,5 @@ export function view() {
     alert(loading.error),
     entry && facts(entry),
     shown && (editor.view(place.key) ?? (entry ? valueView(entry) : h("p.note", missing))),
-    shown && versions.view());
+    shown && versions.view(() => showSecrets(true)));
 }

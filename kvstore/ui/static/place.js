@@ -4,7 +4,8 @@ import {app, call} from "./api.js";
 import {address} from "./route.js";
 
 // `view` is the server's last word on the oldest and newest revision, and whether they are stale.
-export const place = {key: "", prefix: "", search: "", rev: 0, view: null};
+// `secrets` says that the user has asked for the data of the open Secret.
+export const place = {key: "", prefix: "", search: "", rev: 0, view: null, secrets: false};
 
 // Changes with everything that can change what the page shows. A compaction moves only the index.
 export function moment() {

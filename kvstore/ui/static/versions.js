@@ -30,8 +30,18 @@ async function fetchRows(cursor, replay, quiet) {
   if (mine === past && mine.outdated && !reading() && !loading.busy) fetchRows(0, replay, true);
 }
 
-async function valueAt(key, revision, options) {
-  return (await call("key", {key, revision}, options)).entry?.value ?? null;
+const entryAt = async (key, revision, options) => (await call("key", {key, revision}, options)).entry;
+
+// Compare two entries (null: the key is missing). Kubernetes' objects are compared by their fields.
+function difference(key, old, now, signal) {
+  if (!old?.object && !now?.object) return compare(old?.value ?? null, now?.value ?? null, signal);
+  return call("changes", {key, old: old?.value, new: now?.value, secrets: place.secrets}, {signal});
+}
+
+export function compareAgain() {
+  const row = past.rows.find(({revision}) => revision === chosen?.revision);
+  chosen = null;
+  if (row) choose(row);
 }
 
 function choose(row) {
@@ -39,23 +49,23 @@ function choose(row) {
   const mine = (chosen = chosen?.revision === row.revision ? null : {revision: row.revision});
   if (!mine) return past.outdated ? fetchRows(0, false, true) : draw();
   comparing.run(async (signal) => {
-    const now = await valueAt(past.key, row.read_at, {signal});
+    const now = await entryAt(past.key, row.read_at, {signal});
     mine.first = row.revision <= past.view.oldest && row.version !== 1;
-    const old = row.revision > past.view.oldest ? await valueAt(past.key, row.revision - 1, {quiet: true, signal}) : null;
-    mine.diff = await compare(old, now, signal);
+    const old = row.revision > past.view.oldest ? await entryAt(past.key, row.revision - 1, {quiet: true, signal}) : null;
+    mine.diff = await difference(past.key, old, now, signal);
   });
 }
 
 export async function askToRestore(key, revision) {
   try {
     const [{entry}, now] = await Promise.all([revision, 0].map((at) => call("key", {key, revision: at}, {quiet: true})));
-    const diff = await compare(now.entry?.value ?? null, entry.value);
+    const diff = await difference(key, now.entry, entry);
     const change = {key, value: entry.value, expected: now.current_revision};
     const same = await call("put-command", change, {quiet: true});
     const lease = entry.lease && !now.entry ? " It will have no lease." : "";
     dialog({
       title: `Restore version ${number(entry.version)}?`,
-      body: () => [h("p", name(key), ` gets its value of revision ${number(entry.mod_revision)} again.${lease}`), diffView(diff), command(same.command)],
+      body: () => [h("p", name(key), ` gets its value of revision ${number(entry.mod_revision)} again.${lease}`), diffView(diff), !diff.hidden && command(same.command)],
       action: "Restore",
       confirm: async () => {
         const answer = await call("put", change);
@@ -69,7 +79,7 @@ export async function askToRestore(key, revision) {
   }
 }
 
-function rowView(row, index) {
+function rowView(row, index, showSecrets) {
   const open = chosen?.revision === row.revision;
   const restorable = app.session.write && row.version > 0 && (index > 0 || past.outdated);
   return h("li", {key: row.revision, class: !row.version && "gone"},
@@ -80,7 +90,10 @@ function rowView(row, index) {
         h("span.preview", visible(row.preview ?? "")),
       ], () => choose(row), {class: "plain version", "aria-expanded": String(open)}),
       restorable && button("Restore", () => askToRestore(past.key, row.read_at), {class: "small", "aria-label": `Restore revision ${row.revision}`})),
-    open && [alert(comparing.error), chosen.first && h("p.dim", "The version before this one was compacted."), chosen.diff && diffView(chosen.diff)]);
+    open && [alert(comparing.error), chosen.first && h("p.dim", "The version before this one was compacted."), chosen.diff && [
+      chosen.diff.writer && !chosen.first && h("p.dim", "Written by ", name(chosen.diff.writer), "."), diffView(chosen.diff),
+      chosen.diff.hidden && button("Show what is hidden", showSecrets, {class: "small"}),
+    ]]);
 }
 
 function end() {
@@ -93,9 +106,9 @@ function end() {
   return h("p.dim", oldest > 1 ? `History before revision ${number(oldest)} was compacted.` : "That is all: nothing is compacted.");
 }
 
-export function view() {
+export function view(showSecrets) {
   if (past.key !== place.key) return null;
   return h("section.history", {"aria-label": "History"},
     h("div.row.spread", h("h3", "History"), past.outdated && reading() && button("Show newer versions", () => fetchRows(0, false, false), {class: "small"})),
-    h("ol", past.rows.map(rowView)), alert(loading.error), end());
+    h("ol", past.rows.map((row, index) => rowView(row, index, showSecrets))), alert(loading.error), end());
 }

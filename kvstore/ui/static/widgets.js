@@ -61,9 +61,9 @@ export async function compare(old, now, signal) {
 }
 
 export function diffView({lines, complete}) {
-  const tags = {"+": "ins", "-": "del", " ": "span", note: "i"};
+  const tags = {"+": "ins", "-": "del", "~": "mark", " ": "span", note: "i"};
   const row = ([mark, line]) => h(tags[mark], mark === "note" ? "" : `${mark} `, visible(line));
-  const changed = lines.some(([mark]) => "+-".includes(mark));
+  const changed = lines.some(([mark]) => "+-~".includes(mark));
   return h("pre.diff", {tabindex: 0, "aria-label": "Difference"},
     changed ? lines.map(row) : h("i", "No line differs."), !complete && h("i", "The rest is too long to show."));
 }
