@@ -37,7 +37,7 @@ help:
 	@echo "  make test          run all tests not marked long (ARGS='tests/raft -k vote')"
 	@echo "  make test-long     run the long tests: mixed faults, more seeds and examples, other clients"
 	@echo "  make test-upgrade  check data, names and rolling upgrades of earlier releases"
-	@echo "  make test-kube     run kube-apiserver on a cluster (KUBE_APISERVER=/path/to/it)"
+	@echo "  make test-kube     run kube-apiserver on a cluster (it must be on PATH)"
 	@echo "  make test-patroni  run Patroni on a cluster (needs PostgreSQL)"
 	@echo "  make differential  compare responses with etcd's (ARGS='--seeds 500')"
 	@echo "  make sim           simulate clusters with faults (SEEDS=1000 ARGS='--members 5')"
@@ -117,8 +117,8 @@ test-patroni: $(VENV)/installed-test
 	$(PIP) 'patroni[etcd3]>=4.1,<5' 'psycopg[binary]>=3.3,<4'
 	PATRONI=1 $(BIN)/python -m pytest tests/clients/test_patroni.py $(ARGS)
 
-# Without KUBE_APISERVER, the test with the real kube-apiserver is skipped and says why.
-test-kube: $(VENV)/installed-test
+# Without the real kube-apiserver, its tests are skipped and say why.
+test-kube: $(VENV)/installed-test $(VENV)/installed-clients
 	$(BIN)/python -m pytest -v tests/kube $(ARGS)
 
 lint: $(VENV)/installed-test

@@ -21,10 +21,12 @@ from kvstore.local.dashboard import LocalDashboard
 from kvstore.local.directory import CERTS_DIR, claim_data_dir, locked, temporary_directory
 from kvstore.local.errors import LocalError
 from kvstore.local.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR, FaultServer
+from kvstore.local.kubernetes import LocalControlPlane
 from kvstore.local.layout import member_name
 from kvstore.local.output import Printer
 from kvstore.local.ports import DEFAULT_BASE_PORT, MAX_PORT, check_ports, client_ports
 from kvstore.local.supervisor import StartFailed, Supervisor
+from kvstore.testing.kube.programs import APISERVER, ControlPlaneError, require
 from kvstore.testing.security import ROOT
 
 DEFAULT_SIZE: Final = 3
@@ -64,6 +66,11 @@ def parser() -> Parser:
         action="store_true",
         help="make certificates, and demand them from clients and members",
     )
+    parser.add_argument(
+        "--kubernetes",
+        action="store_true",
+        help="also run kube-apiserver, and its controllers if they are installed; implies --tls",
+    )
     parser.add_argument("--logs", action="store_true", help="also show the members' logs here")
     parser.add_argument(
         "--faults",
@@ -82,6 +89,7 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
     options = (used := parser()).parse_args(arguments)
     if not 0 <= options.ui_port <= MAX_PORT:
         used.error(f"--ui-port must be 0 to {MAX_PORT} (set to {options.ui_port})")
+    options.tls |= options.kubernetes
     options.data_dir = options.data_dir or (DEFAULT_TLS_DIR if options.tls else DEFAULT_DATA_DIR)
     if not 1 <= options.size <= MAX_SIZE:
         used.error(f"--size must be 1 to {MAX_SIZE} (set to {options.size})")
@@ -91,6 +99,8 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
 
 
 def _run(options: argparse.Namespace, printer: Printer) -> None:
+    if options.kubernetes:
+        require(APISERVER)
     ports = client_ports(options.size, options.base_port)
     check_ports(ports)
     with contextlib.ExitStack() as stack:
@@ -113,7 +123,11 @@ def _run(options: argparse.Namespace, printer: Printer) -> None:
         if not options.no_ui:
             dashboard = LocalDashboard(cluster, options.ui_port, faults=server is not None)
             stack.callback(dashboard.close)
-        Supervisor(cluster, printer, show_logs=options.logs, dashboard=dashboard).run(server)
+        plane = stack.enter_context(LocalControlPlane(cluster)) if options.kubernetes else None
+        supervisor = Supervisor(
+            cluster, printer, show_logs=options.logs, dashboard=dashboard, plane=plane
+        )
+        supervisor.run(server)
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -122,7 +136,7 @@ def main(arguments: Sequence[str]) -> int:
     printer = Printer(sys.stdout, len(member_name(options.size - 1)), os.environ)
     try:
         _run(options, printer)
-    except (CertsError, LocalError, StartFailed, OSError) as error:
+    except (CertsError, ControlPlaneError, LocalError, StartFailed, OSError) as error:
         sys.stderr.write(f"kvstore local: {error}\n")
         return 1
     kept = "nothing is kept" if options.ephemeral else f"data and logs are in {options.data_dir}"

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, TextIO
 
+from kvstore.certs import Folder
 from kvstore.local.cluster import LocalCluster, has_data
 from kvstore.local.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR
 from kvstore.testing.processes import Member
@@ -68,7 +69,8 @@ def greeting(cluster: LocalCluster, roles: Sequence[str]) -> str:
         endpoints = ",".join(member.endpoint for member in cluster.members)
         more = ""
     else:
-        endpoints, variables = ",".join(urls), cluster.folder.client_variables(ROOT)
+        folder = Folder(cluster.folder.path.absolute())  # the other terminal may be anywhere
+        endpoints, variables = ",".join(urls), folder.client_variables(ROOT)
         more = "".join(f"  export ETCDCTL_{shlex.quote(variable)}\n" for variable in variables)
     default = cluster.directory in (DEFAULT_DATA_DIR, DEFAULT_TLS_DIR)
     data_dir = "" if default else f" --data-dir={shlex.quote(str(cluster.directory))}"

@@ -17,6 +17,7 @@ from kvstore.local.cluster import SERVED_FILE, LocalCluster, has_data
 from kvstore.local.dashboard import LocalDashboard
 from kvstore.local.fault_socket import FaultServer
 from kvstore.local.faults import LocalFaults
+from kvstore.local.kubernetes import LocalControlPlane
 from kvstore.local.logs import Logs
 from kvstore.local.output import Printer, greeting, how_it_ended, log_tail, pid
 from kvstore.testing import probes
@@ -47,8 +48,9 @@ class Supervisor:
         *,
         show_logs: bool,
         dashboard: LocalDashboard | None = None,
+        plane: LocalControlPlane | None = None,
     ) -> None:
-        self._dashboard = dashboard
+        self._dashboard, self._plane = dashboard, plane
         self._cluster, self._printer = cluster, printer
         self._members = cluster.members
         self._show_logs = show_logs
@@ -108,7 +110,11 @@ class Supervisor:
                 roles.append("follower")
         logs = "" if self._show_logs else f"Logs: {cluster.directory}/*.log\n"
         ui = f"Dashboard: {self._dashboard.start()}\n" if self._dashboard else ""
-        self._printer.write(f"{greeting(cluster, roles)}{ui}{logs}Ctrl-C stops the cluster.\n")
+        self._printer.write(greeting(cluster, roles))
+        if self._plane:
+            self._printer.write("Starting Kubernetes...\n")
+            self._printer.write(self._plane.start_and_greet())
+        self._printer.write(f"{ui}{logs}Ctrl-C stops the cluster.\n")
 
     def _wait_serving(self) -> set[int]:
         """Wait until each member serves or has ended; return those that serve."""
@@ -147,6 +153,8 @@ class Supervisor:
     def _report(self) -> None:
         elected = self._logs.read()
         if self._dashboard and (ended := self._dashboard.report_end()):
+            self._printer.write(ended)
+        if self._plane and (ended := self._plane.report_ends()):
             self._printer.write(ended)
         if self._cluster.busy.acquire(blocking=False):
             try:
@@ -195,10 +203,14 @@ class Supervisor:
                 self._cluster.start(number, wait=False)
                 self._pids[member.name] = pid(member)
                 self._printer.write(f"{member.name} runs again (pid {pid(member)})\n")
+        if self._plane:
+            self._printer.write(self._plane.restart_ended())
 
     def _stop(self) -> None:
         cluster = self._cluster
         cluster.stopping = True
+        if self._plane:
+            self._plane.close()
         if self._hurry:
             return
         for member in self._members:

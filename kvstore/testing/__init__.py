@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 _EXPORTS = {
     "cluster": ("Cluster",),
     "faults.injection": ("FaultMissed", "FaultUnavailable", "Injection"),
+    "kube.control_plane": ("ControlPlane",),
     "links": ("CLIENTS", "Link", "Links"),
     "processes": ("Member", "MemberEnded", "NotInTime", "wait_until"),
     "security": ("User",),
@@ -20,6 +21,7 @@ _EXPORTS = {
 if TYPE_CHECKING:
     from kvstore.testing.cluster import Cluster
     from kvstore.testing.faults.injection import FaultMissed, FaultUnavailable, Injection
+    from kvstore.testing.kube.control_plane import ControlPlane
     from kvstore.testing.links import CLIENTS, Link, Links
     from kvstore.testing.processes import Member, MemberEnded, NotInTime, wait_until
     from kvstore.testing.security import User
@@ -42,6 +44,7 @@ else:
 __all__ = [
     "CLIENTS",
     "Cluster",
+    "ControlPlane",
     "FaultMissed",
     "FaultUnavailable",
     "Injection",

@@ -6,6 +6,8 @@ sets their options::
 
     @pytest.mark.etcd(size=5, flags=["--quota-backend-bytes=1000000"])
 
+``control_plane`` is Kubernetes on a new cluster of three.
+
 During the test, etcdctl's variables lead to its cluster, unless the marker has
 ``environment=False``.
 
@@ -17,6 +19,7 @@ from __future__ import annotations
 
 import contextlib
 import subprocess
+import sys
 import tempfile
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
@@ -27,6 +30,7 @@ import pytest
 
 if TYPE_CHECKING:
     from kvstore.testing.cluster import Cluster
+    from kvstore.testing.kube.control_plane import ControlPlane
     from kvstore.testing.lifetimes import Pool
 
 OPTIONS: Final = (
@@ -45,6 +49,7 @@ OPTIONS: Final = (
 _REPORTS: Final = pytest.StashKey[dict[str, Callable[[], str]]]()
 """The reports of a test's clusters, by fixture name."""
 _FAILED: Final = pytest.StashKey[bool]()
+_DEFAULT_CONFIG: Final = "KUBE_CONFIG_DEFAULT_LOCATION"
 _CLUSTERS: Final = pytest.StashKey[list["Cluster"]]()
 
 
@@ -96,12 +101,40 @@ def shared_etcd_cluster(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Ite
         yield cluster
 
 
+@pytest.fixture
+def control_plane(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[ControlPlane]:
+    """Kubernetes on three members, with KUBECONFIG set. ``control_plane.etcd`` takes the faults."""
+    from kvstore.testing.kube import programs
+    from kvstore.testing.kube.control_plane import ControlPlane
+
+    programs.require(programs.APISERVER)
+    with (
+        contextlib.contextmanager(_serving)(request, tmp_path, 3, call_faults=True) as cluster,
+        ControlPlane(cluster) as plane,
+    ):
+        plane.start()
+        for name, value in plane.environment.items():
+            monkeypatch.setenv(name, value)
+        # Python's clients read the variable when they are imported. They would otherwise use the
+        # developer's own cluster.
+        for name, module in list(sys.modules.items()):
+            if name.startswith("kubernetes") and _DEFAULT_CONFIG in getattr(module, "__dict__", ()):
+                monkeypatch.setattr(module, _DEFAULT_CONFIG, str(plane.kubeconfig))
+        reports = request.node.stash[_REPORTS]
+        reports["Kubernetes"] = plane.report
+        yield plane
+        text = plane.report()
+        reports["Kubernetes"] = lambda: text
+
+
 @pytest.fixture(autouse=True)
 def _etcd_variables(request: pytest.FixtureRequest) -> None:
     """Also protect the fixtures that are set up before a test's cluster, or torn down after it."""
     # Another plugin or the project may have a fixture of the same name.
     definitions = getattr(getattr(request.node, "_fixtureinfo", None), "name2fixturedefs", {})
-    for name in ("etcd", "etcd_cluster", "shared_etcd", "shared_etcd_cluster"):
+    for name in ("etcd", "etcd_cluster", "shared_etcd", "shared_etcd_cluster", "control_plane"):
         for used in definitions.get(name, ())[-1:]:
             if used.func.__module__ == __name__ or name in used.argnames:
                 return _export(request, None)
@@ -116,10 +149,12 @@ def _etcd_pool(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pool]:
         yield pool
 
 
-def _serving(request: pytest.FixtureRequest, tmp_path: Path, size: int) -> Iterator[Cluster]:
+def _serving(
+    request: pytest.FixtureRequest, tmp_path: Path, size: int, **defaults: Any
+) -> Iterator[Cluster]:
     from kvstore.testing.lifetimes import temporary
 
-    options = _options(request, size)
+    options = defaults | _options(request, size)
     directory = tmp_path / "etcd"
     if directory.exists():  # the other fixture's, or the test's own
         directory = Path(tempfile.mkdtemp(prefix="etcd-", dir=tmp_path))

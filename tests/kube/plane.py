@@ -53,13 +53,15 @@ class Plane:
         self.cluster = cluster
         self.control = control
         self.controllers = controllers
-        self.rest = Rest(control.credentials)
+        self.rest = Rest(control)
         self.kept: dict[str, str] = {}
         """Path of every object that must be there at the end → its uid."""
 
     def start_apiserver(self) -> None:
         """Start it again; kept connections are to the one before."""
-        self.control.start_apiserver()
+        others = self.control.running
+        self.control.start()
+        assert self.control.running - others == {"kube-apiserver"}, "another program had ended"
         self.rest.forget_connections()
 
     def create(self, path: str, body: Object) -> Object:

@@ -7,6 +7,7 @@ Trade-off: connections are kept, since thousands of calls are made; after a rest
 
 from __future__ import annotations
 
+import base64
 import http.client
 import json
 import socket
@@ -17,8 +18,8 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from typing import Any
 
+from kvstore.testing import ControlPlane
 from kvstore.testing.processes import wait_until
-from tests.kube.credentials import Credentials
 
 CALL_SECONDS = 60.0
 RECONNECT_SECONDS = 0.1
@@ -40,10 +41,12 @@ class ApiError(Exception):
 class Rest:
     """Calls as the administrator; may be used by many threads."""
 
-    def __init__(self, credentials: Credentials) -> None:
-        self._port = credentials.port
-        self._tls = ssl.create_default_context(cafile=str(credentials.authority))
-        self._headers = {"Authorization": f"Bearer {credentials.token}"}
+    def __init__(self, control: ControlPlane) -> None:
+        config = json.loads(control.kubeconfig.read_text())
+        authority = config["clusters"][0]["cluster"]["certificate-authority-data"]
+        self._port = urllib.parse.urlsplit(control.url).port
+        self._tls = ssl.create_default_context(cadata=base64.b64decode(authority).decode())
+        self._headers = {"Authorization": f"Bearer {config['users'][0]['user']['token']}"}
         self._idle: list[http.client.HTTPSConnection] = []
 
     def connect(self) -> http.client.HTTPSConnection:

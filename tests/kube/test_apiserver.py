@@ -1,7 +1,7 @@
 """The real kube-apiserver on three members; opt-in, since the project ships no Kubernetes.
 
-``KUBE_APISERVER`` names the binary (1.30 or newer), ``KUBE_CONTROLLER_MANAGER`` and
-``KUBE_SCHEDULER`` optionally the others; kubectl is found on PATH. `make test-kube` runs this.
+It needs kube-apiserver (1.30 or newer) and kubectl on PATH or in ``KUBEBUILDER_ASSETS``, and uses
+the controller manager and the scheduler if they are there too. `make test-kube` runs this.
 The tests share one control plane and run in order; each makes objects of its own, and the last one
 demands all that were ever acknowledged.
 """
@@ -52,13 +52,13 @@ def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Plane]:
     with SecureCluster(3, folder, certificates) as cluster:
         cluster.start()
         tls = certificates.of_user("root")
-        with ControlPlane(folder, cluster.endpoints, tls, flags) as control:
-            control.start_apiserver()
-            running = Plane(cluster, control, control.start_controllers())
+        with ControlPlane(cluster, tls, flags=flags, controllers=True) as control:
+            control.start()
+            programs = control.running
+            running = Plane(cluster, control, len(programs) == 3)
             yield running
             running.rest.forget_connections()
-            for program in control.others:
-                program.check_running()
+            assert control.running == programs
 
 
 def test_custom_resources_are_defined_written_and_watched_by_kubectl(plane: Plane) -> None:
@@ -147,7 +147,7 @@ def test_a_thousand_config_maps_are_watched_and_listed_in_pages(plane: Plane) ->
 
 def test_consistent_lists_come_from_the_cache(plane: Plane) -> None:
     """apiserver asks its cache, not etcd, once every member is trusted to report progress."""
-    if version(plane.control.program) < FIRST_WITH_CONSISTENT_LISTS:
+    if version() < FIRST_WITH_CONSISTENT_LISTS:
         pytest.skip("apiserver before 1.31 asks etcd for consistent lists")
     path = f"{plane.namespace('cached')}/configmaps"
     before = consistent_reads(plane, "configmaps")
@@ -232,7 +232,7 @@ def test_pods_of_a_deployment_are_bound_while_the_leader_is_killed(plane: Plane)
     made = plane.create(path, deployment(REPLICAS))
     plane.control.kubectl("rollout", "history", "deployment/web", "-n", "deployed")
     if not plane.controllers:
-        print("KUBE_CONTROLLER_MANAGER and KUBE_SCHEDULER are not set: no pods are made")
+        print("there is no controller manager or no scheduler: no pods are made")
         assert plane.rest.get(f"{path}/web")["metadata"]["uid"] == made["metadata"]["uid"]
         return
 
@@ -308,13 +308,13 @@ def test_nothing_acknowledged_is_lost_while_apiserver_and_the_leader_die(plane: 
             cluster.kill(killed)
             more(100)
             told_of(watch, dict(acknowledged))
-            control.apiserver.stop()
+            control.stop_apiserver()
             cluster.launch(killed)
             plane.start_apiserver()
             more(100)
             cluster.kill(cluster.leader())
             more(100)
-            control.apiserver.close()
+            control.kill_apiserver()
             for i, member in enumerate(cluster.members):
                 if not member.running:
                     cluster.launch(i)
@@ -347,7 +347,7 @@ def told_of(watch: RestWatch, written: dict[str, str]) -> None:
 
 def test_a_namespace_and_all_in_it_is_deleted(plane: Plane) -> None:
     if not plane.controllers:
-        pytest.skip("KUBE_CONTROLLER_MANAGER and KUBE_SCHEDULER are not set")
+        pytest.skip("there is no controller manager or no scheduler")
     plane.rest.create("/api/v1/namespaces", {"metadata": {"name": "doomed"}})
     path = "/api/v1/namespaces/doomed/configmaps"
     everywhere(lambda n: plane.rest.create(path, config_map(f"d{n}", "")), 100)
@@ -368,7 +368,7 @@ def test_the_statefulset_of_the_manual_is_accepted_under_the_strictest_policy(pl
 def test_every_object_is_found_at_the_end(plane: Plane) -> None:
     """By apiserver after another restart, and the same on every member."""
     plane.namespace("last")
-    plane.control.apiserver.stop()
+    plane.control.stop_apiserver()
     plane.start_apiserver()
     found = {
         f"{path}/{item['metadata']['name']}": item["metadata"]["uid"]

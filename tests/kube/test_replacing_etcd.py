@@ -85,11 +85,11 @@ def test_kubernetes_survives_a_leaders_death_and_a_restore(installed, tmp_path, 
     certificates, backup = make(tmp_path / "certs"), tmp_path / "backup.db"
     with (
         ConfiguredCluster(3, tmp_path, certificates, program=installed) as cluster,
-        ControlPlane(tmp_path, cluster.endpoints, certificates.of_user("root")) as control,
+        ControlPlane(cluster, certificates.of_user("root")) as control,
     ):
         start_as_systemd_would(cluster)
         ok(cluster.etcdctl("put", "greeting", "hello"))
-        control.start_apiserver()
+        control.start()
         control.kubectl("create", "configmap", "before")
         with control.kubectl_lines("get", "configmaps", "--watch", "-o", "name") as seen:
             wait_until(lambda: "configmap/before" in seen(), START_S, "the watch has begun")
@@ -99,7 +99,7 @@ def test_kubernetes_survives_a_leaders_death_and_a_restore(installed, tmp_path, 
             wait_until(lambda: "configmap/after" in seen(), START_S, "the watch goes on")
         ok(cluster.etcdctl("snapshot", "save", str(backup), endpoints=[survivor.endpoint]))
         control.kubectl("create", "configmap", "not-saved")
-        control.apiserver.close()
+        control.kill_apiserver()
         cluster.kill()
 
         for number, member in enumerate(cluster.members):
@@ -109,7 +109,7 @@ def test_kubernetes_survives_a_leaders_death_and_a_restore(installed, tmp_path, 
             run(ETCDUTL, "snapshot", "restore", backup, *(f"--{n}={settings[n]}" for n in names))
         start_as_systemd_would(cluster)
         assert ok(cluster.etcdctl("get", "greeting")) == "greeting\nhello\n"
-        control.start_apiserver()
+        control.start()
         control.kubectl("create", "configmap", "restored")
         found = control.kubectl("get", "configmaps", "-o", "name").split()
         assert found == ["configmap/after", "configmap/before", "configmap/restored"]

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.client import Tls
+from kvstore.testing import Cluster
 from tests.docs.terminal import BUMP, READY, Terminal, blocks
-from tests.kube.control_plane import ControlPlane, Program, missing
+from tests.kube.control_plane import ControlPlane, missing
 
 if WHY_NOT := missing():
     pytest.skip(WHY_NOT, allow_module_level=True)
@@ -21,16 +21,12 @@ CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 
 @contextmanager
 def running_apiserver(terminal: Terminal, printed: str, folder: Path) -> Iterator[ControlPlane]:
-    """Run the printed command, which alone says how to reach the store."""
-    folder.mkdir()
-    with ControlPlane(folder, [], Tls("", "", "")) as control:
-        program, *flags = control.apiserver.command
-        others = shlex.join(flag for flag in flags if not flag.startswith("--etcd-"))
-        line = terminal.on_free_ports(printed).replace("$OTHER_FLAGS", others)
-        line = line.replace("kube-apiserver", shlex.quote(program), 1)
-        script = f"cd {shlex.quote(str(terminal.directory))}; exec {line}"
-        control.apiserver = Program("kube-apiserver", ["bash", "-c", script], folder / "log")
-        control.start_apiserver()
+    """Run it with the printed flags, which alone say how to reach the store."""
+    flags = shlex.split(
+        terminal.on_free_ports(printed).replace("=certs/", f"={terminal.directory}/certs/")
+    )
+    with Cluster(1, folder, links=False) as unused, ControlPlane(unused, store=flags) as control:
+        control.start()
         yield control
 
 
@@ -42,7 +38,8 @@ def create(control: ControlPlane, name: str) -> int:
 
 def test_kubernetes_returns_to_its_backup_and_expires_later_versions(tmp_path: Path) -> None:
     terminal = Terminal(tmp_path)
-    certs, server, apiserver, back_up, restore = blocks("docs/kubernetes.md", "sh")
+    certs, server, back_up, restore = blocks("docs/kubernetes.md", "sh")[-4:]
+    apiserver = blocks("docs/kubernetes.md", "text")[-1]
     terminal.shell(certs)
     with (
         terminal.running(server, READY),

@@ -1,0 +1,1 @@
+"""Kubernetes' control plane on a cluster of ours."""

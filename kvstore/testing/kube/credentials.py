@@ -1,0 +1,78 @@
+"""The certificates, tokens and kubeconfig files of a control plane. What exists is kept."""
+
+from __future__ import annotations
+
+import base64
+import hmac
+import json
+import os
+import secrets
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from kvstore.certs import AUTHORITY, DEFAULT_HOSTS, MAX_YEARS, SERVER, Folder, make_certificates
+
+ADMIN: Final = "admin"
+_SIGNER: Final = "service-accounts"
+
+
+class Credentials:
+    """Every user is an administrator.
+
+    Attributes:
+        authority: the certificate that signs kube-apiserver's.
+        signing_key: the key for the tokens of service accounts.
+    """
+
+    def __init__(self, directory: Path, users: Sequence[str]) -> None:
+        """Make the files in a private directory. Raises CertsError, OSError."""
+        folder = Folder(directory)
+        make_certificates(folder, DEFAULT_HOSTS, [_SIGNER], datetime.now(UTC), years=MAX_YEARS)
+        self.authority, self._signer = folder.files(AUTHORITY)[0], folder.of_user(_SIGNER)
+        self.signing_key = self._signer.key
+        self._serving, self._tokens = folder.files(SERVER), directory / "tokens.csv"
+        secret = directory / "secret"
+        if not secret.exists():
+            _write_private(secret, secrets.token_hex())
+        self._secret = secret.read_bytes()
+        rows = (f"{self.token(user)},{user},{user},system:masters\n" for user in (ADMIN, *users))
+        _write_private(self._tokens, "".join(rows))
+
+    def token(self, user: str = ADMIN) -> str:
+        return hmac.digest(self._secret, user.encode(), "sha256").hex()
+
+    def apiserver_flags(self) -> list[str]:
+        return [
+            f"--tls-cert-file={self._serving[0]}",
+            f"--tls-private-key-file={self._serving[1]}",
+            f"--token-auth-file={self._tokens}",
+            "--anonymous-auth=false",
+            "--authorization-mode=Node,RBAC",
+            "--service-account-issuer=https://kubernetes.default.svc",
+            f"--service-account-key-file={self._signer.cert}",
+            f"--service-account-signing-key-file={self.signing_key}",
+        ]
+
+    def write_kubeconfig(self, path: Path, url: str, user: str = ADMIN) -> None:
+        """Write a file that names no other file, so that it can be copied."""
+        authority = base64.b64encode(self.authority.read_bytes()).decode()
+        server = {"server": url, "certificate-authority-data": authority}
+        config = {
+            "apiVersion": "v1",
+            "kind": "Config",
+            "current-context": "kvstore",
+            "clusters": [{"name": "kvstore", "cluster": server}],
+            "users": [{"name": user, "user": {"token": self.token(user)}}],
+            "contexts": [{"name": "kvstore", "context": {"cluster": "kvstore", "user": user}}],
+        }
+        _write_private(path, json.dumps(config, indent=2) + "\n")
+
+
+def _write_private(path: Path, text: str) -> None:
+    unfinished = path.with_name(f"{path.name}.new")
+    unfinished.unlink(missing_ok=True)
+    with open(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
+        file.write(text)
+    unfinished.replace(path)
