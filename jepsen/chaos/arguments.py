@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from jepsen.chaos.faults import ALL_FAULTS, FAULTS, PROGRAM_MIX, cluster_options
+from jepsen.chaos.faults import ALL_FAULTS, FAULTS, KUBERNETES_MIX, PROGRAM_MIX, cluster_options
+from jepsen.chaos.faults.apiserver import RestartApiserver
 from jepsen.chaos.faults.copies import KillCopy, OnCopy, PauseCopy, PauseHolder
 from jepsen.chaos.server_command import TERMS
 from jepsen.options import above_zero, whole
@@ -22,6 +23,7 @@ _FOR_WORKLOADS: Final = ("workloads", "clients", "rate", "network")
 _FOR_PROGRAMS: Final = (
     "check",
     "copies",
+    "kubernetes",
     "loop",
     "restartable",
     "timeout",
@@ -129,6 +131,11 @@ def _add_program_options(group: argparse._ArgumentGroup) -> None:
         help="run several copies, and pause them too; {copy} and KVSTORE_COPY are 1, 2 ...",
     )
     group.add_argument(
+        "--kubernetes",
+        action="store_true",
+        help="run kube-apiserver on the cluster, and test a client of it; sets KUBECONFIG",
+    )
+    group.add_argument(
         "--loop", action="store_true", help="start the program again whenever it exits with 0"
     )
     group.add_argument(
@@ -175,8 +182,14 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
         if getattr(options, name) != made.get_default(name):
             made.error(f"--{name} works only with{'' if command is None else 'out'} -- COMMAND")
     options.named_faults = options.faults
+    if RestartApiserver.name in options.faults and not options.kubernetes:
+        made.error(f"the fault {RestartApiserver.name} works only with --kubernetes")
+    if options.kubernetes and options.user:
+        made.error("--user does not work with --kubernetes: kube-apiserver sends no password")
     if command is None:
         _choose_for_workloads(made, options)
+    elif options.kubernetes:
+        options.faults = options.faults or KUBERNETES_MIX + (PauseCopy.name,) * (options.copies > 1)
     elif not options.faults:
         options.faults = PROGRAM_MIX + (PauseCopy.name, PauseHolder.name) * (options.copies > 1)
     if options.restartable and KillCopy.name not in options.faults:

@@ -1,4 +1,7 @@
-"""How often default settings find each example's bug within a minute, and fail its twin."""
+"""How often default settings find each example's bug within a minute, and fail its twin.
+
+The example "controller" runs only if it is named. It needs Kubernetes, and gets two minutes.
+"""
 
 from __future__ import annotations
 
@@ -46,8 +49,9 @@ def main() -> None:
             results = [future.result() for future in futures]
             if twin == "bug":
                 times = [seconds for code, seconds in results if code == 1]
-                count = sum(seconds <= LIMIT_S for seconds in times)
-                told = f"found within {LIMIT_S:g} s in {count} of {len(results)}"
+                limit_s = 2 * LIMIT_S if name == "controller" else LIMIT_S
+                count = sum(seconds <= limit_s for seconds in times)
+                told = f"found within {limit_s:g} s in {count} of {len(results)}"
                 told += f", median {statistics.median(times):.0f} s" if times else ""
             else:
                 told = f"passed in {sum(code == 0 for code, _ in results)} of {len(results)}"

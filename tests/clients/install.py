@@ -30,6 +30,8 @@ NODE_MODULES = FOLDER / "node" / "node_modules"
 NODE_CLIENT = "etcd3@1.1.2"
 EVENTLET = FOLDER / "eventlet"
 """Apart from the other packages, because etcd3gw imports it if it can."""
+KUBERNETES = FOLDER / "kubernetes"
+"""The official client, which is too large for the set-up of `make test`."""
 TIME_LIMIT_S = 300
 
 
@@ -77,9 +79,9 @@ def _node_client() -> None:
     _run("npm", "install", "--silent", "--no-audit", "--no-fund", NODE_CLIENT, folder=folder)
 
 
-def _eventlet() -> None:
+def _pip(target: Path, *arguments: str) -> None:
     pip = (sys.executable, "-m", "pip", "install", "--quiet")
-    _run(*pip, f"--target={EVENTLET}", "eventlet>=0.40", folder=FOLDER)
+    _run(*pip, f"--target={target}", *arguments, folder=FOLDER)
 
 
 def _mend_etcdutl() -> None:
@@ -98,7 +100,12 @@ def main() -> int:
         ("etcdctl 3.4 from Debian", ETCDCTL_34, partial(_debian, "etcd-client", "etcd-client")),
         ("etcd 3.4 from Debian", ETCD_34, partial(_debian, "etcd-server", "etcd-server")),
         ("the node client etcd3 from npm", NODE_MODULES / "etcd3", _node_client),
-        ("eventlet from PyPI", EVENTLET, _eventlet),
+        ("eventlet from PyPI", EVENTLET, partial(_pip, EVENTLET, "eventlet>=0.40")),
+        (
+            "kubernetes from PyPI",
+            KUBERNETES,
+            partial(_pip, KUBERNETES, "--no-compile", "kubernetes"),
+        ),
     ]
     if shutil.which("nft") is None:
         wanted.append(("nft from Debian", NFT, _nft))

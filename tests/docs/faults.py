@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from collections.abc import Mapping
 
-from jepsen.chaos.faults import ALL_FAULTS, FAULTS, PROGRAM_MIX
+from jepsen.chaos.faults import ALL_FAULTS, FAULTS, KUBERNETES_MIX, PROGRAM_MIX
 from jepsen.workloads import WORKLOADS
 from kvstore.cli import fault_options
 from kvstore.testing.faults.catalogue import CATALOGUE
@@ -77,7 +77,8 @@ def _section(name: str) -> str:
 def _default(name: str) -> str:
     if name == "pause-copy":
         return "program, with `--copies`"
-    return ", ".join(["program"] * (name in PROGRAM_MIX) + ["server"] * (name in FAULTS))
+    mixes = {"program": PROGRAM_MIX, "server": FAULTS, "`--kubernetes`": KUBERNETES_MIX}
+    return ", ".join(word for word, mix in mixes.items() if name in mix)
 
 
 def _rows(kinds: Mapping[str, type]) -> str:

@@ -58,7 +58,7 @@ def test_a_cluster_that_lost_its_quorum_serves_and_grows_again(terminal: Termina
 
 
 def test_the_restore_for_kubernetes_expires_every_revision_seen(terminal: Terminal) -> None:
-    certs, server, _apiserver, back_up, restore = blocks("docs/kubernetes.md", "sh")
+    certs, server, back_up, restore = blocks("docs/kubernetes.md", "sh")[-4:]
     exports = "".join(line for line in back_up.splitlines(True) if line.startswith("export"))
     as_apiserver = exports.replace("client-root", "client-apiserver")
     terminal.shell(certs)

@@ -30,6 +30,7 @@ FAULT_OF = {
 }
 """Example -> the fault that its bug is about."""
 OPTIONS = {
+    "controller": ["--kubernetes"],
     "login": ["--user=app:secret"],
     "invoices": ["--copies=2"],
     "transfer": ["--copies=2", "--restartable"],

@@ -23,7 +23,8 @@ SYMPTOMS = {
 
 def test_every_example_is_tested():
     files = {path.stem for path in EXAMPLES.iterdir() if path.is_file()}
-    assert files == {f"{name}_{twin}" for name in FAULT_OF for twin in ("bug", "fixed")}
+    names = (*FAULT_OF, "controller")  # tests/kube/test_one_command.py runs that one
+    assert files == {f"{name}_{twin}" for name in names for twin in ("bug", "fixed")}
 
 
 @pytest.mark.parametrize("name", FAULT_OF)

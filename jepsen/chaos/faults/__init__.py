@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from jepsen.chaos.faults import (
+    apiserver,
     catalogue,
     clients,
     clocks,
@@ -81,10 +82,15 @@ _FOR_PROGRAMS = (
     catalogue.ExpireTokens,
     catalogue.NoSpace,
 )
-_ON_REQUEST = (catalogue.Rollback, members.Rejoin)
+_ON_REQUEST = (catalogue.Rollback, members.Rejoin, apiserver.RestartApiserver)
 _ON_COPIES = (copies.PauseCopy, copies.PauseHolder, copies.KillCopy)
 PROGRAM_MIX = ("kill", "pause", *(kind.name for kind in _FOR_PROGRAMS))
 """The default mix for a command: the whole catalogue except rollback, which discards data."""
+KUBERNETES_MIX = (
+    *("kill-leader", "pause", "partition", "slow", "lose-answer", "fail", "delay"),
+    *("silence-watch", "compact-watch", apiserver.RestartApiserver.name),
+)
+"""The default mix with ``--kubernetes``: what a client of kube-apiserver can feel."""
 
 ALL_FAULTS: Mapping[str, type[Fault]] = ChainMap(
     FAULTS, {kind.name: kind for kind in (*_FOR_PROGRAMS, *_ON_REQUEST, *_ON_COPIES)}

@@ -26,6 +26,7 @@ from kvstore.report.key_history import KeyHistory, Notice
 from kvstore.report.program_run import ProgramRun, Shrunk
 from kvstore.report.records import Validity
 from kvstore.report.words import count, printable, without_ansi
+from kvstore.testing.kube.programs import ControlPlaneError
 
 LAST_LINES: Final = 10
 
@@ -56,6 +57,7 @@ def execute(invocation: Invocation) -> Validity:
         check=options.check or "",
         copies=options.copies,
         loop=options.loop,
+        kubernetes=options.kubernetes,
         seed=options.seed,
         faults=options.faults,
         named_faults=options.named_faults,
@@ -81,7 +83,7 @@ def execute(invocation: Invocation) -> Validity:
                 shrunk = _shrink(invocation, plan, outcome, progress)
                 run = replace(run, shrunk=shrunk, sentence=_with_fewest(run, outcome, shrunk))
                 _write(invocation, run)
-    except CannotStart as error:
+    except (CannotStart, ControlPlaneError) as error:
         raise UsageError(str(error)) from None
     except KeyboardInterrupt:
         raise KeyboardInterrupt(
@@ -191,7 +193,7 @@ def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[
         tried = {step.name for step, _ in outcome.steps} | {*outcome.left_out, *outcome.unfelt}
         if untried := [name for name in faults if name not in tried]:
             notes.append(f"The run ended before these faults came: {', '.join(untried)}.")
-    if dropped := outcome.call_count - len(outcome.calls):
+    if dropped := outcome.dropped_calls:
         notes.append(f"The report omits the first {count(dropped, 'call')}.")
     for copy in outcome.processes:
         if dropped := copy.lines - len(copy.output):

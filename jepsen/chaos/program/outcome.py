@@ -16,6 +16,7 @@ from kvstore.report.program_run import Call, Change, Process
 from kvstore.report.records import Validity
 from kvstore.report.words import count
 from kvstore.testing.calls.record import Record
+from kvstore.testing.kube.programs import APISERVER
 
 ANY_COPY: Final = "any copy"
 MAX_CALLS: Final = 200_000
@@ -62,9 +63,15 @@ class Outcome:
     notes: list[str] = field(default_factory=list)
 
     @property
+    def dropped_calls(self) -> int:
+        """How many of the program's first calls have made room for later ones."""
+        return self.call_count - sum(call.caller != APISERVER for call in self.calls)
+
+    @property
     def hits(self) -> list[tuple[Step, records.Fault]]:
         """The faults that had an effect, and began before the failure or the last call's end."""
-        last_call = max((call.end for call in self.calls), default=self.began) - self.began
+        ends = (call.end for call in self.calls if call.caller != APISERVER)
+        last_call = max(ends, default=self.began) - self.began
         until = self.failure.time if self.failure else last_call
         return [pair for pair in self.steps if pair[1].effect and pair[1].start <= until]
 
@@ -76,6 +83,8 @@ class Outcome:
         own = [
             Process(p.name, calls.pop(p.name, []), list(p.output), p.exits) for p in self.processes
         ]
+        if APISERVER in calls:
+            own.append(Process(APISERVER, calls.pop(APISERVER)))
         # A copy may find the shared ports in another way than by the member list.
         return own + [Process(ANY_COPY, rest) for rest in calls.values()]
 
@@ -108,7 +117,10 @@ def _when(outcome: Outcome, failure: Failure) -> str:
     processes, faults = outcome.recorded(), [fault for _, fault in outcome.hits]
     whom = "the program"
     if failure.problem is not Problem.CHECK and failure.copy is not None:
-        processes, whom = [p for p in processes if p.name in (failure.copy.name, ANY_COPY)], "it"
+        names = (failure.copy.name, ANY_COPY, APISERVER)
+        processes, whom = [p for p in processes if p.name in names], "it"
+    if any(process.name == APISERVER for process in processes):
+        whom += f" or {APISERVER}"
     if touching := causes.touching(faults, processes, failure.time):
         return f". Faults that had touched {whom}: {causes.listed(touching)}"
     return f". No fault had touched {whom}, of {len(faults)} that took effect"

@@ -20,10 +20,12 @@ from random import Random
 from typing import Any, Final
 
 from jepsen.chaos.faults import ALL_FAULTS, Fault
+from jepsen.chaos.faults.apiserver import RestartApiserver
 from jepsen.chaos.faults.copies import OnCopy
 from jepsen.chaos.nemesis import Nemesis, start_cluster
 from jepsen.chaos.program import schedule, store_events
 from jepsen.chaos.program.copies import CannotStart, Copy
+from jepsen.chaos.program.kubernetes import AuditedControlPlane
 from jepsen.chaos.program.outcome import Failure, Outcome, Problem
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.recorder import Recorder
@@ -36,6 +38,7 @@ from kvstore.testing import Cluster
 from kvstore.testing.calls import aims
 from kvstore.testing.calls.activity import Activity
 from kvstore.testing.calls.record import Record
+from kvstore.testing.kube.programs import APISERVER, ControlPlaneError, require
 from kvstore.testing.security import ROOT
 from kvstore.testing.variables import OF_A_CLUSTER
 
@@ -60,6 +63,7 @@ class Plan:
     check: str
     copies: int
     loop: bool
+    kubernetes: bool = False
     seed: int
     faults: Sequence[str]
     named_faults: Sequence[str] = ()
@@ -75,7 +79,12 @@ class Plan:
 
 
 def run(plan: Plan, progress: Progress) -> Outcome:
-    """Run a trial. No process outlives it. Raises NotStarted, CannotStart."""
+    """Run a trial. No process outlives it.
+
+    Raises NotStarted, CannotStart, ControlPlaneError.
+    """
+    if plan.kubernetes:
+        require(APISERVER)
     progress.phase("starting the cluster")
     kinds = [ALL_FAULTS[name] for name in plan.faults]
     name, _, password = plan.user.partition(":")
@@ -84,15 +93,35 @@ def run(plan: Plan, progress: Progress) -> Outcome:
         # A program may enable authentication itself. Faults log in only once they have to.
         cluster.root_password = cluster.root_password or ROOT
         try:
-            return asyncio.run(_Trial(plan, cluster, progress).run())
-        except CannotStart as error:
+            with _control_plane(plan, cluster, progress) as plane:
+                return asyncio.run(_Trial(plan, cluster, progress, plane).run())
+        except (CannotStart, ControlPlaneError) as error:
             refusal = error  # raised outside, or the cluster would print its logs
     raise refusal
 
 
+@contextlib.contextmanager
+def _control_plane(
+    plan: Plan, cluster: Cluster, progress: Progress
+) -> Iterator[AuditedControlPlane | None]:
+    if not plan.kubernetes:
+        yield None
+        return
+    progress.phase("starting Kubernetes")
+    with AuditedControlPlane(cluster, [*_names(plan), CHECK]) as plane:
+        plane.start()
+        yield plane
+
+
+def _names(plan: Plan) -> list[str]:
+    return [f"copy {n}" for n in range(1, plan.copies + 1)] if plan.copies > 1 else ["program"]
+
+
 class _Trial:
-    def __init__(self, plan: Plan, cluster: Cluster, progress: Progress) -> None:
-        self._plan, self._cluster, self._progress = plan, cluster, progress
+    def __init__(
+        self, plan: Plan, cluster: Cluster, progress: Progress, plane: AuditedControlPlane | None
+    ) -> None:
+        self._plan, self._cluster, self._progress, self._plane = plan, cluster, progress, plane
         self._recorder = Recorder()
         self._nemesis = Nemesis(cluster, self._recorder, progress)
         self._outcome = Outcome(began=time.monotonic_ns() - self._recorder.now())
@@ -100,7 +129,7 @@ class _Trial:
         self._over = self._nemesis.stop
         """Set at the first failure, and when all copies have exited."""
         self._looping = plan.loop
-        names = [f"copy {n}" for n in range(1, plan.copies + 1)] if plan.copies > 1 else ["program"]
+        names = _names(plan)
         self._copies = [self._copy(name, plan.command, n) for n, name in enumerate(names, 1)]
         self._running = len(self._copies)
         self._activity = Activity(summarize=True)
@@ -125,6 +154,7 @@ class _Trial:
             **{key: value for key, value in os.environ.items() if key not in OF_A_CLUSTER},
             **{f"ETCDCTL_{key}": value for key, value in variables.items() if value},
             "KVSTORE_COPY": values["copy"],
+            **(self._plane.environment_of(name) if self._plane else {}),
         }
         log = plan.directory / f"{name.replace(' ', '-')}.log"
         copy = Copy(name, command, environment, log, self._recorder.now)
@@ -136,6 +166,8 @@ class _Trial:
 
         def observe(call: Record) -> None:  # in the proxy's thread
             outcome.calls.append(call)
+            if call.caller == APISERVER:
+                return
             outcome.call_count += 1
             if outcome.call_count == 1:
                 loop.call_soon_threadsafe(self._connected.set)
@@ -154,6 +186,8 @@ class _Trial:
         tasks.append(asyncio.create_task(sample_forever(self._cluster, self._recorder)))
         following = store_events.follow(self._cluster, self._recorder.now, changed)
         tasks.append(asyncio.create_task(following))
+        if self._plane:
+            tasks.append(asyncio.create_task(self._plane.follow(observe)))
         try:
             await self._phases()
         finally:
@@ -221,6 +255,7 @@ class _Trial:
             how = "exited without a call" if not self._running else "made no call"
             how += "" if not self._running else f" within {plan.timeout_s:g} s"
             advice = "it must use ETCDCTL_ENDPOINTS, or {endpoints} in its arguments"
+            advice = "it must use KUBECONFIG" if self._plane else advice
             text = f"the program {how} to the cluster; {advice}"
             return self._fail(Problem.NO_CONNECTION, text, self._copies[0])
         end = time.monotonic() + plan.seconds
@@ -268,7 +303,9 @@ class _Trial:
         """Spend no time on a default fault that the program has shown no way to feel."""
         kind, plan = ALL_FAULTS[step.name], self._plan
         need = kind.felt_with or kind.needs
-        if step.name in plan.named_faults or plan.steps or self._activity.can_feel(need):
+        # kube-apiserver has opened its watches before the trial began.
+        chosen = step.name in plan.named_faults or plan.steps or plan.kubernetes
+        if chosen or self._activity.can_feel(need):
             return False
         self._outcome.unfelt[step.name] = need
         return True
@@ -282,6 +319,8 @@ class _Trial:
     def _fault(self, step: schedule.Step) -> Fault:
         fault = ALL_FAULTS[step.name](self._cluster, Random(step.seed))
         fault.used, fault.stopped = self._activity.member, self._over.is_set
+        if isinstance(fault, RestartApiserver) and self._plane:
+            fault.plane = self._plane
         if isinstance(fault, OnCopy):
             fault.copies, fault.activity = self._copies, self._activity
             fault.may_revoke = "expire-lease" in self._plan.faults

@@ -1,0 +1,128 @@
+"""``kvstore local --kubernetes``, the fixture and ``kvstore chaos --kubernetes``."""
+
+import html
+import json
+import os
+import re
+import signal
+import ssl
+import subprocess
+import sys
+import types
+import urllib.error
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from kvstore.system import procfs
+from kvstore.testing.kube.programs import KUBECTL, require
+from tests.cli.local_process import local
+from tests.clients.install import KUBERNETES
+from tests.docs.terminal import blocks
+from tests.jepsen.programs import ENVIRONMENT, EXAMPLES, chaos
+from tests.kube.control_plane import missing, without_controllers
+
+if WHY_NOT := missing():
+    pytest.skip(WHY_NOT, allow_module_level=True)
+
+
+def shell(running, directory, script):
+    """Run commands after the printed ``export`` lines, in an empty home."""
+    exports = "\n".join(re.findall(r"^  (export .*)", running.printed, re.MULTILINE))
+    path = f"{Path(require(KUBECTL)).parent}:{ENVIRONMENT['PATH']}"
+    variables = {"PATH": path, "HOME": str(directory / "home"), "ETCDCTL_DIAL_TIMEOUT": "60s"}
+    command = ["bash", "-ec", f"{exports}\n{script}"]
+    return subprocess.check_output(command, cwd="/", env=variables, encoding="utf-8")
+
+
+def test_local_serves_kubectl_ends_all_its_programs_and_continues(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.setenv("GOGC", "400")
+    options = ("--kubernetes", "--no-ui", "--data-dir=my data")
+    with local(tmp_path, *options) as running:
+        url = running.read_until(r"Kubernetes runs at (\S+),")[1]
+        running.read_until("Ctrl-C")
+        assert "pods stay pending" in running.printed
+        printed = shell(running, tmp_path, blocks("docs/kubernetes.md", "sh")[1])
+        assert "by kubectl\n~ .spec.replicas: 5 → 7\n" in printed
+        assert "\nkind: Deployment\n" in printed
+        context = ssl.create_default_context(cafile=tmp_path / "my data/kubernetes/ca.crt")
+        with pytest.raises(urllib.error.HTTPError, match="401") as refused:
+            urllib.request.urlopen(f"{url}/healthz", context=context, timeout=60)
+        refused.value.close()
+
+        commands = {
+            pid: Path(f"/proc/{pid}/cmdline").read_text()
+            for pid in procfs.descendants(running.process.pid)
+        }
+        (apiserver,) = (pid for pid, line in commands.items() if "--etcd-servers" in line)
+        os.kill(apiserver, signal.SIGKILL)
+        running.read_until("kube-apiserver has ended.* kill -USR1")
+        running.process.send_signal(signal.SIGUSR1)
+        running.read_until("kube-apiserver runs again")
+        running.process.send_signal(signal.SIGINT)
+        assert running.end() == 0
+    assert not [
+        pid for pid, line in commands.items() if "kube-" in line and Path(f"/proc/{pid}").exists()
+    ]
+
+    for name, value in without_controllers(tmp_path / "assets").items():
+        monkeypatch.setenv(name, value)
+    with local(tmp_path, *options, port=running.port) as again:
+        again.read_until("Ctrl-C")
+        assert f"{url}, with kube-apiserver.\n" in again.printed
+        script = "kubectl get deployment web -o jsonpath={.spec.replicas}"
+        assert shell(running, tmp_path, script) == "7"
+    assert not (tmp_path / "home").exists()
+
+
+@pytest.fixture
+def imported_client(tmp_path, monkeypatch):
+    """A client library that has read KUBECONFIG before the test."""
+    for name, value in without_controllers(tmp_path / "assets").items():
+        monkeypatch.setenv(name, value)
+    module = types.ModuleType("kubernetes.config.kube_config")
+    module.KUBE_CONFIG_DEFAULT_LOCATION = "~/.kube/config"
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+    return module
+
+
+def test_the_fixture_loses_an_answer_beneath_the_apiserver(imported_client, control_plane):
+    assert os.environ["KUBECONFIG"] == str(control_plane.kubeconfig)
+    assert os.environ["KUBECONFIG"] == imported_client.KUBE_CONFIG_DEFAULT_LOCATION
+    manual = {}
+    exec(blocks("docs/kubernetes.md", "python")[0], manual)
+    manual["test_a_write_that_fails_may_have_been_applied"](control_plane)
+    control_plane.kubectl("run", "once", "--image=nginx")
+    pod = json.loads(control_plane.kubectl("get", "pod", "once", "-o", "json"))
+    assert pod["status"]["phase"] == "Pending"
+
+
+def controller(tmp_path, twin, *options):
+    if not KUBERNETES.exists():
+        pytest.skip("the Python client of Kubernetes is not installed: make tools")
+    variables = without_controllers(tmp_path / "assets") | {"PYTHONPATH": str(KUBERNETES)}
+    *options, seconds = options
+    program = (sys.executable, EXAMPLES / f"controller_{twin}.py", seconds)
+    words = ("--kubernetes", "--seed=1", "--timeout=120", *options, "--", *program)
+    return chaos(tmp_path / "out", *words, env=os.environ | variables)
+
+
+def test_chaos_finds_the_second_child_after_a_lost_answer(tmp_path):
+    code, output = controller(tmp_path, "bug", "--faults=lose-answer", "--seconds=180", 200)
+    assert code == 1, output
+    assert re.search(r"order-\w+ has \d receipts", output)
+    assert "touched it or kube-apiserver: " in output
+    report = html.unescape((tmp_path / "out/report.html").read_text())
+    for expected in ("/api/v1/namespaces/default/configmaps", "kind: ConfigMap", '"new" → "done"'):
+        assert expected in report
+    assert re.search(r"→ 50\d [A-Z][a-z]+ ", report)
+
+
+def test_the_twin_passes_lost_answers_and_a_restart_of_the_apiserver(tmp_path):
+    faults = "--faults=lose-answer,restart-apiserver"
+    code, output = controller(tmp_path, "fixed", faults, "--steps=1,2", "--loop", 3)
+    assert code == 0, output
+    assert "under 2 faults of 2 kinds" in output
+    assert "omits" not in output
