@@ -15,11 +15,14 @@ from kvstore.client.blocking import (
     KV,
     Client,
     Election,
+    Job,
     Leadership,
     Lease,
     Lock,
     Loss,
     Mirror,
+    Queue,
+    Registration,
     Watcher,
 )
 from kvstore.client.channels import OPTIONS, Rpcs, Tls, open_channel
@@ -28,6 +31,7 @@ from kvstore.client.election import AsyncElection, AsyncLeadership
 from kvstore.client.endpoints import Endpoint, parse_endpoints
 from kvstore.client.errors import (
     AuthenticationFailed,
+    BarrierBroken,
     ClientError,
     Closed,
     Compacted,
@@ -49,6 +53,8 @@ from kvstore.client.kv import AsyncKV
 from kvstore.client.lease import AsyncLease, AsyncLoss
 from kvstore.client.lock import AsyncLock
 from kvstore.client.mirror import AsyncMirror
+from kvstore.client.recipes.queue import AsyncJob, AsyncQueue
+from kvstore.client.recipes.registration import AsyncRegistration
 from kvstore.client.runtime import T
 from kvstore.client.settings import DIAL_TIMEOUT_S, TIMEOUT_S
 from kvstore.client.txn import Condition, Delete, Get, Key, Put, Txn, TxnResult
@@ -67,14 +73,18 @@ __all__ = [
     "TIMEOUT_S",
     "AsyncClient",
     "AsyncElection",
+    "AsyncJob",
     "AsyncKV",
     "AsyncLeadership",
     "AsyncLease",
     "AsyncLock",
     "AsyncLoss",
     "AsyncMirror",
+    "AsyncQueue",
+    "AsyncRegistration",
     "AsyncWatcher",
     "AuthenticationFailed",
+    "BarrierBroken",
     "Client",
     "ClientError",
     "Closed",
@@ -88,6 +98,7 @@ __all__ = [
     "Get",
     "InvalidRequest",
     "InvalidSetting",
+    "Job",
     "Key",
     "Leadership",
     "Lease",
@@ -101,6 +112,8 @@ __all__ = [
     "OutcomeUnknown",
     "PermissionDenied",
     "Put",
+    "Queue",
+    "Registration",
     "RolledBack",
     "Rpcs",
     "T",

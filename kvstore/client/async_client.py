@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import math
 import os
 from collections.abc import AsyncGenerator, Callable, Sequence
+from dataclasses import replace
 from functools import partial
-from typing import Any, AnyStr, ClassVar, Unpack
+from typing import Any, AnyStr, ClassVar, Self, Unpack
+from weakref import WeakKeyDictionary
 
 from google.protobuf.message import Message
 
+from kvstore.client import json_values
 from kvstore.client.admin import AsyncAdmin
 from kvstore.client.channels import Options, Tls
 from kvstore.client.connection import Connection, log
@@ -20,17 +24,22 @@ from kvstore.client.errors import Compacted, cancellation
 from kvstore.client.fields import EventFields, WatchFields
 from kvstore.client.green import require_streams
 from kvstore.client.history import read_history
+from kvstore.client.json_values import AsyncJson
 from kvstore.client.lease import TTL_S, AsyncLease, Leases
 from kvstore.client.lock import AsyncLock
 from kvstore.client.mirror import AsyncMirror
+from kvstore.client.namespace import Namespace
 from kvstore.client.policy import OTHER, policy_of
+from kvstore.client.recipes import barrier, semaphore
+from kvstore.client.recipes.queue import AsyncQueue
+from kvstore.client.recipes.registration import AsyncRegistration
 from kvstore.client.resource import Resource, opening
 from kvstore.client.runtime import Metadata, Runtime, Tasks
 from kvstore.client.settings import UNSET, Settings, from_environment
 from kvstore.client.snapshot import read_snapshot
 from kvstore.client.stream import first_response
 from kvstore.client.users import AsyncUsers
-from kvstore.client.values import Data, Event, with_range
+from kvstore.client.values import Data, Event, decode, encode, with_range
 from kvstore.client.watch import Watch
 from kvstore.client.watcher import AsyncWatcher, open_watcher
 from kvstore.pb import rpc_pb2
@@ -78,8 +87,29 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
             base.dial_timeout_s if dial_timeout_s is UNSET else dial_timeout_s,
             options,
         )
-        super().__init__(Connection(settings, type(self)._runtime()))
-        self._first_leases = Leases(self._connection)
+        self._use(Connection(settings, type(self)._runtime()))
+
+    def _use(self, connection: Connection) -> None:
+        self._origin, self._first_leases = connection, Leases(connection)
+        self._inner_leases: WeakKeyDictionary[Leases, None] = WeakKeyDictionary()
+        """Those of its namespaces, at any depth."""
+        self._outer: tuple[AsyncClient, ...] = ()
+
+    def namespace(self, prefix: Data) -> Self:
+        """Return a client that sees only the keys under a prefix, and sees them without it."""
+        if not encode(prefix, "prefix"):
+            raise ValueError("the prefix must not be empty")
+        inner = copy.copy(self)
+        inner._use(Namespace(self._connection, encode(prefix)))
+        inner._outer = (*self._outer, self)
+        for client in inner._outer:
+            client._inner_leases[inner._first_leases] = None
+        return inner
+
+    @property
+    def json(self) -> AsyncClientJson:
+        """`put`, `value`, `update`, `mirror` and `queue` with JSON values."""
+        return AsyncClientJson(self)
 
     @property
     def _leases(self) -> Leases:
@@ -94,6 +124,7 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
             rpc, connection = find_rpc(name), self._connection
         except KeyError:
             raise KeyError(f"there is no RPC {name!r}; names look like 'KV/Put'") from None
+        connection.require_confined(name)
         if name == "Lease/LeaseKeepAlive" and isinstance(request, rpc.request):
             send: Any = partial(first_response, connection, name, request)
         elif rpc.client_streaming and isinstance(request, Message):
@@ -157,7 +188,10 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
 
     async def history(self, key: AnyStr, *, timeout_s: float = 30) -> list[Event[AnyStr]]:
         """Return a key's values and deletions, oldest first, back to the last compaction."""
-        return await read_history(self._connection, key, timeout_s)
+        # On an old server it watches all keys, which a namespace would prevent.
+        connection, whole_key = self._connection.outermost(encode(key))
+        events = await read_history(connection, decode(whole_key, key), timeout_s)
+        return [replace(event, key=key) for event in events] if self._outer else events
 
     @opening
     async def lease(self, ttl: float = TTL_S, *, renew: bool = True) -> AsyncLease:
@@ -174,6 +208,41 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
     def election(self, name: AnyStr, *, ttl: float = TTL_S) -> AsyncElection[AnyStr]:
         """Return an election. A leader that dies is replaced after `ttl` seconds."""
         return AsyncElection(self._leases, name, ttl)
+
+    @opening
+    async def semaphore(
+        self, name: Data, limit: int, *, ttl: float = TTL_S, timeout_s: float | None = None
+    ) -> AsyncLock:
+        """Like `lock`, but `limit` callers may hold it at once."""
+        return await semaphore.acquire(self, name, limit, ttl, timeout_s)
+
+    async def barrier(
+        self,
+        name: Data,
+        parties: int,
+        *,
+        party: Data | None = None,
+        ttl: float = TTL_S,
+        timeout_s: float | None = None,
+    ) -> None:
+        """Wait until `parties` callers have arrived. Raises BarrierBroken, LockTimeout.
+
+        Args:
+            party: the caller's own name. Without it, a restarted process may count twice.
+        """
+        await barrier.wait(self, name, parties, party, ttl, timeout_s)
+
+    def queue(self, name: AnyStr, *, ttl: float = TTL_S) -> AsyncQueue[AnyStr]:
+        """Return a queue of jobs. The job of a worker that dies returns after `ttl` seconds."""
+        dump = partial(encode, what="payload")
+        return AsyncQueue(self, name, ttl, lambda _, data: decode(data, name), dump)
+
+    @opening
+    async def register(
+        self, key: Data, value: Data = b"", *, ttl: float = TTL_S
+    ) -> AsyncRegistration:
+        """Write a key that exists until this is closed, or until `ttl` seconds after a crash."""
+        return await AsyncRegistration(self, key, value, ttl)._start()
 
     async def status(self) -> rpc_pb2.StatusResponse:
         """Return the status of the member in use."""
@@ -202,6 +271,25 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
     async def close(self) -> None:
         """Release locks and self-renewing leases, end watches, and close the channels."""
         try:
-            await self._leases.close()
+            for leases in (*self._inner_leases, self._first_leases):
+                await leases.in_this_process().close()
         finally:
             await self._connection.close()
+
+
+class AsyncClientJson(AsyncJson):
+    """The methods of a client whose values are JSON."""
+
+    _kv: AsyncClient
+
+    @opening
+    async def mirror(self, prefix: Data) -> AsyncMirror[Any]:
+        """Return a mapping of the keys under a prefix, which stays current until it is closed."""
+        like: Any = prefix
+        mirror: AsyncMirror[Any] = await self._kv.mirror(like)
+        mirror._load = json_values.load
+        return mirror
+
+    def queue(self, name: Data, *, ttl: float = TTL_S) -> AsyncQueue[Any]:
+        """Return a queue of jobs. The job of a worker that dies returns after `ttl` seconds."""
+        return AsyncQueue(self._kv, name, ttl, json_values.load, json_values.dump)

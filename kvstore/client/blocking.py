@@ -5,20 +5,25 @@ The wrapped objects run on the `Threads` runtime, in the caller's thread.
 
 from __future__ import annotations
 
+import copy
 import functools
 import sys
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Sequence
 from typing import Any, AnyStr, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, Unpack
 
-from kvstore.client.async_client import AsyncClient
+from kvstore.client import json_values
+from kvstore.client.async_client import AsyncClient, AsyncClientJson
 from kvstore.client.channels import Options, Tls
 from kvstore.client.election import AsyncElection, AsyncLeadership
 from kvstore.client.fields import EventFields
+from kvstore.client.json_values import AsyncJson
 from kvstore.client.kv import AsyncKV
 from kvstore.client.lease import TTL_S, AsyncLease, AsyncLoss
 from kvstore.client.lock import AsyncLock
 from kvstore.client.mirror import MirrorBase
+from kvstore.client.recipes.queue import AsyncJob, AsyncQueue
+from kvstore.client.recipes.registration import AsyncRegistration
 from kvstore.client.replica import Replica
 from kvstore.client.resource import Resource
 from kvstore.client.runtime import Threads, run
@@ -81,8 +86,26 @@ class _Resource:
         self.close()
 
 
+class Json:
+    """The methods of a client or lock whose values are JSON."""
+
+    def __init__(self, json: AsyncJson) -> None:
+        self._async = json
+
+    put = _blocking(AsyncJson.put)
+    value = _blocking(AsyncJson.value)
+    update = _blocking(AsyncJson.update)
+
+
 class KV:
     """The methods for keys, which clients and locks share."""
+
+    _async: Any
+
+    @property
+    def json(self) -> Json:
+        """`put`, `value` and `update` with JSON values."""
+        return Json(self._async.json)
 
     put = _blocking(AsyncKV.put)
     get = _blocking(AsyncKV.get)
@@ -144,6 +167,44 @@ class Leadership(Lock):
 
     proclaim = _blocking(AsyncLeadership.proclaim)
     resign = _blocking(AsyncLeadership.resign)
+
+
+class Job(Lock, Generic[T]):
+    """A claimed job. It is a lock, so its writes are fenced. `release` returns it to the queue."""
+
+    def __init__(self, job: AsyncJob[T]) -> None:
+        super().__init__(job)
+        self._job, self.number, self.attempt = job, job.number, job.attempt
+
+    @property
+    def payload(self) -> T:
+        return self._job.payload
+
+    complete = _blocking(AsyncJob.complete)
+
+
+class Queue(Generic[T]):
+    """Jobs in order. The job of a worker that dies returns after `ttl` seconds."""
+
+    def __init__(self, queue: AsyncQueue[T]) -> None:
+        self._async = queue
+
+    def put(self, payload: T, *, id: Data | None = None) -> int:  # noqa: A002
+        """Add a job and return its number. With an `id` that was used before, add nothing."""
+        return run(self._async.put(payload, id=id))
+
+    def claim(self, *, timeout_s: float | None = None) -> Job[T]:
+        """Wait for the oldest job that nobody has claimed. Raises LockTimeout."""
+        return Job(run(self._async.claim(timeout_s=timeout_s)))
+
+    count = _blocking(AsyncQueue.count)
+
+
+class Registration(_Resource):
+    """Keeps a key under a lease, and writes it again whenever it is gone."""
+
+    def __init__(self, registration: AsyncRegistration) -> None:
+        self._async = registration
 
 
 class Election(Generic[AnyStr]):
@@ -211,6 +272,25 @@ class Mirror(MirrorBase[AnyStr]):
         self.close()
 
 
+class ClientJson(Json):
+    """The methods of a client whose values are JSON."""
+
+    def __init__(self, client: Client) -> None:
+        self._async: AsyncClientJson = client._async.json
+        self._client = client
+
+    def mirror(self, prefix: Data) -> Mirror[Any]:
+        """Return a mapping of the keys under a prefix, which stays current until it is closed."""
+        like: Any = prefix
+        mirror: Mirror[Any] = self._client.mirror(like)
+        mirror._load = json_values.load
+        return mirror
+
+    def queue(self, name: Data, *, ttl: float = TTL_S) -> Queue[Any]:
+        """Return a queue of jobs. The job of a worker that dies returns after `ttl` seconds."""
+        return Queue(self._async.queue(name, ttl=ttl))
+
+
 class _OnThreads(AsyncClient):
     _runtime = Threads
     client: weakref.ref[Client]
@@ -264,6 +344,7 @@ class Client(KV, _Resource):
     members = _blocking(AsyncClient.members)
     compact = _blocking(AsyncClient.compact)
     snapshot = _iterating(AsyncClient.snapshot)
+    barrier = _blocking(AsyncClient.barrier)
 
     add_member = _blocking(AsyncClient.add_member)
     promote_member = _blocking(AsyncClient.promote_member)
@@ -326,3 +407,30 @@ class Client(KV, _Resource):
     def election(self, name: AnyStr, *, ttl: float = TTL_S) -> Election[AnyStr]:
         """Return an election. A leader that dies is replaced after `ttl` seconds."""
         return Election(self._async.election(name, ttl=ttl))
+
+    def semaphore(
+        self, name: Data, limit: int, *, ttl: float = TTL_S, timeout_s: float | None = None
+    ) -> Lock:
+        """Like `lock`, but `limit` callers may hold it at once."""
+        return Lock(run(self._async.semaphore(name, limit, ttl=ttl, timeout_s=timeout_s)))
+
+    def queue(self, name: AnyStr, *, ttl: float = TTL_S) -> Queue[AnyStr]:
+        """Return a queue of jobs. The job of a worker that dies returns after `ttl` seconds."""
+        return Queue(self._async.queue(name, ttl=ttl))
+
+    def register(self, key: Data, value: Data = b"", *, ttl: float = TTL_S) -> Registration:
+        """Write a key that exists until this is closed, or until `ttl` seconds after a crash."""
+        return Registration(run(self._async.register(key, value, ttl=ttl)))
+
+    def namespace(self, prefix: Data) -> Self:
+        """Return a client that sees only the keys under a prefix, and sees them without it."""
+        inner = copy.copy(self)
+        vars(inner).pop("call", None)  # a patched one would send the keys without the prefix
+        inner._async = self._async.namespace(prefix)
+        inner._async.client = weakref.ref(inner)
+        return inner
+
+    @property
+    def json(self) -> ClientJson:
+        """`put`, `value`, `update`, `mirror` and `queue` with JSON values."""
+        return ClientJson(self)

@@ -227,6 +227,23 @@ class Connection:
         call = self.runtime.unary(member.stub(name), request, metadata, timeout_s)
         return self.runtime.shield(call) if member.dialer.shared else call
 
+    # A `Namespace` overrides the next four.
+
+    def require_confined(self, name: str) -> None:
+        """Raise ValueError for an RPC whose keys cannot be confined."""
+
+    def outermost(self, key: bytes) -> tuple[Connection, bytes]:
+        """Return the connection to all keys, and what it calls this key."""
+        return self, key
+
+    def to_server(self, request: T) -> T:
+        """Return a request of a stream as it is sent."""
+        return request
+
+    def from_server(self, response: T) -> T:
+        """Return a response of a stream as the caller sees it."""
+        return response
+
     async def check(self, member: Member, timeout_s: float) -> None:
         """Raise grpc.RpcError unless the member answers. A frozen one keeps its connections."""
         try:

@@ -113,9 +113,15 @@ class LockLost(LeaseLost):
 
 
 class LockTimeout(ClientError, TimeoutError):
-    """The lock or leadership was not acquired in time."""
+    """The wait for a lock, a leadership, a semaphore, a job or a barrier took too long."""
 
     default_code = StatusCode.DEADLINE_EXCEEDED
+
+
+class BarrierBroken(ClientError):
+    """A party has died or given up while it waited at the barrier."""
+
+    default_code = StatusCode.ABORTED
 
 
 class Closed(ClientError, ValueError):

@@ -10,6 +10,8 @@ from typing import Any, AnyStr, Final, SupportsIndex, TypeVar, Unpack
 
 from kvstore.client.connection import Connection
 from kvstore.client.fields import DeleteFields, PutFields, RangeFields
+from kvstore.client.json_values import AsyncJson
+from kvstore.client.lease import Leases
 from kvstore.client.policy import policy_of
 from kvstore.client.txn import (
     Condition,
@@ -49,6 +51,11 @@ class AsyncKV:
     def _connection(self) -> Connection:
         return self._origin.in_this_process()
 
+    @property
+    def json(self) -> AsyncJson:
+        """`put`, `value` and `update` with JSON values."""
+        return AsyncJson(self)
+
     def _send(self, name: str, request: Any) -> Awaitable[Any]:
         connection = self._origin.in_this_process()
         attempt = partial(connection.unary, name, request)
@@ -65,10 +72,17 @@ class AsyncKV:
         value: Data = b"",
         *,
         lease: SupportsIndex | None = None,
+        ttl: float | None = None,
         **fields: Unpack[PutFields],
     ) -> rpc_pb2.PutResponse:
-        """Write one key. `lease` is a lease or its ID."""
+        """Write one key. `lease` is a lease or its ID. With `ttl`, it lasts so many seconds."""
         request = put_request(key, value, lease, fields)
+        if ttl is not None:
+            if request.lease or request.ignore_lease:
+                raise ValueError(
+                    "ttl gives the key a new lease, so it excludes lease and ignore_lease"
+                )
+            request.lease = (await Leases(self._connection).grant(ttl, renew=False)).id
         response: rpc_pb2.PutResponse = await self._send("KV/Put", request)
         return response
 

@@ -39,6 +39,15 @@ WAKE_S: Final = 1.0
 _RENEW: Final = "Lease/LeaseKeepAlive"
 
 
+def require_ttl(ttl: float) -> None:
+    try:
+        valid = 0 < ttl < math.inf
+    except TypeError:
+        raise TypeError(f"ttl must be a number of seconds, not {ttl!r}") from None
+    if not valid:
+        raise ValueError(f"ttl must be a positive number of seconds, not {ttl!r}")
+
+
 class AsyncLoss:
     """Like an event that is set, for good, once a lease or lock can no longer be relied on.
 
@@ -147,8 +156,7 @@ class Leases:
 
     async def grant(self, ttl: float, *, renew: bool = True) -> AsyncLease:
         """Return a new lease. If an answer is lost, it asks for another: the first has no keys."""
-        if not 0 < ttl < math.inf:
-            raise ValueError(f"ttl must be a positive number of seconds, not {ttl!r}")
+        require_ttl(ttl)
         if renew:
             require_streams()
         connection, request = self.connection, rpc_pb2.LeaseGrantRequest(TTL=math.ceil(ttl))

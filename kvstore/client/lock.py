@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import math
 import threading
+from collections.abc import Callable
 from time import monotonic
 from typing import Any, Final, Self
 
@@ -107,7 +108,13 @@ class AsyncLock(AsyncKV, Resource):
 
     @classmethod
     async def _acquire(
-        cls, leases: Leases, name: Data, value: Data, ttl: float, timeout_s: float | None
+        cls,
+        leases: Leases,
+        name: Data,
+        value: Data,
+        ttl: float,
+        timeout_s: float | None,
+        new: Callable[[AsyncLease], Self] | None = None,
     ) -> Self:
         """Queue up and wait. A contender that loses its place in an outage queues up again."""
         if not encode(name, "name"):
@@ -117,12 +124,13 @@ class AsyncLock(AsyncKV, Resource):
         connection, lock = leases.connection, None
         while True:
             try:
-                lock = cls(connection, name, await leases.grant(ttl))
+                lease = await leases.grant(ttl)
+                lock = new(lease) if new else cls(connection, name, lease)
                 async with contextlib.AsyncExitStack() as undo:
                     undo.push_async_callback(lock.release)
                     if await lock._wait_in_line(value, deadline):
-                        undo.pop_all()
                         connection.runtime.spawn(lock._watch_own_key())
+                        undo.pop_all()  # last: Ctrl-C may come while a thread starts
                         return lock
             except (Unavailable, OutcomeUnknown, LeaseLost):
                 if lock is None:  # it never reached the cluster: the endpoints may be wrong

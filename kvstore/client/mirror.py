@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
-from typing import AnyStr
+from typing import Any, AnyStr
 
 from kvstore.client.connection import Connection
 from kvstore.client.errors import ClientError
@@ -23,6 +23,8 @@ class MirrorBase(Mapping[AnyStr, AnyStr]):
         self._prefix: AnyStr = prefix
         self._replica: Replica[AnyStr] = Replica(connection, prefix)
         self._closed = False
+        self._load: Callable[[AnyStr, AnyStr], Any] | None = None
+        """Parses a value whenever it is read, so that a bad one spoils no other key."""
 
     @property
     def revision(self) -> int:
@@ -41,12 +43,14 @@ class MirrorBase(Mapping[AnyStr, AnyStr]):
         """Return the contents at one revision."""
         replica = self._current()
         with replica.lock:
-            return replica.values.copy()
+            values = replica.values.copy()
+        return {k: self._load(k, v) for k, v in values.items()} if self._load else values
 
     def __getitem__(self, key: Data) -> AnyStr:
-        replica = self._current()
+        replica, name = self._current(), decode(encode(key), self._prefix)
         with replica.lock:
-            return replica.values[decode(encode(key), self._prefix)]
+            value = replica.values[name]
+        return self._load(name, value) if self._load else value
 
     def __len__(self) -> int:
         replica = self._current()
@@ -54,7 +58,9 @@ class MirrorBase(Mapping[AnyStr, AnyStr]):
             return len(replica.values)
 
     def __iter__(self) -> Iterator[AnyStr]:
-        return iter(self.copy())
+        replica = self._current()
+        with replica.lock:
+            return iter(list(replica.values))
 
     def items(self) -> ItemsView[AnyStr, AnyStr]:
         return self.copy().items()

@@ -131,7 +131,7 @@ class Watch:
             self._connection.leave(stream.member, error)
             await self._connection.sleep(PAUSE_S)
             return
-        self._fragments.append(response)
+        self._fragments.append(self._connection.from_server(response))
         if not response.fragment and not response.canceled:
             events = response.events  # while catching up, the header is ahead of them (WCH-24)
             seen = events[-1].kv.mod_revision if events else response.header.revision
@@ -143,7 +143,7 @@ class Watch:
     ) -> rpc_pb2.WatchResponse:
         self._require_open()
         await self._verify(member, metadata, timeout_s)
-        request = rpc_pb2.WatchRequest(create_request=self._create)
+        request = rpc_pb2.WatchRequest(create_request=self._connection.to_server(self._create))
         stream = Stream(self._connection, "Watch/Watch", request, member, metadata)
         created: rpc_pb2.WatchResponse = await stream.start(timeout_s, self._check, self._idle_s)
         if created.canceled:

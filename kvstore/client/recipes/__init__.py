@@ -1,0 +1,1 @@
+"""Coordination recipes. Each is built on `AsyncClient`, which `Client` runs on threads."""

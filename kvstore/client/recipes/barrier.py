@@ -1,0 +1,147 @@
+"""A barrier. One transaction lets a round pass or breaks it, so its parties agree on the outcome.
+
+Under its name, ``round`` has the number of parties and the round's ID, and its version counts the
+arrivals. Each party has three keys under its lease:
+
+- ``waiting/PARTY`` goes when the round ends. If one goes earlier, a party has died.
+- ``intact/ROUND/LEASE`` goes only if the round breaks. So a slow party can still read the outcome.
+- ``arrived/LEASE`` stays. It keeps an arrival whose answer was lost from counting twice.
+"""
+
+from __future__ import annotations
+
+from time import monotonic
+from typing import TYPE_CHECKING, Any
+
+from kvstore.client.errors import (
+    BarrierBroken,
+    Closed,
+    LeaseLost,
+    LockTimeout,
+    OutcomeUnknown,
+    Unavailable,
+)
+from kvstore.client.lease import AsyncLease
+from kvstore.client.recipes.waiting import deadline_of, prefix_of, require_count, wait_for_change
+from kvstore.client.retries import MAX_PAUSE_S
+from kvstore.client.txn import Delete, Get, Key, Operation, Put
+from kvstore.client.values import Data, Entry, encode, prefix_end
+
+if TYPE_CHECKING:
+    from kvstore.client.async_client import AsyncClient
+
+
+async def wait(
+    client: AsyncClient,
+    name: Data,
+    parties: int,
+    own: Data | None,
+    ttl: float,
+    timeout_s: float | None,
+) -> None:
+    require_count("parties", parties)
+    prefix_of(name)  # a bad name costs no lease
+    deadline = deadline_of(timeout_s)
+    async with client.lease(ttl) as lease:
+        party = _Party(client, name, parties, own, lease, deadline)
+        while True:
+            try:
+                if await party.step():
+                    return
+            except (Unavailable, OutcomeUnknown, LeaseLost) as error:
+                if client._leases._closed:
+                    raise Closed("the client is closed") from None
+                if lease.lost or isinstance(error, LeaseLost):
+                    raise BarrierBroken(f"this party has lost its lease: {error}") from error
+                if monotonic() >= deadline:
+                    raise LockTimeout(f"{name!r} was not passed in time: {error}") from error
+                await client._connection.sleep(MAX_PAUSE_S)
+
+
+class _Party:
+    def __init__(
+        self,
+        client: AsyncClient,
+        name: Data,
+        parties: int,
+        own: Data | None,
+        lease: AsyncLease,
+        deadline: float,
+    ) -> None:
+        self._client, self._name, self._parties = client, name, parties
+        self._prefix = prefix = prefix_of(name)
+        self._lease, self._deadline = lease, deadline
+        self._round, self._waiting = prefix + b"round", prefix + b"waiting/"
+        self._id = b"%x" % lease.id
+        self._place = self._waiting + (self._id if own is None else encode(own, "party"))
+        self._arrived = prefix + b"arrived/" + self._id
+        self._gave_up = False
+
+    async def step(self) -> bool:
+        """Do the next thing. Return True once its round has passed."""
+        reads: list[Operation[Any]] = [
+            *map(Get, (self._round, self._arrived, self._place)),
+            Get(self._waiting, prefix=True, count_only=True),
+        ]
+        state = await self._client.txn(then=reads)
+        current, arrived, waits, alive = state.results
+        namesake = waits is not None and waits.lease != self._lease.id
+        if ended := arrived and (namesake or not waits):
+            if await self._client.entry(self._intact_prefix(arrived.value) + self._id):
+                return True
+            if self._gave_up:
+                raise LockTimeout(f"{self._name!r} did not get {self._parties} parties in time")
+        if self._lease.lost:
+            raise LeaseLost(self._lease.lost.reason)
+        if ended:
+            raise BarrierBroken(f"a party of {self._name!r} has died or given up")
+        # A namesake is an earlier life of this party, whose lease has not ended yet.
+        if current and (alive < current.version or namesake):
+            await self._break(current)
+        elif not arrived:
+            await self._arrive(current)
+        elif current is None:
+            raise BarrierBroken(f"{self._round!r} was deleted")
+        elif monotonic() >= self._deadline:
+            self._gave_up = True
+            await self._break(current)
+        else:
+            await wait_for_change(
+                self._client,
+                self._waiting,
+                state.revision,
+                self._lease.lost,
+                self._deadline,
+                range_end=prefix_end(self._waiting),
+                filters=["NOPUT"],
+            )
+        return False
+
+    async def _arrive(self, current: Entry[bytes] | None) -> None:
+        lease = self._lease
+        value = current.value if current else b"%d %s" % (self._parties, self._id)
+        if (parties := value.partition(b" ")[0]) != b"%d" % self._parties:
+            theirs = parties[:20].decode(errors="replace")
+            raise ValueError(f"the others wait for {theirs} parties, not {self._parties}")
+        writes: list[Operation[object]] = [
+            Put(self._arrived, value, lease=lease),
+            Put(self._intact_prefix(value) + self._id, lease=lease),
+        ]
+        if (current.version if current else 0) + 1 < self._parties:
+            writes += [Put(self._round, value), Put(self._place, lease=lease)]
+        else:
+            writes += self._end()
+        unchanged = Key(self._round).mod_revision == (current.mod_revision if current else 0)
+        await self._client.txn(unchanged, Key(self._arrived).missing, then=writes)
+
+    async def _break(self, current: Entry[bytes]) -> None:
+        await self._client.txn(
+            Key(self._round).create_revision == current.create_revision,
+            then=[*self._end(), Delete(self._intact_prefix(current.value), prefix=True)],
+        )
+
+    def _end(self) -> list[Delete]:
+        return [Delete(self._round), Delete(self._waiting, prefix=True)]
+
+    def _intact_prefix(self, round_value: bytes) -> bytes:
+        return b"%sintact/%s/" % (self._prefix, round_value.partition(b" ")[2])

@@ -1,0 +1,324 @@
+"""A queue of jobs, each claimed under a lease.
+
+etcd counts all keys of a range, whatever its limit. So jobs are numbered, and a claim reads only
+those from the oldest unfinished one to just after the last claimed one. Under the queue's name:
+
+- ``jobs/NUMBER`` is a job, until it is complete. Each claim raises its version.
+- The version of ``count`` is the next number.
+- ``claims/NUMBER`` is under its worker's lease. Completing the job writes it a second time.
+- ``head`` has the bounds of that read. It may lag behind.
+- ``ids/ID`` has the number of a job that was put with an ID.
+- ``idle`` is a lock. Only its holder watches for jobs, so a new job wakes one worker.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import random
+from collections.abc import Callable, Sequence
+from functools import partial
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from kvstore.client.connection import Connection
+from kvstore.client.errors import (
+    LeaseLost,
+    LockLost,
+    LockTimeout,
+    OutcomeUnknown,
+    Unavailable,
+    Unreachable,
+)
+from kvstore.client.kv import FIRST_BACKOFF_S, MAX_BACKOFF_S
+from kvstore.client.lease import AsyncLease, require_ttl
+from kvstore.client.lock import AsyncLock
+from kvstore.client.recipes.waiting import deadline_of, prefix_of, wait_for_change
+from kvstore.client.resource import opening
+from kvstore.client.retries import MAX_PAUSE_S
+from kvstore.client.runtime import Condition as Signal
+from kvstore.client.txn import (
+    Condition,
+    Delete,
+    Get,
+    Key,
+    Operation,
+    Operations,
+    Put,
+    Txn,
+    TxnResult,
+)
+from kvstore.client.values import Data, Entry, encode
+
+if TYPE_CHECKING:
+    from kvstore.client.async_client import AsyncClient
+
+V = TypeVar("V")
+
+LOOK_AHEAD: Final = 16
+"""Jobs that a claim reads beyond the last claimed one, as other workers may take some of them."""
+ATTEMPTS: Final = 3
+"""Of a write whose answer is lost."""
+_JITTER: Final = random.SystemRandom()
+
+
+class AsyncJob(AsyncLock, Generic[V]):
+    """A claimed job. It is a lock, so its writes are fenced. `release` returns it to the queue."""
+
+    def __init__(self, queue: AsyncQueue[V], lease: AsyncLease, number: int) -> None:
+        self._queue, self._job, self._data = queue, queue._key(b"jobs", number), b""
+        super().__init__(queue._client._connection, self._job, lease)
+        self.key = queue._key(b"claims", number)
+        self.number = number
+        self.attempt = 1
+        """How often the job has been claimed, including this time."""
+        self._unknown: OutcomeUnknown | None = None
+        """Set while an earlier `complete` may have been applied."""
+
+    @property
+    def payload(self) -> V:
+        return self._queue._load(self._job, self._data)
+
+    async def complete(self, *conditions: Condition, then: Operations[object] = ()) -> bool:
+        """Remove the job and run `then` in one transaction, and release the claim.
+
+        Returns:
+            False if a condition does not hold. Nothing is written then, and the claim stays.
+
+        Raises:
+            LockLost: the claim has ended, and nothing was written.
+            OutcomeUnknown: the outcome could not be read. It is safe to call this again.
+        """
+        claim = Key(self.key)
+        ours = (claim.create_revision == self.revision, claim.version == 1)
+        if self.lost and not self._unknown:
+            raise self._no_longer_claimed()
+        writes = [Txn(then=then), Delete(self._job), Put(self.key, b"done", ignore_lease=True)]
+
+        def is_pending(held: Entry[bytes] | None, *_: object) -> bool:
+            return held is not None and (held.create_revision, held.version) == (self.revision, 1)
+
+        client, keys = self._queue._client, (self.key, self._job)
+        try:
+            found, unknown = await _write_once(
+                client, (*ours, *conditions), writes, keys, is_pending
+            )
+        except OutcomeUnknown as error:
+            self._unknown = error
+            raise
+        unknown = self._unknown = unknown or self._unknown
+        if found is not None:
+            held, job = found
+            if is_pending(held):
+                return False
+            is_ours = held is not None and held.create_revision == self.revision
+            if unknown and not is_ours and job is None:  # this worker or a later one completed it
+                raise unknown
+            if not (unknown and is_ours):
+                self.lost._set("another call has completed it" if is_ours else "its key is gone")
+                raise self._no_longer_claimed()
+        self._unknown = None
+        await self.lease.close()
+        return True
+
+    def _no_longer_claimed(self) -> LockLost:
+        return LockLost(f"job {self.number} is no longer claimed: {self.lost.reason}")
+
+
+class AsyncQueue(Generic[V]):
+    """Jobs in order. The job of a worker that dies returns after `ttl` seconds."""
+
+    def __init__(
+        self,
+        client: AsyncClient,
+        name: Data,
+        ttl: float,
+        load: Callable[[bytes, bytes], V],
+        dump: Callable[[Any], Data],
+    ) -> None:
+        require_ttl(ttl)
+        self._client, self._name, self._prefix, self._ttl = client, name, prefix_of(name), ttl
+        self._load, self._dump = load, dump
+        self._count, self._head = self._prefix + b"count", self._prefix + b"head"
+        self._next_number = 0
+        self._putting: dict[Connection, list[Signal]] = {}
+        """The calls of `put` in their order. A forked child has another connection."""
+
+    def _key(self, kind: bytes, number: int) -> bytes:
+        return b"%s%s/%020d" % (self._prefix, kind, number)
+
+    async def put(self, payload: V, *, id: Data | None = None) -> int:  # noqa: A002
+        """Add a job and return its number. With an `id` that was used before, add nothing."""
+        if id is not None and not encode(id, "job's id"):
+            raise ValueError("the job's id must not be empty")
+        ids = [] if id is None else [self._prefix + b"ids/" + encode(id)]
+        data, connection = self._dump(payload), self._client._connection
+        # Only one put can win each number, so those of this process do not compete.
+        line, turn = self._putting.setdefault(connection, []), connection.runtime.condition()
+        line.append(turn)
+        try:
+            await turn.wait_for(lambda: line[0] is turn, connection.settings.timeout_s)
+            return await self._append(data, ids)
+        finally:
+            line.remove(turn)
+            for first in line[:1]:
+                first.notify()
+
+    async def _append(self, data: Data, ids: list[bytes]) -> int:
+        client, backoff_s = self._client, 0.0
+        while True:
+            number = self._next_number
+            conditions = [Key(self._count).version == number, *(Key(key).missing for key in ids)]
+            writes = [Put(self._count), Put(self._key(b"jobs", number), data)]
+            writes += [Put(key, b"%d" % number) for key in ids]
+            found, unknown = await _write_once(
+                client, conditions, writes, (self._count, *ids), partial(_is_free, number)
+            )
+            if found is None:
+                self._next_number = number + 1
+                return number
+            count, *earlier = found
+            self._next_number = count.version if count else 0
+            if earlier and earlier[0]:
+                return int(earlier[0].value)
+            if unknown and not ids:  # the job with this number may be its own
+                raise unknown
+            await client._connection.sleep(_JITTER.uniform(0, backoff_s))
+            backoff_s = min(2 * backoff_s or FIRST_BACKOFF_S, MAX_BACKOFF_S)
+
+    async def count(self) -> int:
+        """Return the number of jobs that are not complete."""
+        numbered = self._prefix + b"jobs/0"
+        return (await self._client.get(numbered, prefix=True, count_only=True)).count
+
+    @opening
+    async def claim(self, *, timeout_s: float | None = None) -> AsyncJob[V]:
+        """Wait for the oldest job that nobody has claimed. Raises LockTimeout."""
+        deadline, reached = deadline_of(timeout_s), False
+        while True:
+            try:
+                job, _ = await self._take()
+                reached = True
+                if job := job or (await self._wait(deadline) if monotonic() < deadline else None):
+                    return job
+            except (Unavailable, OutcomeUnknown, LeaseLost) as error:
+                if isinstance(error, Unreachable) and not reached:  # the endpoints may be wrong
+                    raise
+                await self._client._connection.sleep(MAX_PAUSE_S)
+            if monotonic() >= deadline:
+                raise LockTimeout(f"no job of {self._name!r} was claimed within {timeout_s:g} s")
+
+    async def _wait(self, deadline: float) -> AsyncJob[V] | None:
+        client, job = self._client, None
+        async with contextlib.AsyncExitStack() as undo:
+            with contextlib.suppress(LockTimeout):
+                timeout_s = deadline - monotonic()
+                async with client.lock(
+                    self._prefix + b"idle", ttl=self._ttl, timeout_s=timeout_s
+                ) as idle:
+                    while not job and not idle.lost and monotonic() < deadline:
+                        job, revision = await self._take()
+                        if job:
+                            undo.push_async_callback(job.release)
+                        else:
+                            claims, end = self._prefix + b"claims/", self._count + b"\0"
+                            await wait_for_change(
+                                client, claims, revision, idle.lost, deadline, range_end=end
+                            )
+            undo.pop_all()
+        return job
+
+    async def _take(self) -> tuple[AsyncJob[V] | None, int]:
+        """Claim a job, or else return a revision at which none was free."""
+        while True:
+            bounds = await self._client.txn(then=[Get(self._head), Get(self._count)])
+            head, count = bounds.results
+            oldest, fresh = map(int, head.value.split()) if head else (0, 0)
+            jobs, free = await self._read(oldest, fresh, count.version if count else 0)
+            if not free:
+                return None, bounds.revision
+            async with contextlib.AsyncExitStack() as undo:
+                lease = await undo.enter_async_context(self._client.lease(self._ttl))
+                for entry in free:
+                    if job := await self._claim(entry, lease, _number(jobs[0]), fresh):
+                        undo.pop_all()
+                        return job, 0
+
+    async def _read(
+        self, oldest: int, fresh: int, count: int
+    ) -> tuple[list[Entry[bytes]], list[Entry[bytes]]]:
+        """Return the first jobs, and those of them that are not claimed."""
+        ahead = LOOK_AHEAD
+        while True:
+            ranges = [
+                Get(
+                    self._key(kind, oldest),
+                    range_end=self._key(kind, fresh + ahead),
+                    keys_only=True,
+                )
+                for kind in (b"jobs", b"claims")
+            ]
+            jobs, claims = (await self._client.txn(then=ranges)).results
+            claimed = set(map(_number, claims))
+            free = [entry for entry in jobs if _number(entry) not in claimed]
+            if free or fresh + ahead >= count:
+                return jobs, free
+            ahead *= 4
+
+    async def _claim(
+        self, entry: Entry[bytes], lease: AsyncLease, oldest: int, fresh: int
+    ) -> AsyncJob[V] | None:
+        job = AsyncJob(self, lease, _number(entry))
+        head = b"%d %d" % (oldest, max(fresh, job.number + 1))
+        steps: list[Operation[Any]] = [
+            Get(entry.key),
+            Put(entry.key, ignore_value=True),
+            Put(job.key, lease=lease),
+            Put(self._head, head),
+        ]
+        unchanged = Key(entry.key).create_revision == entry.create_revision
+        if not (taken := await self._client.txn(unchanged, Key(job.key).missing, then=steps)):
+            return None
+        stored = taken.results[0]
+        job.revision, job._data, job.attempt = taken.revision, stored.value, stored.version
+        job._connection.runtime.spawn(job._watch_own_key())
+        return job
+
+
+def _number(entry: Entry[bytes]) -> int:
+    return int(entry.key.rpartition(b"/")[2])
+
+
+def _is_free(number: int, count: Entry[bytes] | None, *ids: Entry[bytes] | None) -> bool:
+    return (count.version if count else 0) == number and not any(ids)
+
+
+async def _write_once(
+    client: AsyncClient,
+    conditions: Sequence[Condition],
+    writes: Sequence[Operation[object]],
+    keys: Sequence[bytes],
+    is_pending: Callable[..., bool],
+) -> tuple[list[Entry[bytes] | None] | None, OutcomeUnknown | None]:
+    """Run a transaction whose writes make its conditions false, so that it may be repeated.
+
+    Args:
+        is_pending: tells from the entries of `keys` that it has not been applied, and still can be.
+
+    Returns:
+        None if it is known to be applied, or else the entries. Then an earlier unknown outcome.
+    """
+    reads, unknown = [Get(key) for key in keys], None
+    try:
+        for _ in range(ATTEMPTS):
+            try:
+                done: TxnResult[Any] = await client.txn(*conditions, then=writes, otherwise=reads)
+                return None if done else done.results, unknown
+            except OutcomeUnknown as error:
+                unknown = error
+            if not is_pending(*(entries := (await client.txn(then=reads)).results)):
+                return entries, unknown
+    except Unavailable:
+        if unknown is None:
+            raise
+    assert unknown is not None
+    raise unknown

@@ -1,0 +1,86 @@
+"""A key that exists while its process lives."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING, Self
+
+from kvstore.client.connection import log
+from kvstore.client.errors import ClientError, Closed, LeaseLost, OutcomeUnknown, Unavailable
+from kvstore.client.lease import AsyncLease
+from kvstore.client.recipes.waiting import wait_for_change
+from kvstore.client.resource import Resource
+from kvstore.client.retries import MAX_PAUSE_S
+from kvstore.client.values import Data, encode
+
+if TYPE_CHECKING:
+    from kvstore.client.async_client import AsyncClient
+
+
+class AsyncRegistration(Resource):
+    """Keeps a key under a lease, and writes it again whenever it is gone."""
+
+    def __init__(self, client: AsyncClient, key: Data, value: Data, ttl: float) -> None:
+        self._client, self._ttl = client, ttl
+        self._key, self._value = encode(key), encode(value, "value")
+        self._leases: list[AsyncLease] = []
+        """The last one is in use. The key may still be on an earlier one, which is lost."""
+        self._closed = False
+
+    async def _start(self) -> Self:
+        async with contextlib.AsyncExitStack() as undo:
+            undo.push_async_callback(self.close)
+            revision = 0
+            while not revision:
+                try:
+                    revision = await self._write()
+                except (OutcomeUnknown, LeaseLost):  # so the endpoints are right
+                    await self._client._connection.sleep(MAX_PAUSE_S)
+            self._client._connection.runtime.spawn(self._keep(revision))
+            undo.pop_all()
+        return self
+
+    async def _write(self) -> int:
+        """Write the key, and return the revision."""
+        if not self._leases or self._leases[-1].lost:
+            self._leases.append(lease := await self._client.lease(self._ttl))
+            if self._closed:
+                await lease.close()
+                raise Closed("the registration is closed")
+        lease = self._leases[-1]
+        try:
+            written = await self._client.put(self._key, self._value, lease=lease)
+        except LeaseLost:
+            await lease.close()
+            raise
+        # Revoking them earlier would delete the key, and later a delayed put could move it back.
+        for old in self._leases[:-1]:
+            await old.close()
+            self._leases.remove(old)
+        return written.header.revision
+
+    async def _keep(self, revision: int) -> None:
+        client = self._client
+        with contextlib.suppress(Closed):
+            while not self._closed:
+                try:
+                    lost = self._leases[-1].lost
+                    if revision and not lost:
+                        await wait_for_change(client, self._key, revision, lost, filters=["NOPUT"])
+                        found = await client.get(self._key, count_only=True)
+                        revision = found.header.revision if found.count and not lost else 0
+                    elif not self._closed:
+                        revision = await self._write()
+                except Closed:
+                    raise
+                except ClientError as error:
+                    passing = isinstance(error, Unavailable | OutcomeUnknown | LeaseLost)
+                    say = log.info if passing else log.warning
+                    say("%r may not be registered, trying again: %s", self._key, error)
+                    await client._connection.sleep(MAX_PAUSE_S if passing else self._ttl)
+
+    async def close(self) -> None:
+        """Delete the key. In an outage, the client keeps trying in the background."""
+        self._closed = True
+        for lease in self._leases.copy():
+            await lease.close()

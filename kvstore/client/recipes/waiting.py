@@ -1,0 +1,51 @@
+"""How recipes wait: on a watch, until a deadline or the loss of a lease."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from time import monotonic
+from typing import TYPE_CHECKING, Final, Unpack
+
+from kvstore.client.errors import Compacted, RolledBack
+from kvstore.client.fields import EventFields
+from kvstore.client.lease import AsyncLoss
+from kvstore.client.values import Data, encode
+
+if TYPE_CHECKING:
+    from kvstore.client.async_client import AsyncClient
+
+CHECK_S: Final = 0.5
+"""How soon a waiter notices that its lease is lost. The check makes no call."""
+
+
+def deadline_of(timeout_s: float | None) -> float:
+    return math.inf if timeout_s is None else monotonic() + timeout_s
+
+
+def prefix_of(name: Data) -> bytes:
+    """Return the prefix of a recipe's keys."""
+    if not encode(name, "name"):
+        raise ValueError("the name must not be empty")
+    return encode(name) + b"/"
+
+
+def require_count(what: str, count: int) -> None:
+    if type(count) is not int or count < 1:
+        raise ValueError(f"{what} must be a whole number from 1 on, not {count!r}")
+
+
+async def wait_for_change(
+    client: AsyncClient,
+    key: bytes,
+    after: int,
+    lost: AsyncLoss,
+    deadline: float = math.inf,
+    **fields: Unpack[EventFields],
+) -> None:
+    """Return once the keys may have changed after a revision, at a loss, or at the deadline."""
+    with contextlib.suppress(Compacted, RolledBack):
+        async with client.events(key, start_revision=after + 1, **fields) as events:
+            while not lost and (left_s := deadline - monotonic()) > 0:
+                if await events.poll(min(left_s, CHECK_S)):
+                    return
