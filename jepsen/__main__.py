@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import gc
 import re
 import signal
 import sys
 
-from kvstore.cli.main import GC_OBJECTS
+from kvstore.cli.main import collect_rarely
 from kvstore.text.spelling import did_you_mean, meant
 
 _USAGE = """Usage:
@@ -72,7 +71,7 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    gc.set_threshold(GC_OBJECTS)
+    collect_rarely()
     try:
         sys.exit(main())
     except KeyboardInterrupt:

@@ -108,7 +108,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("hypothesis_seed") is not None:
         settings.register_profile("seeded", settings(), derandomize=False)
         settings.load_profile("seeded")
-    gc.set_threshold(50_000)  # as in a command
+    gc.set_threshold(50_000)  # rarely, as in a command
     # Started in the background by a shell they ignore Ctrl-C, and so would all that they start.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)

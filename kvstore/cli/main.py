@@ -6,6 +6,7 @@ word, without argparse, which only our own subcommands use.
 
 from __future__ import annotations
 
+import atexit
 import gc
 import os
 import sys
@@ -17,10 +18,17 @@ from kvstore.cli.commands import COMMANDS, NOT_HERE, ONLY_IN_ETCDCTL, SYNONYMS, 
 from kvstore.text.spelling import did_you_mean, meant
 from kvstore.version import version_lines
 
-GC_OBJECTS: Final = 50_000
-"""New objects between two collections. With the default of 700, they take a fifth of a start."""
+GC_OBJECTS: Final = 150_000
+"""New objects between two collections: more than a start makes. With the default of 700,
+collections take a fifth of it."""
 
 EXIT_USAGE: Final = 2
+
+
+def collect_rarely() -> None:
+    """Keep the garbage collector out of a command's start and exit."""
+    gc.set_threshold(GC_OBJECTS)
+    atexit.register(gc.freeze)  # or the exit would search all modules for cycles
 
 
 def _is_server_flag(word: str) -> bool:
@@ -93,7 +101,7 @@ def main(
 ) -> int:
     """Run the command; return its exit code."""
     if arguments is None:  # the process is ours
-        gc.set_threshold(GC_OBJECTS)
+        collect_rarely()
     words = list(sys.argv[1:] if arguments is None else arguments)
     as_etcd = arguments is None and os.path.basename(sys.argv[0]) == "etcd"
     if as_etcd or (words and _is_server_flag(words[0])):

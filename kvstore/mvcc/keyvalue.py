@@ -23,8 +23,9 @@ _REVISION = struct.Struct(">QQ")
 _UINT64_MASK = (1 << 64) - 1
 _SMALL = 1 << 14
 _VARINTS = [bytes((n,)) for n in range(0x80)]
-_VARINTS += [bytes((n & 0x7F | 0x80, n >> 7)) for n in range(0x80, _SMALL)]
-_LOW = [bytes((n & 0x7F | 0x80, n >> 7 | 0x80)) for n in range(_SMALL)]
+_CONTINUED = [bytes((n,)) for n in range(0x80, 0x100)]
+_VARINTS += [low + high for high in _VARINTS[1:] for low in _CONTINUED]
+_LOW = [low + high for high in _CONTINUED for low in _CONTINUED]
 """The lowest 14 bits of a longer number."""
 
 _RANGE_HEADS = [b"\x12" + size for size in _VARINTS]
@@ -32,11 +33,9 @@ _RANGE_HEADS = [b"\x12" + size for size in _VARINTS]
 _VALUE_HEADS = [b"", *(b"*" + size for size in _VARINTS[1:])]
 """Tag and length of a KeyValue's value, by its size. An empty one is left out."""
 
-_HEAD_BEFORE: list[bytes | tuple[()]] = [()] * (_SMALL + 3)
+_HEAD_BEFORE: list[bytes | tuple[()]] = [(), (), *_RANGE_HEADS[:0x80], (), *_RANGE_HEADS[0x80:]]
 """Tag and length of field 2, by the size of all that it takes. No field takes 2 + 128 bytes: that
 size keeps the empty tuple, which `startswith` never matches."""
-for _size, _head in enumerate(_RANGE_HEADS):
-    _HEAD_BEFORE[len(_head) + _size] = _head
 
 revision_key = _REVISION.pack
 """`revision_key(main, sub)`: the REVISIONS key of a put. Tombstones append TOMBSTONE_MARK."""
