@@ -46,7 +46,7 @@ def compare(
     hidden = any(stored and stored.hidden for stored in (before, after))
     if before and after and before.fields and after.fields:
         try:
-            # What the user asked for comes before what Kubernetes made of it.
+            # Show the user's own changes before those of metadata and status.
             changes = sorted(field_changes(before.fields, after.fields), key=_is_bookkeeping)
             lines = [_line(change) for change in changes] or [Line("note", "no field has changed")]
         except RecursionError:

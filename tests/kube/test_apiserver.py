@@ -232,7 +232,7 @@ def test_pods_of_a_deployment_are_bound_while_the_leader_is_killed(plane: Plane)
     made = plane.create(path, deployment(REPLICAS))
     plane.control.kubectl("rollout", "history", "deployment/web", "-n", "deployed")
     if not plane.controllers:
-        print("there is no controller manager or no scheduler: no pods are made")
+        print("the controller manager or the scheduler is missing, so no pods are made")
         assert plane.rest.get(f"{path}/web")["metadata"]["uid"] == made["metadata"]["uid"]
         return
 
@@ -347,7 +347,7 @@ def told_of(watch: RestWatch, written: dict[str, str]) -> None:
 
 def test_a_namespace_and_all_in_it_is_deleted(plane: Plane) -> None:
     if not plane.controllers:
-        pytest.skip("there is no controller manager or no scheduler")
+        pytest.skip("the controller manager or the scheduler is missing")
     plane.rest.create("/api/v1/namespaces", {"metadata": {"name": "doomed"}})
     path = "/api/v1/namespaces/doomed/configmaps"
     everywhere(lambda n: plane.rest.create(path, config_map(f"d{n}", "")), 100)
