@@ -112,6 +112,7 @@ def test_a_script_that_the_system_refuses_is_named(tmp_path):
         ("", "exit 7", 1, "exited with code 7 without ever calling the cluster"),
         ("--pause-seconds=300", "etcdctl get a", 3, "no call during or after a fault"),
         ("--pause-seconds=2", "etcdctl get a; sleep 4", 3, "no call during or after a fault"),
+        ("--pause-seconds=2 --loop", "etcdctl get a; sleep 4", 0, "calls under 1 fault"),
         ("--pause-seconds=300", "etcdctl get a; kill -SEGV $$", 1, "killed by signal 11"),
         ("--timeout=8", "etcdctl get a; trap '' TERM; sleep 600", 1, "still ran 8 s after"),
     ],

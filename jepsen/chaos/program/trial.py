@@ -125,7 +125,7 @@ class _Trial:
         self._recorder = Recorder()
         self._nemesis = Nemesis(cluster, self._recorder, progress)
         self._outcome = Outcome(began=time.monotonic_ns() - self._recorder.now())
-        self._connected = asyncio.Event()
+        self._called = asyncio.Event()
         self._over = self._nemesis.stop
         """Set at the first failure, and when all copies have exited."""
         self._looping = plan.loop
@@ -169,8 +169,8 @@ class _Trial:
             if call.caller == APISERVER:
                 return
             outcome.call_count += 1
-            if outcome.call_count == 1:
-                loop.call_soon_threadsafe(self._connected.set)
+            if not self._called.is_set():
+                loop.call_soon_threadsafe(self._called.set)
 
         assert self._cluster.calls is not None
         proxy = self._cluster.calls
@@ -250,7 +250,7 @@ class _Trial:
     async def _phases(self) -> None:
         plan, outcome = self._plan, self._outcome
         self._progress.phase("waiting for the program's first call", plan.timeout_s)
-        await self._wait(plan.timeout_s, self._connected.wait())
+        await self._wait(plan.timeout_s, self._called.wait())
         if not outcome.call_count:
             how = "exited without a call" if not self._running else "made no call"
             how += "" if not self._running else f" within {plan.timeout_s:g} s"
@@ -260,6 +260,11 @@ class _Trial:
             return self._fail(Problem.NO_CONNECTION, text, self._copies[0])
         end = time.monotonic() + plan.seconds
         await self._inject_until(end)
+        self._called.clear()
+        if plan.loop and len(outcome.hits) < sum(bool(fault.effect) for _, fault in outcome.steps):
+            # A fault counts only if a call follows, and the run in progress may make no more.
+            self._progress.phase("waiting for a call after the last fault", plan.timeout_s)
+            await self._wait(plan.timeout_s, self._called.wait())
         self._looping = False
         if outcome.failure is not None:
             return None
