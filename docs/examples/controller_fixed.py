@@ -37,19 +37,18 @@ def customer() -> None:
 
 
 threading.Thread(target=customer).start()
+list_maps = api.list_namespaced_config_map
 while time.monotonic() < END:
     try:
-        list_maps = api.list_namespaced_config_map
+        receipts = list_maps("default", label_selector="order").items
+        for order, count in Counter(each.metadata.labels["order"] for each in receipts).items():
+            if count > 1:
+                sys.exit(f"{order} has {count} receipts")
         for event in watch.Watch().stream(
             list_maps, "default", label_selector="state=new", timeout_seconds=1
         ):
             if event["type"] == "ADDED":
                 reconcile(event["object"].metadata)
-        receipts = list_maps("default", label_selector="order").items
     except (client.ApiException, HTTPError) as error:
         print(str(error).partition("\n")[0])
         time.sleep(0.2)  # the orders that are still new come again
-        continue
-    for order, count in Counter(each.metadata.labels["order"] for each in receipts).items():
-        if count > 1:
-            sys.exit(f"{order} has {count} receipts")
