@@ -47,8 +47,6 @@ WATCHERS = 200
 WATCH_CHANNELS = 10
 WATCH_OUTSTANDING = 16
 TXN_OUTSTANDING = 64
-GO_WATCH_STREAMS = 10
-GO_WATCHES_PER_STREAM = 50
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,12 +105,12 @@ def _go_calls(arguments: str, cluster: Cluster, requests: int) -> Work:
     return _run_program(cluster, f"{arguments} --total={requests}", requests)
 
 
-def _go_watchers(cluster: Cluster, puts: int) -> Work:
+def _go_watchers(streams: int, each: int, cluster: Cluster, puts: int) -> Work:
     arguments = (
-        f"--conns=10 --clients=10 watch --streams={GO_WATCH_STREAMS}"
-        f" --watch-per-stream={GO_WATCHES_PER_STREAM} --put-total={puts} --put-rate=100000"
+        f"--conns={streams} --clients={streams} watch --streams={streams}"
+        f" --watch-per-stream={each} --put-total={puts} --put-rate=100000"
     )
-    return _run_program(cluster, arguments, puts * GO_WATCH_STREAMS * GO_WATCHES_PER_STREAM)
+    return _run_program(cluster, arguments, puts * streams * each)
 
 
 def _grpcio_watchers(streams: int, cluster: Cluster, puts: int) -> Work:
@@ -223,7 +221,9 @@ LOADS: dict[str, Load] = {
     "keep-alive": _go(
         "keep-alive, a stream each", 16_000, "--conns=8 --clients=64 lease-keepalive"
     ),
-    "watch": Load("watch, Go client", 800, _go_watchers),
+    "keep-alive-few": _go("keep-alive, a handful", 6_000, "--conns=4 --clients=4 lease-keepalive"),
+    "watch": Load("watch, Go client", 800, partial(_go_watchers, 10, 50)),
+    "watch-few": Load("few watchers", 4_000, partial(_go_watchers, 3, 4)),
     # etcd merges events only when a stream falls behind, so the number of streams matters.
     "watch-grpcio": Load(
         f"watch, grpcio, {WATCHERS} watchers on {WATCH_CHANNELS} streams",
