@@ -71,8 +71,7 @@ def _grant(leader: Node, ttl: int) -> bool:
 
 
 def _renew(node: Node) -> None:
-    renewal = node.parts.services.lease._renewals.begin([RENEWED])
-    renewal.outcome.add_done_callback(lambda outcome: outcome.exception())
+    node.parts.services.lease._renewals.begin([RENEWED], lambda outcome: None)
 
 
 def _is_revoked(leader: Node, lease: int) -> bool:

@@ -42,6 +42,7 @@ _VERSION_BEFORE_3_6: Final = re.compile(rb"3\.[0-5](\.|$)")
 BEARER: Final = "Bearer "
 """May precede a token in metadata."""
 
+OK: Final = Status(Code.OK, "")
 CANCELED: Final = Status(Code.CANCELLED, "context canceled")
 
 log = logging.getLogger(__name__)
@@ -66,7 +67,8 @@ class Method:
 
     ``handled`` is indexed by :class:`Code`; ``started`` minus its sum is the number in flight.
     ``timing`` is None if durations are not measured. ``waits`` marks calls that wait for other
-    clients. ``quick`` may serve a unary call from its bytes alone, and returns whether it has.
+    clients, and ``pipelined`` streams that are served by callbacks (`front.pipelined`).
+    ``quick`` may serve a unary call from its bytes alone, and returns whether it has.
     ``send_failures`` and ``receive_failures`` count streams that broke for any reason other than
     the client's leaving. ``on_learner`` returns whether a learner serves a request (None for a
     stream). If ``on_learner`` itself is None, a learner serves none (GEN-15).
@@ -78,6 +80,7 @@ class Method:
     parse: Callable[[bytes], Any]
     serve: Callable[..., Any]
     waits: bool = False
+    pipelined: bool = False
     quick: Callable[[Call, bytes], bool] | None = None
     started: int = 0
     received: int = 0
@@ -163,6 +166,12 @@ class Caller(Protocol):
         """Take an error instead."""
 
 
+class Cancellable(Protocol):
+    """What serves a call: a task, a future or a `Pipeline`."""
+
+    def cancel(self) -> object: ...
+
+
 class Call:
     """One call.
 
@@ -193,7 +202,7 @@ class Call:
     )
 
     # Only set once there is such a thing:
-    _work: asyncio.Future[Any]
+    _work: Cancellable
     _end: Status
     identified: tuple[Any, int]
     on_cancel: Callable[[], None] | None
@@ -216,6 +225,16 @@ class Call:
     def path(self) -> str:
         """``/package.Service/Method``."""
         return self._plan.path
+
+    @property
+    def method(self) -> Method:
+        """The RPC, with its counters."""
+        return self._plan.method
+
+    @property
+    def reason(self) -> Status:
+        """What `end` was given; without that, the client has gone."""
+        return getattr(self, "_end", CANCELED)
 
     @property
     def peer(self) -> str:
@@ -319,18 +338,19 @@ class Call:
             self._plan.router.on_failure(error)
         return Status(Code.INTERNAL, f"internal error: {type(error).__name__}")
 
-    def serve_in(self, task: asyncio.Task[Any]) -> None:
-        """Note the task of a streaming call, for `end`."""
-        self._work = task
+    def serve_in(self, work: Cancellable) -> None:
+        """Note what serves a streaming call, for `end`."""
+        self._work = work
 
-    def follow(self, work: Awaitable[bytes]) -> None:
+    def follow(self, work: Awaitable[bytes]) -> asyncio.Future[bytes]:
         """Answer the call with what an awaitable yields. It belongs to this call alone."""
         self._work = future = asyncio.ensure_future(work)
         future.add_done_callback(self._settled)
+        return future
 
     def _settled(self, work: asyncio.Future[bytes]) -> None:
         if work.cancelled():
-            self.reply(getattr(self, "_end", CANCELED))
+            self.reply(self.reason)
             return
         error = work.exception()
         if error is None:
@@ -359,6 +379,19 @@ class Call:
         self._leave_queue()
         if hasattr(self, "_work"):
             self._work.cancel()
+
+    def close(self, status: Status) -> None:
+        """Count a streaming call that has ended."""
+        self.over = True
+        del self._work  # a cycle would be left to the garbage collector
+        self._end = getattr(self, "_end", status)
+        method = self._plan.method
+        if self.deadline is not None:
+            self._plan.router.deadlines.discard(self)
+        method.handled[status.code] += 1
+        if method.timing is not None:
+            timing = method.timing.ok if status is OK else method.timing.failed
+            timing.observe(perf_counter() - self._began)
 
     def _leave_queue(self) -> None:
         if (on_cancel := getattr(self, "on_cancel", None)) is not None:

@@ -6,13 +6,14 @@ put into the client's table once, and then each answer is one `struct.pack` arou
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from struct import Struct
 from typing import Final
 
 from kvstore.errors import Status
 from kvstore.front.messages import PREFIX_BYTES, status_fields
-from kvstore.http2.connection import UNLIMITED, Connection
+from kvstore.http2.connection import SHARE_BYTES, UNLIMITED, Connection
 from kvstore.http2.frames import DATA, END_HEADERS, END_STREAM, FRAME_BYTES, head
 from kvstore.http2.head import Heads
 from kvstore.http2.hpack import indexed, literal
@@ -61,7 +62,7 @@ class GrpcConnection(Connection):
         common_name: in its certificate, if that stands for a user.
     """
 
-    __slots__ = ("_known", "_literal", "_unread", "_unread_bytes", "common_name", "peer")
+    __slots__ = ("_due", "_known", "_literal", "_unread", "_unread_bytes", "common_name", "peer")
 
     def __init__(
         self,
@@ -87,6 +88,24 @@ class GrpcConnection(Connection):
         """Whether they may not be put there."""
         self._unread = self._unread_bytes = 0
         """Number and bytes of the answers to unary calls that have not left completely."""
+        self._due: dict[Callable[[], None], None] | None = None
+        """What `after_frames` was given; None unless frames are being handled."""
+
+    def receive(self, data: bytes, now: float, share: int = SHARE_BYTES) -> int:
+        due: dict[Callable[[], None], None] = {}
+        self._due = due
+        done = super().receive(data, now, share)
+        self._due = None
+        for notify in due:
+            notify()
+        return done
+
+    def after_frames(self, notify: Callable[[], None]) -> None:
+        """Call a function once, after the frames that have arrived together are handled."""
+        if self._due is None:
+            notify()
+        else:
+            self._due[notify] = None
 
     @property
     def backed_up(self) -> bool:

@@ -11,13 +11,11 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from time import perf_counter
 from typing import Any, Final, Protocol, cast
 
 from google.protobuf.message import DecodeError
 
 from kvstore.errors import (
-    CONTEXT_DEADLINE_EXCEEDED,
     INVALID_CLIENT_API_VERSION,
     NO_LEADER,
     NOT_SUPPORTED_FOR_LEARNER,
@@ -28,6 +26,7 @@ from kvstore.errors import (
 )
 from kvstore.front.calls import (
     CANCELED,
+    OK,
     Call,
     Caller,
     Deadlines,
@@ -37,6 +36,7 @@ from kvstore.front.calls import (
     parse_timeout,
 )
 from kvstore.front.messages import MAX_RECV_BYTES, NO_MESSAGE, PREFIX_BYTES, check_size
+from kvstore.front.pipelined import Batch, PipeDuplex, Pipeline
 from kvstore.http2.unfinished import UNFINISHED_BYTES, Unfinished
 from kvstore.scheduling.scheduler import Scheduler, Wakeup, Work
 
@@ -54,8 +54,6 @@ value would otherwise add a metric series forever."""
 
 OTHER_VERSION: Final = b"other"
 """Label for versions over the limit."""
-
-OK: Final = Status(Code.OK, "")
 
 
 class Pipe(Protocol):
@@ -198,6 +196,12 @@ class GrpcRouter:
         """
         self._register(path, kind, parse, handler)
 
+    def pipelined(
+        self, path: str, parse: Callable[[bytes], Any], handler: Callable[[Call, Batch], None]
+    ) -> None:
+        """Serve a stream in which each request gets one response, with ``handler(call, batch)``."""
+        self._register(path, "bidi_stream", parse, handler).pipelined = True
+
     def _register(self, path: str, kind: Any, parse: Any, handler: Any) -> Method:
         _, service, name = path.split("/")
         if path in self.methods:
@@ -220,7 +224,7 @@ class GrpcRouter:
 
     def leaderless(self) -> None:
         """End streams with ``hasleader``: the cluster has had no leader for too long (GEN-13)."""
-        for call in self._streams:
+        for call in list(self._streams):
             if call.hasleader:
                 call.end(NO_LEADER)
 
@@ -278,9 +282,10 @@ class GrpcRouter:
         if type(result) is bytes:
             call.reply(result)
         elif result is not None:
-            call.follow(cast(Awaitable[bytes], result))
+            work = call.follow(cast(Awaitable[bytes], result))
             if method.waits:
-                self._wait(call)
+                self._waiting[call] = None
+                work.add_done_callback(lambda _: self._waiting.pop(call, None))
 
     def _serve_after(
         self,
@@ -361,11 +366,6 @@ class GrpcRouter:
         plan.method.started += 1
         Call(plan, caller, number).reply(plan.refusal or status)
 
-    def _wait(self, call: Call) -> None:
-        self._waiting[call] = None
-        assert call._work is not None
-        call._work.add_done_callback(lambda _: self._waiting.pop(call, None))
-
     async def invoke(
         self, path: str, metadata: Mapping[bytes, bytes], message: bytes, peer: str = ""
     ) -> bytes:
@@ -386,51 +386,69 @@ class GrpcRouter:
 
         Raises CancelledError if the task is cancelled: the client has gone.
         """
-        method = plan.method
-        method.started += 1
         call = Call(plan, pipe, 0)
+        if plan.method.pipelined:
+            duplex = PipeDuplex(pipe)
+            Pipeline(self, call, duplex).begin(timeout)
+            return await duplex.ended()
         task = asyncio.current_task()
         assert task is not None
         call.serve_in(task)
-        self._streams[call] = None
-        timer: asyncio.TimerHandle | None = None
-        began = perf_counter()
-        status, left = OK, False
+        status = OK
         try:
-            if self._stopped:
-                raise EtcdError(STOPPED)
-            (plan.calls or self._begin(plan, self._stream_clients))[0] += 1
-            if plan.hasleader and not self.has_leader():
-                raise EtcdError(NO_LEADER)
-            if self.learner:
-                require_voter(method, None)
-            if timeout or plan.timeout is not None:
-                deadline = call.deadline = self._deadline(plan, timeout)
-                loop = asyncio.get_running_loop()
-                timer = loop.call_at(deadline, call.end, CONTEXT_DEADLINE_EXCEEDED)
-            if plan.credentials is not None and (news := self.news(call)) is not None:
+            if (news := self.open_stream(call, timeout)) is not None:
                 await asyncio.wait((news,))
                 news.exception()
-            requests = Requests(self, method, pipe, call)
-            await method.serve(call, requests, requests.send)
+            requests = Requests(self, plan.method, pipe, call)
+            await plan.method.serve(call, requests, requests.send)
         except asyncio.CancelledError:
-            status = getattr(call, "_end", CANCELED)
+            status = call.reason
             if status is not CANCELED:
                 task.uncancel()
             elif task.cancelling():
-                left = True
                 raise
         except Exception as error:
             status = call.status_of(error)
         finally:
-            del self._streams[call]
-            if timer is not None:
-                timer.cancel()
-            method.handled[Code.CANCELLED if left else status.code] += 1
-            if method.timing is not None:
-                timing = method.timing.ok if status is OK else method.timing.failed
-                timing.observe(perf_counter() - began)
+            self.close_stream(call, status)
         return status
+
+    def open_stream(self, call: Call, timeout: bytes) -> asyncio.Future[None] | None:
+        """Count and check a streaming call. Return news about its caller to wait for, if any.
+
+        Raises EtcdError. In any case, `close_stream` must follow.
+        """
+        plan = call._plan
+        plan.method.started += 1
+        self._streams[call] = None
+        if self._stopped:
+            raise EtcdError(STOPPED)
+        (plan.calls or self._begin(plan, self._stream_clients))[0] += 1
+        if plan.hasleader and not self.has_leader():
+            raise EtcdError(NO_LEADER)
+        if self.learner:
+            require_voter(plan.method, None)
+        if timeout or plan.timeout is not None:
+            call.deadline = self._deadline(plan, timeout)
+            self.deadlines.add(call)
+        return None if plan.credentials is None else self.news(call)
+
+    def close_stream(self, call: Call, status: Status) -> None:
+        """Forget a streaming call that has ended."""
+        del self._streams[call]
+        call.close(status)
+
+    def parse_streamed(self, method: Method, payload: bytes) -> Any:
+        """Count and parse a request of a streaming call. Raises EtcdError."""
+        check_size(len(payload), self.max_recv_bytes)
+        self.received_bytes += len(payload) + PREFIX_BYTES
+        try:
+            message = method.parse(payload)
+        except DecodeError as error:
+            text = f"grpc: failed to unmarshal the received message: {error}"
+            raise EtcdError(Status(Code.INTERNAL, text)) from None
+        method.received += 1
+        return message
 
     def _unknown(self, path: str) -> Status:
         service, slash, name = path.removeprefix("/").rpartition("/")
@@ -468,15 +486,13 @@ class Requests:
     Nothing is read ahead, so a handler that does not read stops its client.
     """
 
-    __slots__ = ("_bad", "_call", "_method", "_pipe", "_router")
+    __slots__ = ("_call", "_method", "_pipe", "_router")
 
     def __init__(self, router: GrpcRouter, method: Method, pipe: Pipe, call: Call) -> None:
         self._router = router
         self._method = method
         self._pipe = pipe
         self._call = call
-        self._bad: EtcdError | None = None
-        """Why the next request is refused."""
 
     def __aiter__(self) -> Requests:
         return self
@@ -493,37 +509,13 @@ class Requests:
             raise
 
     async def _next(self) -> Any:
-        if self._bad is not None:
-            raise self._bad
         payload = await self._pipe.receive()
         if payload is None:
             raise StopAsyncIteration
         await self._router.scheduler.turn()  # one piece of a body may hold 100,000 messages
-        request = self._parsed(payload)
+        request = self._router.parse_streamed(self._method, payload)
         await self._admit(request)
         return request
-
-    async def several(self, most: int) -> list[Any]:
-        """Return up to `most` requests that have arrived together; none at the end.
-
-        Raises as the iteration does, but not before it has returned the requests before.
-        """
-        try:
-            requests = [await anext(self)]
-        except StopAsyncIteration:
-            return []
-        try:
-            for payload in self._pipe.ready(most - 1):
-                requests.append(self._parsed(payload))  # noqa: PERF401 (extend may lose some)
-        except EtcdError as error:
-            self._bad = error
-        for at in range(1, len(requests) if self._router.gatekeeper is not None else 0):
-            try:
-                await self._admit(requests[at])
-            except EtcdError as error:
-                self._bad = error
-                return requests[:at]
-        return requests
 
     async def _admit(self, request: Any) -> None:
         """Check the caller, and again by the newest rules before a refusal."""
@@ -535,17 +527,6 @@ class Requests:
         except EtcdError:
             await gatekeeper.catch_up()
             gatekeeper.check(self._call, request)
-
-    def _parsed(self, payload: bytes) -> Any:
-        check_size(len(payload), self._router.max_recv_bytes)
-        self._router.received_bytes += len(payload) + PREFIX_BYTES
-        try:
-            message = self._method.parse(payload)
-        except DecodeError as error:
-            text = f"grpc: failed to unmarshal the received message: {error}"
-            raise EtcdError(Status(Code.INTERNAL, text)) from None
-        self._method.received += 1
-        return message
 
     async def send(self, messages: bytes | Sequence[bytes]) -> None:
         """Send one serialized message, or several together. Only one sender at a time."""

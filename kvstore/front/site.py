@@ -14,12 +14,13 @@ from itertools import islice
 from typing import Any, Final
 
 from kvstore.errors import Code, EtcdError, Status
-from kvstore.front.calls import Plan, parse_timeout
+from kvstore.front.calls import Call, Plan, parse_timeout
 from kvstore.front.connection import START, GrpcConnection
 from kvstore.front.exchange import Exchange, HttpApp, error, respond
 from kvstore.front.messages import PREFIX_BYTES, only_message, read_prefix, status_fields
+from kvstore.front.pipelined import Pipeline
 from kvstore.front.router import GrpcRouter
-from kvstore.front.streams import Http2Exchange, RpcStream
+from kvstore.front.streams import Http2Exchange, RpcDuplex, RpcStream
 from kvstore.http2.connection import UNLIMITED, Body, Section
 from kvstore.http2.frames import ConnectionFailure
 from kvstore.http2.head import Head, Heads
@@ -199,6 +200,10 @@ class Site:
         elif type(plan) is Plan:
             assert self._router is not None
             limit = self._router.max_recv_bytes
+            if plan.method.pipelined:
+                duplex = RpcDuplex(connection, stream, limit, plan.encoding)
+                Pipeline(self._router, Call(plan, duplex, 0), duplex).begin(timeout)
+                return
             call = RpcStream(stream, connection.peer, limit, plan.encoding)
             call.common_name = connection.common_name
             call.task = self.run(self._serve_call(plan, call, timeout))

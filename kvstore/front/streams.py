@@ -1,14 +1,14 @@
-"""HTTP/2 streams for coroutines: gRPC's streaming calls, and plain requests."""
+"""HTTP/2 streams as their handlers see them: gRPC's streaming calls, and plain requests."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Final
 from urllib.parse import unquote
 
 from kvstore.errors import Status
-from kvstore.front.connection import OK, START, STATUS_200
+from kvstore.front.connection import OK, START, STATUS_200, GrpcConnection
 from kvstore.front.exchange import Exchange, Field
 from kvstore.front.messages import PREFIX_BYTES, Splitter, framed, status_fields
 from kvstore.http2.hpack import literal
@@ -124,10 +124,68 @@ class RpcStream(AsyncStream):
 
     def end(self, status: Status) -> None:
         """Tell the client how the call has ended."""
-        if self._started:
-            self.finish(status_fields(status) if status.code else OK)
-        else:
-            self.finish(START + status_fields(status))
+        self.finish(_last_section(status, started=self._started))
+
+
+class RpcDuplex:
+    """A streaming call that is served by callbacks (`pipelined.Duplex`)."""
+
+    __slots__ = ("_connection", "_splitter", "_started", "_stream", "on_change", "peer")
+
+    def __init__(
+        self, connection: GrpcConnection, stream: Stream, limit: int, encoding: bytes
+    ) -> None:
+        self.peer = connection.peer
+        self.on_change: Callable[[], None] = nothing
+        self._connection, self._stream = connection, stream
+        self._splitter = Splitter(limit, encoding)
+        self._started = False
+        stream.on_change = self._changed
+
+    def _changed(self) -> None:
+        # Each request may have its own frame, and Go resets a stream right after its half-close.
+        self._connection.after_frames(self.on_change)
+
+    @property
+    def common_name(self) -> str:
+        return self._connection.common_name
+
+    @property
+    def gone(self) -> bool:
+        return self._stream.gone
+
+    @property
+    def full(self) -> bool:
+        return bool(self._stream.queue)
+
+    def take(self, most: int) -> list[bytes] | None:
+        stream, splitter = self._stream, self._splitter
+        while (first := splitter.next()) is None:
+            if not stream.unread:
+                if stream.ended:
+                    splitter.finish()
+                    return None
+                stream.keep(splitter.pending - stream.kept)
+                return []
+            splitter.feed(stream.read())
+        return [first, *splitter.several(most - 1)] if splitter.pending else [first]
+
+    def write(self, responses: bytes) -> None:
+        if not self._started:
+            self._started = True
+            self._stream.respond(START)
+        self._stream.write(responses)
+
+    def end(self, status: Status) -> None:
+        self._stream.on_change = nothing
+        if not self._stream.gone:
+            self._stream.finish(_last_section(status, started=self._started))
+
+
+def _last_section(status: Status, *, started: bool) -> bytes:
+    if not started:
+        return START + status_fields(status)
+    return status_fields(status) if status.code else OK
 
 
 class Http2Exchange(AsyncStream, Exchange):

@@ -98,22 +98,28 @@ async def try_leader(
     leader = raft.leader
     if not leader or now() >= deadline:
         return None
-    here = core.member.is_leader
-    answer = asyncio.ensure_future(
-        local(payload) if here else core.peer_call(leader, method, payload, deadline - now())
-    )
+    limit = asyncio.timeout(None)
+
+    def look() -> None:  # a paused leader never reports that another one has replaced it
+        nonlocal timer
+        if raft.leader == leader and now() < deadline:
+            timer = core.loop.call_later(min(LOOK_S, deadline - now()), look)
+        else:
+            limit.reschedule(now())
+
+    timer = core.loop.call_later(min(LOOK_S, deadline - now()), look)
     try:
-        # A paused leader never reports that another one has replaced it.
-        while not answer.done() and raft.leader == leader and now() < deadline:
-            await asyncio.wait((answer,), timeout=min(LOOK_S, deadline - now()))
-        return answer.result() if answer.done() else None
+        async with limit:
+            if core.member.is_leader:
+                return await local(payload)
+            return await core.peer_call(leader, method, payload, deadline - now())
     except EtcdError as error:
         if error.status not in (NO_LEADER, LEADER_CHANGED, REQUEST_TOO_MANY_REQUESTS):
             raise
     except (ConnectionError, TimeoutError):
         pass
     finally:
-        answer.cancel()
+        timer.cancel()
     return None
 
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from kvstore.errors import EtcdError
 from kvstore.lease.lessor import RENEW_EXPIRED
@@ -25,7 +25,7 @@ CALL_RENEWALS = 1000
 """Renewals after which a call takes no more; those of one client stay together. They keep the
 leader's event loop busy for a millisecond."""
 
-Outcome = asyncio.Future[list[int]]
+Done = Callable[["Renewal | Exception"], None]
 
 
 class Renewal:
@@ -36,16 +36,23 @@ class Renewal:
         deadline: when it fails if still unanswered, in seconds of the event loop's clock.
         ttls: the granted TTL of each lease in seconds, 0 if it does not exist, or RENEW_EXPIRED as
             long as nobody could answer.
-        outcome: gets `ttls` once they are complete, or the reason of a failure.
+        done: gets the renewal once it is complete, or the reason of a failure. None after that,
+            and once its client has gone.
     """
 
-    __slots__ = ("deadline", "ids", "outcome", "ttls")
+    __slots__ = ("deadline", "done", "ids", "ttls")
 
-    def __init__(self, ids: Sequence[int], deadline: float, outcome: Outcome) -> None:
+    def __init__(self, ids: Sequence[int], deadline: float, done: Done) -> None:
         self.ids = ids
         self.deadline = deadline
         self.ttls = [RENEW_EXPIRED] * len(ids)
-        self.outcome = outcome
+        self.done: Done | None = done
+
+    def end(self, error: Exception | None = None) -> None:
+        """Tell the client, unless it has gone."""
+        done, self.done = self.done, None
+        if done is not None:
+            done(error or self)
 
     def missing(self) -> list[int]:
         """Return the positions of the leases without an answer."""
@@ -61,21 +68,21 @@ class Renewals:
         self._asking: asyncio.Task[None] | None = None
         calls.register(PeerMethod.LEASE_RENEW, self._renew_here)
 
-    def begin(self, ids: Sequence[int]) -> Renewal:
-        """Start renewing leases; `Renewal.outcome` gets the result."""
-        loop = self._core.loop
-        deadline = loop.time() + self._core.request_timeout_s
-        renewal = Renewal(ids, deadline, loop.create_future())
-        self._wait([renewal])
+    def begin(self, ids: Sequence[int], done: Done) -> Renewal:
+        """Start renewing leases."""
+        renewal = Renewal(ids, self._core.loop.time() + self._core.request_timeout_s, done)
+        self._wait((renewal,))
         return renewal
 
     def forget(self, renewal: Renewal) -> None:
         """Drop a renewal whose client has gone, if it is still waiting."""
-        renewal.outcome.cancel()
+        renewal.done = None
         self._waiting.pop(renewal, None)
 
     def _wait(self, renewals: Iterable[Renewal]) -> None:
-        self._waiting.update((r, None) for r in renewals if not r.outcome.done())
+        for renewal in renewals:
+            if renewal.done is not None:
+                self._waiting[renewal] = None
         if self._waiting and self._asking is None:
             self._asking = asyncio.ensure_future(self._ask_for_all())
 
@@ -106,20 +113,17 @@ class Renewals:
             ttls = iter((RENEW_EXPIRED,) * len(ids) if answer is None else _unpack(form, answer))
         except Exception as error:  # the streams raise it, so none of them waits forever
             for renewal, _ in asked:
-                if not renewal.outcome.done():
-                    renewal.outcome.set_exception(error)
+                renewal.end(error)
             return
         again = []
         now = core.loop.time()
         for renewal, missing in asked:
             for position in missing:
                 renewal.ttls[position] = next(ttls)
-            if renewal.outcome.done():
-                continue  # cancelled with its stream
             if RENEW_EXPIRED not in renewal.ttls:
-                renewal.outcome.set_result(renewal.ttls)
+                renewal.end()
             elif now >= renewal.deadline:
-                renewal.outcome.set_exception(EtcdError(gave_up(core)))
+                renewal.end(EtcdError(gave_up(core)))
             else:
                 again.append(renewal)
         if again:

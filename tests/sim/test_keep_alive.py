@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.errors import NO_LEADER, Status
-from kvstore.rpc import lease as lease_module
+from kvstore.front import pipelined
 from kvstore.rpc import renewals
 from kvstore.sim.node import ELECTION_S, MIN_TTL_S, REQUEST_TIMEOUT_S
 from kvstore.sim.rpc import OK, WINDOW
@@ -65,7 +65,7 @@ def test_a_client_that_does_not_read_is_not_read_either(
     story: Story, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """LSE-05: what may be unanswered is bounded; nothing is lost when it goes on."""
-    monkeypatch.setattr(lease_module, "STREAM_RENEWALS", 10)
+    monkeypatch.setattr(pipelined, "MAX_UNANSWERED", 10)
     grant(story, 1)
     node = story.leader
     method = node.parts.router.methods[PATH]
