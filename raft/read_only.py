@@ -141,6 +141,10 @@ def confirm_reads(r: Raft) -> None:
 def _answer(r: Raft, member: int, context: int, index: int) -> None:
     kind = MessageKind.READ_INDEX_RESPONSE
     r.messages.append(Message(kind, member, r.id, r.term, index=index, context=context))
+    pr = r.tracker.progress.get(member)
+    if pr is not None and pr.sent_commit < index:  # the read waits until it hears of that commit
+        pr.forwarded = max(pr.forwarded, index)
+        r.appends_due = True
 
 
 def forward_reads(r: Raft) -> None:
@@ -158,9 +162,8 @@ def handle_read_index(r: Raft, m: Message) -> None:
     """
     if r.role is not Role.LEADER or m.from_ not in r.tracker.progress:
         return
-    index = r.log.commit_index
-    if index >= r.term_start and r.tracker.quorum_value({r.id: 1, m.from_: 1}):
-        _answer(r, m.from_, m.context, index)
+    if r.is_confirmed_by(m.from_):
+        _answer(r, m.from_, m.context, r.log.commit_index)
     else:
         r.read_only.add(m.from_, m.context)
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from raft import election, read_only
 from raft.tracker import Progress, ProgressState
 from raft.types import (
+    AWAITS_COMMIT,
     NO_ANSWER,
     Entry,
     LostEntries,
@@ -131,6 +132,8 @@ def handle_append_response(r: Raft, m: Message) -> None:
         return
     if m.index > r.log.last_index:
         return  # This leader never sent such an entry.
+    if m.context == AWAITS_COMMIT:
+        pr.forwarded = max(pr.forwarded, m.index)
     news = pr.accepted(m.index)
     if pr.state is ProgressState.PROBE:
         if m.index == pr.match:
@@ -249,8 +252,9 @@ def handle_append(r: Raft, m: Message) -> None:
 
 
 def _acknowledge(r: Raft, index: int) -> None:
+    context = AWAITS_COMMIT if r.eager else 0
     r.messages_after.append(
-        Message(MessageKind.APPEND_RESPONSE, r.leader, r.id, r.term, index=index)
+        Message(MessageKind.APPEND_RESPONSE, r.leader, r.id, r.term, index=index, context=context)
     )
 
 

@@ -48,8 +48,8 @@ class Progress:
     sent_commit: int = 0
     """The highest commit index sent to the member."""
     forwarded: int = 0
-    """The last index whose commit the member waits for: it has proposed that entry, or the entry
-    changes the members."""
+    """The last index whose commit the member waits for: it has proposed that entry, it reads or
+    watches it, or the entry changes the members."""
     pending_snapshot: int = 0
     """SNAPSHOT: the last index that the requested snapshot covers."""
     inflight: deque[int] = field(default_factory=deque)

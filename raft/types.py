@@ -38,6 +38,8 @@ FORCE_VOTE = 1
 """`Message.context` of a VOTE in a leadership transfer: it overrides the leader's lease."""
 NO_ANSWER = 1
 """`Message.context` of an APPEND that only carries a commit index: success needs no answer."""
+AWAITS_COMMIT = 1
+"""`Message.context` of an accepting APPEND_RESPONSE: its sender wants the commit index at once."""
 
 
 class Role(Enum):
@@ -124,9 +126,10 @@ class Message:
     - APPEND: `index` and `log_term` describe the previous entry, `entries` start at `index + 1`,
       and `commit` is the leader's commit index. `context` is NO_ANSWER if success needs no answer.
       `reject_hint` is the last entry that the receiver has acknowledged.
-    - APPEND_RESPONSE: if accepted, `index` is the last entry known to match. With `reject`, `index`
-      is the rejected previous index, `reject_hint` and `log_term` describe the last entry that
-      could match, and `context` is the `reject_hint` of the APPEND.
+    - APPEND_RESPONSE: if accepted, `index` is the last entry known to match, and `context` may be
+      AWAITS_COMMIT. With `reject`, `index` is the rejected previous index, `reject_hint` and
+      `log_term` describe the last entry that could match, and `context` is the `reject_hint` of the
+      APPEND.
     - HEARTBEAT: `commit` is the leader's commit index, but never past the receiver's match.
       `context` is the latest ReadIndex round.
     - HEARTBEAT_RESPONSE: `context` is that of the HEARTBEAT.

@@ -71,6 +71,8 @@ def renewals_wait_for_applying(patch: Patches) -> None:
     def renew(original: Any, self: LeaseKeeper, *arguments: Any) -> None:
         self._member.read_index(lambda error: original(self, *arguments))
 
+    patch.set(LeaseKeeper, "renew_for", lambda *_: None)
+
 
 @mutant("a renewal restarts the TTL", "LSE-05", *EARLY)
 def renewals_forgotten(patch: Patches) -> None:

@@ -1,13 +1,15 @@
 """Write coalescing for all connections of a process, and their way to the scheduler.
 
 Answers that are made together leave together: `run` sends them when its work is done, without
-another iteration of the event loop.
+another iteration of the event loop. On an idle member, it first does what that work has left for
+`soon`. A request and its messages, or a write's answer and its events, then take one iteration.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
@@ -47,6 +49,14 @@ class Turn:
         self._touched: list[Wire] = []
         self._lazy: dict[Wire, None] = {}
         self._gathering = False
+        self._next: deque[Callable[[], object]] = deque()
+
+    def soon(self, work: Callable[[], object]) -> None:
+        """Do something after the present event, and after all input that has arrived with it."""
+        if self._gathering:
+            self._next.append(work)
+        else:
+            self._loop.call_soon(self.run, work)
 
     def touch(self, wire: Wire) -> None:
         """Flush a connection soon."""
@@ -67,15 +77,19 @@ class Turn:
 
     def run(self, work: Callable[[], object]) -> None:
         """Do something that may answer many clients, and send all answers at its end."""
-        if self._gathering or self._touched:
+        if self._gathering:
             work()
             return
-        self._gathering = True
+        self._gathering, flush_is_due, then = True, bool(self._touched), self._next
         try:
             work()
+            while then and self.scheduler.is_idle():
+                then.popleft()()
         finally:
             self._gathering = False
-            if self._touched:
+            while then:
+                self._loop.call_soon(self.run, then.popleft())
+            if self._touched and not flush_is_due:
                 self.flush()
 
     def flush(self) -> None:

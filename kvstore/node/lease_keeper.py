@@ -104,18 +104,28 @@ class LeaseKeeper:
         def confirmed(error: Status | None) -> None:
             if error is not None or not lessor.is_primary:
                 done(error or self._renew_unpromoted(lease_ids))
-                return
-            now = self._now()
-            ttls = [lessor.renew(lease_id, now, now - arrived) for lease_id in lease_ids]
-            checkpointed = set(filter(lessor.is_checkpointed, lease_ids))
-            if new := checkpointed - self._taking_back:
-                self._take_back(sorted(new))
-            if undecided := checkpointed | self._changing():
-                pairs = zip(lease_ids, ttls, strict=True)
-                ttls = [RENEW_EXPIRED if i in undecided else ttl for i, ttl in pairs]
-            done(ttls)
+            else:
+                done(self._renew_confirmed(lease_ids, arrived))
 
         self._member.confirm_leadership(confirmed)
+
+    def renew_for(self, follower: int, lease_ids: Sequence[int]) -> list[int] | None:
+        """Renew leases at once if the member that forwards them confirms the leadership, as it
+        does for its reads. Return None if that takes `renew`."""
+        if self._lessor.is_primary and self._member.raft.is_confirmed_by(follower):
+            return self._renew_confirmed(lease_ids, self._now())
+        return None
+
+    def _renew_confirmed(self, lease_ids: Sequence[int], arrived: float) -> list[int]:
+        lessor, now = self._lessor, self._now()
+        ttls = [lessor.renew(lease_id, now, now - arrived) for lease_id in lease_ids]
+        checkpointed = set(filter(lessor.is_checkpointed, lease_ids))
+        if new := checkpointed - self._taking_back:
+            self._take_back(sorted(new))
+        if undecided := checkpointed | self._changing():
+            pairs = zip(lease_ids, ttls, strict=True)
+            ttls = [RENEW_EXPIRED if i in undecided else ttl for i, ttl in pairs]
+        return ttls
 
     def _renew_unpromoted(self, lease_ids: Sequence[int]) -> list[int] | Status:
         """Answer renewals on a new leader that still applies the entries of earlier terms.

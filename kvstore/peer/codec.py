@@ -30,6 +30,7 @@ _CALL = struct.Struct(">QB")
 _REPLY = struct.Struct(">QB")
 
 _REJECT, _SNAPSHOT, _ENTRIES = 1, 2, 4
+_KINDS = {int(kind): kind for kind in MessageKind}
 
 PING = 0
 """The call that the transport answers itself, without content, to measure the round trip."""
@@ -85,7 +86,7 @@ def decode_message(body: memoryview) -> Message:
         raise CodecError("raft message with a term or an index above 2**63 - 1")
     try:
         message = Message(
-            MessageKind(kind),
+            _KINDS.get(kind) or MessageKind(kind),
             to,
             from_,
             term,

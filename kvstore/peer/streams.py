@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from kvstore.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError, Status
@@ -142,8 +143,11 @@ class Incoming(Connection):
         self._owner.stats.received[self._peer] += len(data)
         if self.reader.held:
             self._keep_alive()
+        self._owner.gather(partial(self._dispatch_all, arrived))
+
+    def _dispatch_all(self, frames: list[tuple[int, memoryview]]) -> None:
         try:
-            for frame_type, body in arrived:
+            for frame_type, body in frames:
                 self._dispatch(frame_type, body)
         except CodecError as error:
             self.give_up(error)
@@ -262,6 +266,8 @@ class Incoming(Connection):
                 self._calls.pop(call_id).cancel()
         elif len(self._calls) >= MAX_CALLS or call_id in self._calls:
             self._transport.write(_refusal(call_id, REQUEST_TOO_MANY_REQUESTS))
+        elif (answer := self._owner.quick_call(self._peer, method, payload)) is not None:
+            self._transport.write(codec.encode_reply(call_id, 0, answer))
         else:
             self._calls[call_id] = asyncio.ensure_future(self._answer(call_id, method, payload))
             self._owner.keep(self._calls[call_id])

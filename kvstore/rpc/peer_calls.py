@@ -28,6 +28,11 @@ LOOK_S = 0.1
 """How often to check whether the leader that was asked still leads, seconds."""
 
 Handler = Callable[[bytes], Awaitable[bytes]]
+QuickHandler = Callable[[int, bytes], bytes | None]
+"""(calling member, payload) -> the answer, or None if that takes the `Handler`."""
+
+ASK_AGAIN = (NO_LEADER, LEADER_CHANGED, REQUEST_TOO_MANY_REQUESTS)
+"""Errors that stand for no answer."""
 
 
 class PeerMethod(IntEnum):
@@ -49,12 +54,22 @@ class PeerCalls:
     def __init__(self, scheduler: Scheduler | None = None) -> None:
         self._scheduler = scheduler or Scheduler()
         self._handlers: dict[int, Handler] = {}
+        self._quick: dict[int, QuickHandler] = {}
 
-    def register(self, method: PeerMethod, handler: Handler) -> None:
+    def register(
+        self, method: PeerMethod, handler: Handler, quick: QuickHandler | None = None
+    ) -> None:
         """Answer `method` with ``await handler(payload)``, which may raise EtcdError."""
         if method in self._handlers:
             raise ValueError(f"{method!r} is registered twice")
         self._handlers[method] = handler
+        if quick is not None:
+            self._quick[method] = quick
+
+    def handle_quickly(self, peer: int, method: int, payload: bytes) -> bytes | None:
+        """Return the answer to another member's call, or None if that takes `handle`."""
+        quick = self._quick.get(method)
+        return quick(peer, payload) if quick and self._scheduler.has_time() else None
 
     async def handle(self, method: int, payload: bytes) -> bytes:
         """Answer another member's call. Raises EtcdError: UNIMPLEMENTED for an unknown number."""
@@ -99,6 +114,7 @@ async def try_leader(
     if not leader or now() >= deadline:
         return None
     limit = asyncio.timeout(None)
+    timer: asyncio.TimerHandle
 
     def look() -> None:  # a paused leader never reports that another one has replaced it
         nonlocal timer
@@ -114,7 +130,7 @@ async def try_leader(
                 return await local(payload)
             return await core.peer_call(leader, method, payload, deadline - now())
     except EtcdError as error:
-        if error.status not in (NO_LEADER, LEADER_CHANGED, REQUEST_TOO_MANY_REQUESTS):
+        if error.status not in ASK_AGAIN:
             raise
     except (ConnectionError, TimeoutError):
         pass

@@ -12,18 +12,20 @@ All are 8-byte signed integers, big-endian.
 
 from __future__ import annotations
 
-import asyncio
 import struct
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
-from kvstore.errors import EtcdError
+from kvstore.errors import TIMEOUT, EtcdError, Status
+from kvstore.http2.sending import nothing
 from kvstore.lease.lessor import RENEW_EXPIRED
 from kvstore.rpc.core import Core
-from kvstore.rpc.peer_calls import RETRY_S, PeerCalls, PeerMethod, gave_up, try_leader
+from kvstore.rpc.peer_calls import ASK_AGAIN, LOOK_S, RETRY_S, PeerCalls, PeerMethod, gave_up
 
 CALL_RENEWALS = 1000
 """Renewals after which a call takes no more; those of one client stay together. They keep the
 leader's event loop busy for a millisecond."""
+ID_BYTES = 8
 
 Done = Callable[["Renewal | Exception"], None]
 
@@ -59,14 +61,26 @@ class Renewal:
         return [position for position, ttl in enumerate(self.ttls) if ttl == RENEW_EXPIRED]
 
 
+class _Call:
+    """The renewals that the leader is asked for, each with the positions of its missing leases."""
+
+    __slots__ = ("asked", "cancel", "leader")
+
+    def __init__(self, leader: int) -> None:
+        self.leader = leader
+        self.asked: list[tuple[Renewal, list[int]]] = []
+        self.cancel: Callable[[], None] = nothing
+
+
 class Renewals:
     """The renewals waiting for the leader."""
 
     def __init__(self, core: Core, calls: PeerCalls) -> None:
         self._core = core
         self._waiting: dict[Renewal, None] = {}
-        self._asking: asyncio.Task[None] | None = None
-        calls.register(PeerMethod.LEASE_RENEW, self._renew_here)
+        self._call: _Call | None = None
+        self._due = self._looking = False
+        calls.register(PeerMethod.LEASE_RENEW, self._renew_here, self._renew_at_once)
 
     def begin(self, ids: Sequence[int], done: Done) -> Renewal:
         """Start renewing leases."""
@@ -83,58 +97,104 @@ class Renewals:
         for renewal in renewals:
             if renewal.done is not None:
                 self._waiting[renewal] = None
-        if self._waiting and self._asking is None:
-            self._asking = asyncio.ensure_future(self._ask_for_all())
+        if self._waiting and self._call is None and not self._due:
+            self._due = True
+            self._core.soon(self._ask)
 
-    async def _ask_for_all(self) -> None:
-        try:
-            while self._waiting:
-                asked: list[tuple[Renewal, list[int]]] = []
-                size = 0
-                while self._waiting and size < CALL_RENEWALS:
-                    renewal = next(iter(self._waiting))
-                    del self._waiting[renewal]
-                    asked.append((renewal, renewal.missing()))
-                    size += len(asked[-1][1])
-                await self._ask(asked)
-        finally:
-            self._asking = None
-
-    async def _ask(self, asked: Sequence[tuple[Renewal, list[int]]]) -> None:
-        """Ask the leader once. Renewals that it cannot complete yet keep waiting."""
-        core = self._core
-        ids = [renewal.ids[position] for renewal, missing in asked for position in missing]
-        form = f">{len(ids)}q"
-        try:
-            answer = await try_leader(
-                *(core, PeerMethod.LEASE_RENEW, struct.pack(form, *ids), self._renew_here),
-                asked[0][0].deadline,
-            )
-            ttls = iter((RENEW_EXPIRED,) * len(ids) if answer is None else _unpack(form, answer))
-        except Exception as error:  # the streams raise it, so none of them waits forever
-            for renewal, _ in asked:
-                renewal.end(error)
+    def _ask(self) -> None:
+        """Ask the leader once, be it this member or another."""
+        self._due = False
+        if not self._waiting:
             return
-        again = []
-        now = core.loop.time()
-        for renewal, missing in asked:
-            for position in missing:
-                renewal.ttls[position] = next(ttls)
-            if RENEW_EXPIRED not in renewal.ttls:
-                renewal.end()
-            elif now >= renewal.deadline:
-                renewal.end(EtcdError(gave_up(core)))
-            else:
-                again.append(renewal)
-        if again:
-            core.loop.call_later(RETRY_S, self._wait, again)
+        core, ids = self._core, list[int]()
+        call = self._call = _Call(core.member.raft.leader)
+        while self._waiting and len(ids) < CALL_RENEWALS:
+            renewal = next(iter(self._waiting))
+            del self._waiting[renewal]
+            call.asked.append((renewal, missing := renewal.missing()))
+            ids += map(renewal.ids.__getitem__, missing)
+        if not self._looking:
+            self._looking = True
+            core.loop.call_later(LOOK_S, self._look)
+        if core.member.is_leader:
+            core.leases.renew(ids, partial(self._renewed, call))
+        elif not call.leader:
+            self._answered(call, None)
+        else:
+            done = partial(self._replied, call, len(ids))
+            try:
+                call.cancel = core.start_peer_call(
+                    call.leader, PeerMethod.LEASE_RENEW, _pack(ids), done
+                )
+            except ConnectionError as error:
+                done(error)
+
+    def _look(self) -> None:
+        """Give a call up if it is late. A paused leader never reports that it was replaced."""
+        core, call = self._core, self._call
+        self._looking = call is not None
+        if call is None:
+            return
+        core.loop.call_later(LOOK_S, self._look)
+        if core.member.raft.leader != call.leader or core.loop.time() >= call.asked[0][0].deadline:
+            call.cancel()
+            self._answered(call, None)
+
+    def _renewed(self, call: _Call, result: list[int] | Status) -> None:
+        """Take this member's own answer. Its clients hear of it after the core's event."""
+        outcome = EtcdError(result) if isinstance(result, Status) else result
+        self._core.soon(partial(self._answered, call, None if result is TIMEOUT else outcome))
+
+    def _replied(self, call: _Call, count: int, reply: bytes | Exception) -> None:
+        if isinstance(reply, Exception):
+            self._answered(call, None if isinstance(reply, ConnectionError) else reply)
+        elif len(reply) == count * ID_BYTES:
+            self._answered(call, _unpack(reply))
+        else:
+            self._answered(call, ValueError(f"{len(reply)} bytes answer {count} renewals"))
+
+    def _answered(self, call: _Call, outcome: Sequence[int] | Exception | None) -> None:
+        """End the renewals that are complete or have failed. The others keep waiting."""
+        if call is not self._call:  # it was given up
+            return
+        self._call, core = None, self._core
+        if isinstance(outcome, EtcdError) and outcome.status in ASK_AGAIN:
+            outcome = None
+        if isinstance(outcome, Exception):  # the streams raise it, so none of them waits forever
+            for renewal, _ in call.asked:
+                renewal.end(outcome)
+        else:
+            ttls, now, again = iter(outcome or ()), core.loop.time(), []
+            for renewal, missing in call.asked:
+                for position in missing:
+                    renewal.ttls[position] = next(ttls, RENEW_EXPIRED)
+                if RENEW_EXPIRED not in renewal.ttls:
+                    renewal.end()
+                elif now >= renewal.deadline:
+                    renewal.end(EtcdError(gave_up(core)))
+                else:
+                    again.append(renewal)
+            if again:
+                core.loop.call_later(RETRY_S, self._wait, again)
+        self._wait(())
+
+    # The leader's side.
+
+    def _renew_at_once(self, peer: int, payload: bytes) -> bytes | None:
+        if len(payload) % ID_BYTES:
+            return None
+        ttls = self._core.leases.renew_for(peer, _unpack(payload))
+        return None if ttls is None else _pack(ttls)
 
     async def _renew_here(self, payload: bytes) -> bytes:
-        """Renew leases as the leader."""
-        form = f">{len(payload) // 8}q"
-        return struct.pack(form, *await self._core.renew(_unpack(form, payload)))
+        return _pack(await self._core.renew(_unpack(payload)))
 
 
-def _unpack(form: str, data: bytes) -> tuple[int, ...]:
+def _pack(numbers: Sequence[int]) -> bytes:
+    """Return a payload or an answer."""
+    return struct.pack(f">{len(numbers)}q", *numbers)
+
+
+def _unpack(data: bytes) -> tuple[int, ...]:
     """Return the numbers in an answer or a payload."""
-    return struct.unpack(form, data)
+    return struct.unpack(f">{len(data) // ID_BYTES}q", data)

@@ -25,7 +25,7 @@ class _Selector(selectors.DefaultSelector):
         self.scheduler.iterations.observe(perf_counter() - self.began)
         ready = super().select(timeout)
         self.began = perf_counter()
-        self.scheduler.renew()
+        self.scheduler.renew(alone=len(ready) < 2)
         return ready
 
 

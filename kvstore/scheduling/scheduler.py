@@ -29,6 +29,10 @@ BUDGET_S: Final = 0.008
 MIN_JOBS_S: Final = 0.001
 """Time for jobs in an iteration that had little else to do."""
 
+FLOODED_S: Final = 0.0002
+"""Time for work that runs at once, while some client sends more requests than fit into a turn.
+Another client's request needs several iterations, so they must stay short."""
+
 TURN_S: Final = 0.0005
 """Time after which a job makes way for the next one of its class."""
 
@@ -87,9 +91,20 @@ class Scheduler:
         self._due = False
         self.renew()
 
-    def renew(self) -> None:
-        """Begin the budget of an iteration."""
-        self._deadline = self._clock() + BUDGET_S / 2
+    def renew(self, *, alone: bool = False) -> None:
+        """Begin the budget of an iteration. `alone`: it has input from one source at most."""
+        self._began = now = self._clock()
+        self._deadline = now + (FLOODED_S if self.flooded else BUDGET_S / 2)
+        self._alone = alone
+
+    @property
+    def flooded(self) -> bool:
+        """Whether a client that has had a turn waits for another."""
+        return self._due and bool(self._queues[Work.REQUESTS][True])
+
+    def is_idle(self) -> bool:
+        """Return whether there is time, and no other input or job waits in this iteration."""
+        return self._alone and not self._due and self._clock() < self._deadline
 
     def has_time(self) -> bool:
         """Return whether the caller may do another step now. In a job: whether its turn lasts."""
@@ -118,7 +133,7 @@ class Scheduler:
     def _run(self) -> None:
         waiting = [weight * any(jobs) for weight, jobs in zip(WEIGHTS, self._queues, strict=True)]
         total = sum(waiting)
-        taken_s = self._clock() - self._deadline + BUDGET_S / 2
+        taken_s = self._clock() - self._began
         jobs_s = min(max(taken_s, MIN_JOBS_S), BUDGET_S / 2)
         try:
             for weight, counted, (new, served) in zip(WEIGHTS, waiting, self._queues, strict=True):

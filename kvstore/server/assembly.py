@@ -135,7 +135,7 @@ class Parts:
     def _build_core(self, limits: Limits) -> None:
         config, state, outside, loop = self.config, self.state, self.outside, self.loop
         self.driver = Driver(
-            loop.time, loop.call_soon, loop.call_later, outside.fatal, self.turn.run
+            loop.time, self.turn.soon, loop.call_later, outside.fatal, self.turn.run
         )
         self.log = outside.log_writer(self.driver.persisted, self.measured.wal_written)
         self.transport = outside.transport(state)
@@ -167,6 +167,8 @@ class Parts:
             hub=self.hub,
             cluster=state.cluster,
             peer_call=self.transport.call,
+            start_peer_call=self.transport.start_call,
+            soon=self.turn.soon,
             loop=loop,
             random=outside.random,
             max_txn_ops=config.max_txn_ops,
@@ -219,6 +221,7 @@ class Parts:
         member.machine.publish = pacer.fan_out
         hub.on_behind = Wakeup(self.scheduler, Work.WATCHES, hub.catch_up).later
         member.machine.on_applied = self._applied
+        member.is_watched = lambda: bool(hub.streams)
         self.outside.on_full_disk(self.thread.loans.recall_from_thread)
         self.applier.on_compacted = self.compaction_due.set
         self.applier.on_members_changed = self.membership.changed
@@ -228,6 +231,8 @@ class Parts:
         if STOP_GRPC_SERVICE_ON_DEFRAG in self.config.feature_gates:
             health = self.services.health
             self.defragmenter.on_change = lambda running: health.set_serving(not running)
+        self.transport.gather = self.turn.run
+        self.transport.quick_call = self.calls.handle_quickly
         self.transport.handler = PeerEvents(
             receive=self.driver.receive,
             connected=member.connected,

@@ -22,7 +22,7 @@ from kvstore.node.ports import LogWriter, Network
 from kvstore.peer.secure import without_idle_auto
 from kvstore.peer.snapshots import Source
 from kvstore.peer.stats import Stats
-from kvstore.peer.transport import PeerHandler, PeerTransport
+from kvstore.peer.transport import PeerHandler, PeerTransport, Replied
 from kvstore.scheduling.scheduler import after_input
 from kvstore.storage.ring import open_ring
 from kvstore.storage.wal import ring_writer
@@ -51,6 +51,9 @@ class Transport(Network, Protocol):
     stats: Stats
     handler: PeerHandler
     """Set once, before `set_peers`."""
+    gather: Callable[[Callable[[], object]], object]
+    quick_call: Callable[[int, int, bytes], bytes | None]
+    """See `PeerTransport` for these two."""
 
     def listen(self, urls: Sequence[str]) -> Awaitable[None]:
         """Open the peer ports. Raises OSError naming the address that cannot be bound."""
@@ -60,6 +63,11 @@ class Transport(Network, Protocol):
 
     def call(self, peer: int, method: int, payload: bytes, timeout_s: float) -> Awaitable[bytes]:
         """Call another member. Raises its EtcdError, ConnectionError, or TimeoutError."""
+
+    def start_call(
+        self, peer: int, method: int, payload: bytes, done: Replied
+    ) -> Callable[[], None]:
+        """Do the same without a timeout. Return a function that cancels the call."""
 
     def send_snapshot(self, message: Message, source: Source) -> Awaitable[bool]:
         """Stream a snapshot to `message.to`; return whether it was installed there."""

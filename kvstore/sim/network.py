@@ -36,7 +36,9 @@ class Endpoint(Protocol):
     def receive_snapshot(
         self, message: Message, content: Chunks, report: Callable[[bool], None]
     ) -> None: ...
-    def receive_call(self, method: int, payload: bytes, answer: Answered) -> None: ...
+    def receive_call(
+        self, method: int, payload: bytes, answer: Answered, peer: int = 0
+    ) -> None: ...
     def unreachable(self, peer: int) -> None: ...
     def standing(self, peer: int) -> Standing | None: ...
     def told_removed(self, by: int) -> None: ...
@@ -193,7 +195,7 @@ class Network:
             if not passes(from_, to) or self._refused(from_, to):
                 lost()
                 return
-            self.endpoints[to].receive_call(method, payload, answer)
+            self.endpoints[to].receive_call(method, payload, answer, from_)
 
         def answer(result: bytes | Status | None) -> None:
             if not passes(to, from_):

@@ -46,7 +46,7 @@ from kvstore.sim.files import FileBackend, FileDisk, StoredFiles
 from kvstore.sim.http2 import Connection, Door
 from kvstore.sim.loop import Loop, Process, Violation
 from kvstore.sim.machine import Machine
-from kvstore.sim.network import Network
+from kvstore.sim.network import Answered, Network
 from kvstore.sim.outside import SimOutside, assemble
 from kvstore.sim.rpc import Exchange, SimPort
 from kvstore.sim.surroundings import TICK_S, Surroundings
@@ -488,9 +488,7 @@ class Node:
         self.receiving.append(report)
         self._spawn(take)
 
-    def receive_call(
-        self, method: int, payload: bytes, answer: Callable[[bytes | Status | None], None]
-    ) -> None:
+    def receive_call(self, method: int, payload: bytes, answer: Answered, peer: int = 0) -> None:
         """Answer another member's call."""
         if not self.up:
             answer(None)
@@ -498,7 +496,8 @@ class Node:
 
         async def handle() -> None:
             try:
-                result: bytes | Status = await self._handler.handle_call(method, payload)
+                quick = self.parts.transport.quick_call(peer, method, payload)
+                result: bytes | Status = quick or await self._handler.handle_call(method, payload)
             except EtcdError as error:
                 result = error.status
             answer(result)

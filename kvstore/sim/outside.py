@@ -22,7 +22,7 @@ from kvstore.peer.handshake import Standing
 from kvstore.peer.snapshots import Source
 from kvstore.peer.stats import Stats
 from kvstore.peer.streams import Incoming
-from kvstore.peer.transport import PeerHandler, PeerTransport
+from kvstore.peer.transport import PeerHandler, PeerTransport, Replied, resolve_reply
 from kvstore.server.assembly import Parts, PeerEvents, Sizes
 from kvstore.server.outside import Transport
 from kvstore.sim.disk import DiskFailed, DiskWriter
@@ -254,6 +254,8 @@ class SimTransport:
     """
 
     handler: PeerHandler
+    gather: Callable[[Callable[[], object]], object]
+    quick_call: Callable[[int, int, bytes], bytes | None]
 
     def __init__(self, node: Node) -> None:
         self.stats = Stats()
@@ -293,19 +295,25 @@ class SimTransport:
 
     async def call(self, peer: int, method: int, payload: bytes, timeout_s: float) -> bytes:
         future: asyncio.Future[bytes] = self._node.aio.create_future()
-
-        def answered(result: bytes | Status | None) -> None:
-            if future.done():
-                return
-            if isinstance(result, bytes):
-                future.set_result(result)
-            else:
-                lost = ConnectionError("lost")
-                future.set_exception(EtcdError(result) if result else lost)
-
-        self._node.network.call(self._node.id, peer, method, payload, answered)
+        self.start_call(peer, method, payload, partial(resolve_reply, future))
         async with asyncio.timeout(timeout_s):
             return await future
+
+    def start_call(
+        self, peer: int, method: int, payload: bytes, done: Replied
+    ) -> Callable[[], None]:
+        waiting, aio = [done], self._node.aio
+
+        def answered(result: bytes | Status | None) -> None:
+            reply = EtcdError(result) if isinstance(result, Status) else result
+            if waiting:
+                waiting.pop()(ConnectionError("lost") if reply is None else reply)
+
+        def arrived(result: bytes | Status | None) -> None:
+            aio.deliver(partial(self.gather, partial(answered, result)))
+
+        self._node.network.call(self._node.id, peer, method, payload, arrived)
+        return waiting.clear
 
     async def send_snapshot(self, message: Message, source: Source) -> bool:
         """Send it; what is read of the source goes in one piece."""

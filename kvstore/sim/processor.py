@@ -63,6 +63,8 @@ class Processor:
         self._idle_at = 0.0
         """Virtual time at which the work of the last iteration would be over."""
         self._renewed = True
+        self._alone = node.loop.random.random() < 0.5
+        """Whether each event passes for the only input of its iteration. Else none does."""
         self._half_written = False
         """Whether an entry has written something and is not finished."""
         self._fanning_out = False
@@ -102,13 +104,14 @@ class Processor:
         self._event_at = node.loop.now
         if not self._renewed and self._event_at >= self._idle_at:
             self._renewed = True
-            node.parts.scheduler.renew()
+            node.parts.scheduler.renew(alone=self._alone)
 
     def meter(self, parts: Parts) -> None:
         """Let the work of a member cost time, if its surroundings say so."""
-        if not self._step_s:
-            return
         machine, node = parts.member.machine, self._node
+        if not self._step_s:
+            node.aio.on_event = partial(parts.scheduler.renew, alone=self._alone)
+            return
         node.aio.on_event = self._begin_event
         for kind, handler in machine.handlers.items():
             machine.handlers[kind] = partial(self._apply, handler)

@@ -22,12 +22,17 @@ STORIES: list[Story] = []
 
 
 class Story:
-    """Three members with a leader, no clients, no faults but those that the test makes."""
+    """Members with a leader, no clients, no faults but those that the test makes."""
 
     def __init__(
-        self, seed: int, *, files: bool = False, around: Surroundings | None = None
+        self,
+        seed: int,
+        *,
+        files: bool = False,
+        around: Surroundings | None = None,
+        members: int = 3,
     ) -> None:
-        plan = Plan(seed, members=3, files=files, pre_vote=True, plain=True)
+        plan = Plan(seed, members=members, files=files, pre_vote=True, plain=True)
         self.simulation = Simulation(plan, around)
         self.nodes = self.simulation.nodes
         STORIES.append(self)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from kvstore.apply.users import encode_login, encode_operation
+from kvstore.formats import USERS_LEVEL
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
@@ -22,6 +23,7 @@ def change(story: Story, rpc: str, **fields: Any) -> None:
 
 def carry_out(story: Story, body: bytes) -> Result:
     answers: list[Result] = []
+    story.until(lambda: any(n.up and n.cluster.level >= USERS_LEVEL for n in story.nodes))
     leader = next(n for n in story.nodes if n.up and n.member.is_leader)
     leader.enter(lambda: leader.propose(Kind.AUTH, body, answers.append))
     story.until(lambda: bool(answers))

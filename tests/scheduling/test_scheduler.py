@@ -12,6 +12,7 @@ from kvstore.config.config import Config
 from kvstore.scheduling.event_loop import EventLoop
 from kvstore.scheduling.scheduler import (
     BUDGET_S,
+    FLOODED_S,
     MIN_JOBS_S,
     TURN_S,
     WEIGHTS,
@@ -44,6 +45,29 @@ def test_work_runs_at_once_for_half_of_the_budget():
     processor.now = 0.5 * BUDGET_S
     assert not processor.scheduler.has_time()
     processor.scheduler.renew()
+    assert processor.scheduler.has_time()
+
+
+@pytest.mark.parametrize(
+    ("work", "served", "at_once_s"),
+    [
+        (Work.REQUESTS, True, FLOODED_S),
+        (Work.REQUESTS, False, BUDGET_S / 2),
+        (Work.APPLYING, True, BUDGET_S / 2),
+    ],
+)
+def test_only_a_client_that_asks_for_more_than_its_turn_shortens_iterations(
+    work, served, at_once_s
+):
+    processor = Processor()
+    processor.scheduler.submit(work, lambda: False, served=served)
+    processor.scheduler.renew()
+    processor.now = 0.9 * at_once_s
+    assert processor.scheduler.has_time()
+    processor.now = at_once_s
+    assert not processor.scheduler.has_time()
+    processor.iterate()
+    processor.now += 0.49 * BUDGET_S
     assert processor.scheduler.has_time()
 
 

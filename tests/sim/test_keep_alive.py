@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.errors import NO_LEADER, Status
+from kvstore.errors import NO_LEADER, TIMEOUT, Status
 from kvstore.front import pipelined
 from kvstore.rpc import renewals
 from kvstore.sim.node import ELECTION_S, MIN_TTL_S, REQUEST_TIMEOUT_S
@@ -110,6 +110,31 @@ def test_a_renewal_does_not_wait_for_a_leader_that_stands_still(story: Story) ->
     story.until(lambda: bool(stream.answers or stream.ends), ELECTION_S)
     assert stream.ends == []
     assert stream.answers == [(1, 600)]
+
+
+def test_a_follower_among_three_confirms_the_leader_without_heartbeats(story: Story) -> None:
+    """LSE-09: the two are a quorum."""
+    grant(story, 1)
+    reads = story.leader.member.raft.read_only
+    rounds = reads.last_round
+    for node, needed in (story.followers[0], 0), (story.leader, 1):
+        stream = KeepAlive(story, node)
+        stream.renew([1])
+        story.until(lambda stream=stream: bool(stream.answers))
+        assert (stream.answers, reads.last_round - rounds) == ([(1, 600)], needed)
+
+
+def test_a_leader_and_one_follower_among_five_renew_nothing() -> None:
+    """LSE-09: the other three may have elected a leader and revoked the lease."""
+    story = Story(0, members=5)
+    grant(story, 1)
+    for node in story.followers[1:]:
+        story.isolate(node)
+    stream = KeepAlive(story, story.followers[0])
+    stream.renew([1])
+    story.until(lambda: bool(stream.answers or stream.ends))
+    assert stream.answers == []
+    assert stream.ends in ([NO_LEADER], [TIMEOUT])
 
 
 def test_a_lease_outlives_a_time_in_which_all_members_stood_still(story: Story) -> None:

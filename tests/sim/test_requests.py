@@ -14,6 +14,7 @@ from kvstore.errors import (
 )
 from kvstore.node.member import Limits
 from kvstore.sim.node import ELECTION_S, REQUEST_TIMEOUT_S
+from kvstore.sim.outside import DIAL_S
 from kvstore.sim.surroundings import TICK_S
 from tests.harness.story import Story
 
@@ -37,6 +38,8 @@ def test_a_write_lost_on_its_way_to_a_leader_that_stays_times_out(story: Story) 
     """RFT-06: nothing happened to the leader, so the plain text."""
     follower = story.followers[0]
     story.run(ELECTION_S * 2)
+    # Between two looks at the network. If it saw the cut, it would send the write again.
+    story.run(1.5 * DIAL_S - story.simulation.loop.now % DIAL_S)
     answers = story.put(follower)
     story.run(0.0)  # it leaves: a member that knows the way to be cut would keep it
     story.simulation.network.cut(follower.id, story.leader.id)
