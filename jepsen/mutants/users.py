@@ -35,7 +35,7 @@ def no_check_at_arrival(patch: Patches) -> None:
 
 @mutant("writes are checked again when they are applied", "AUT-19", WRITES, hunt=LAGGING)
 def no_check_at_apply(patch: Patches) -> None:
-    patch.set(as_user, "check", lambda users, identity, data: None)
+    patch.set(as_user, "check", lambda *_: None)
 
 
 @mutant("reads are checked again once the member is up to date", "AUT-19", ANSWERS, hunt=LAGGING)
@@ -88,9 +88,9 @@ def watches_need_no_permission(patch: Patches) -> None:
 @mutant("while authentication is on, an entry names who has asked", "AUT-19", WRITES, hunt=LAGGING)
 def entries_need_no_name(patch: Patches) -> None:
     @patch.around(as_user, "check")
-    def check(original: Any, users: Any, identity: Any, data: bytes) -> None:
+    def check(original: Any, users: Any, identity: Any, *entry: Any) -> None:
         if identity is not None:
-            original(users, identity, data)
+            original(users, identity, *entry)
 
 
 @mutant("a new password ends the tokens of the old one", "AUT-14", ANSWERS, hunt=WITH_USERS)

@@ -107,8 +107,8 @@ class Applier:
         request = read(rpc_pb2.DeleteRangeRequest.FromString, body)
         return delete_range_steps(self.store, self.lessor, request, answered)
 
-    def txn_steps(self, body: bytes, answered: bool = True) -> Steps[Pieces]:
-        request = read(rpc_pb2.TxnRequest.FromString, body)
+    def txn_steps(self, body: bytes | rpc_pb2.TxnRequest, answered: bool = True) -> Steps[Pieces]:
+        request = read(rpc_pb2.TxnRequest.FromString, body) if isinstance(body, bytes) else body
         if self.alarms.raised:
             self.alarms.refuse(grows=txn_cost(request) > 0)
         return txn_steps(self.store, self.lessor, request, answered)

@@ -98,7 +98,7 @@ def decode_as(data: bytes) -> tuple[Identity, bytes]:
     return Identity(name, revision), HEADER.pack(kind, level, life, number) + data[at + 1 :]
 
 
-def check(users: Users, identity: Identity | None, data: bytes) -> None:
+def check(users: Users, identity: Identity | None, data: bytes, request: Any = None) -> None:
     """Refuse an entry that its user may not send. Call this only while authentication is on.
 
     At the same auth revision the answer is the same as when the request arrived. Only the keys of
@@ -106,6 +106,7 @@ def check(users: Users, identity: Identity | None, data: bytes) -> None:
 
     Args:
         identity: from `decode_as`; None if the entry names nobody.
+        request: the entry's request, if it is parsed already.
 
     Raises:
         EtcdError: USER_EMPTY, PERMISSION_DENIED, AUTH_OLD_REVISION or UNREADABLE_ENTRY.
@@ -127,7 +128,7 @@ def check(users: Users, identity: Identity | None, data: bytes) -> None:
     ):
         return
     try:
-        request = parse(body)
+        request = parse(body) if request is None else request
     except Exception:
         raise EtcdError(UNREADABLE_ENTRY) from None
     if identity.revision == UNCHECKED:

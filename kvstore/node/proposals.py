@@ -29,6 +29,7 @@ from kvstore.errors import (
     Status,
 )
 from kvstore.node.request import HEADER, HEADER_SIZE, Kind, encode
+from kvstore.pb.rpc_pb2 import TxnRequest
 from raft import DropReason, ProposalDropped, Raft
 
 MAX_TURN_BYTES: Final = 16 * 1024 * 1024
@@ -41,6 +42,10 @@ RECOUNT_BYTES: Final = 16 * 1024 * 1024
 """Bytes of new requests after which all are counted again; so many more than allowed may wait."""
 LARGE_BYTES: Final = 1024
 """Size above which a request counts in `Proposals.backlog`."""
+PARSED_TXNS: Final = 256
+PARSED_BYTES: Final = 128 * 1024
+"""Number of waiting transactions that stay parsed, and the most memory that one of them may take.
+Others are parsed again when they are applied."""
 
 Result = bytes | Status
 """The encoded response to a request, or the error."""
@@ -60,6 +65,7 @@ class Proposals:
 
     Attributes:
         waiting: number of the request -> `Waiter`.
+        parsed: number of a transaction -> its message, so that applying need not parse it again.
         failed: number of requests answered with an error before they were applied here.
         repeated: number of requests handed to Raft again.
         life: this process's life in the log, or NO_LIFE until it has begun.
@@ -69,11 +75,12 @@ class Proposals:
 
     __slots__ = ("_added_bytes", "_begun_at", "_election_s", "_large", "_large_bytes",
                  "_lead_lost_at", "_member_id", "_next", "_oldest", "_queued", "_taker",
-                 "_timeout_s", "_unsent", "failed", "full", "life", "mark", "repeated",
-                 "waiting")  # fmt: skip
+                 "_timeout_s", "_unsent", "failed", "full", "life", "mark", "parsed",
+                 "repeated", "waiting")  # fmt: skip
 
     def __init__(self, member_id: int, mark: int, timeout_s: float, election_s: float) -> None:
         self.waiting: dict[int, Waiter] = {}
+        self.parsed: dict[int, TxnRequest] = {}
         self.full = False
         self._added_bytes = 0
         """Bytes of the requests that came since the last `count`."""
@@ -114,6 +121,11 @@ class Proposals:
         if self._added_bytes >= RECOUNT_BYTES:
             self.count()
         return number
+
+    def keep_parsed(self, number: int, request: TxnRequest, size: int) -> None:
+        """Keep the message of a waiting transaction, which takes `size` bytes, if there is room."""
+        if size <= PARSED_BYTES and len(self.parsed) < PARSED_TXNS:
+            self.parsed[number] = request
 
     def backlog(self) -> int:
         """Return the bytes of the large requests from the oldest unanswered one on."""
@@ -261,6 +273,7 @@ class Proposals:
 
     def expire(self, now: float, *, has_leader: bool) -> None:
         """Fail requests past their deadline. `waiting` is ordered by deadline."""
+        self.parsed = {n: request for n, request in self.parsed.items() if n in self.waiting}
         expired: dict[int, float] = {}
         for number, (_, deadline, since, _, _) in self.waiting.items():
             if deadline == math.inf:

@@ -16,10 +16,11 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import islice
 from operator import itemgetter
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from kvstore.apply import guarded
 from kvstore.apply.applier import Answer, Applier
+from kvstore.apply.applier import read as read_request
 from kvstore.apply.lives import NO_LIFE
 from kvstore.apply.operations import Pieces
 from kvstore.errors import NO_SPACE, OUTCOME_UNKNOWN, UNREADABLE_ENTRY, EtcdError
@@ -34,6 +35,7 @@ from kvstore.node.proposals import Done, Proposals, Result
 from kvstore.node.quota import Quota
 from kvstore.node.reads import ReadQueue
 from kvstore.node.request import HEADER, HEADER_SIZE, Kind
+from kvstore.pb.rpc_pb2 import TxnRequest
 from raft import CONF_CHANGE, Entry, Raft, Role, SnapshotMeta
 
 log = logging.getLogger("member")
@@ -53,8 +55,9 @@ _SWITCHES = frozenset((int(Kind.ALARM), int(Kind.AUTH), int(Kind.BEGIN_LIFE)))
 _data = itemgetter(2)
 
 Outcome = TypeVar("Outcome")
-Handler = Callable[[bytes, bool], Answer | Steps[Pieces]]
-"""Applies an entry's body, at once or in steps. Gets whether a caller waits for the answer."""
+Handler = Callable[[Any, bool], Answer | Steps[Pieces]]
+"""Applies an entry's body, at once or in steps. Gets whether a caller waits for the answer. The
+body of a transaction is parsed already, and all others are bytes."""
 
 
 class _Puts:
@@ -287,26 +290,35 @@ class StateMachine:
             if begun:
                 self._finish_puts(puts)
             done = None if waiter is None else waiter[0]
-            if (yield from self._apply_request(data, done, puts, near=near)) in _SWITCHES:
+            txn = None if waiter is None else self.proposals.parsed.pop(number, None)
+            if (yield from self._apply_request(data, txn, done, puts, near=near)) in _SWITCHES:
                 return
             if self.unfinished or not (waiting and self._has_time()):
                 return
         self._finish_puts(puts)
 
     def _apply_request(
-        self, data: bytes, done: Done | None, puts: _Puts, *, near: bool
+        self, data: bytes, txn: TxnRequest | None, done: Done | None, puts: _Puts, *, near: bool
     ) -> Steps[int]:
-        """Apply and answer a request. Return its kind. `near`: the quota may be reached."""
+        """Apply and answer a request. Return its kind.
+
+        Args:
+            txn: the request, if it is a transaction that this member has parsed before.
+            near: the quota may be reached.
+        """
         applier, times, kind = self.applier, self.apply_times, data[0]
         try:
             identity = None
             if kind == _AS_USER:
                 identity, data = as_user.decode_as(data)
                 kind = data[0]
+            if kind == _TXN and txn is None:
+                txn = read_request(TxnRequest.FromString, data[HEADER_SIZE:])
             if applier.users.store.enabled:
-                as_user.check(applier.users, identity, data)
-            full = near and self.quota.exceeded_by_entry(kind, data)
-            outcome = self.handlers[kind](data[HEADER_SIZE:], done is not None)
+                as_user.check(applier.users, identity, data, txn)
+            full = near and self.quota.exceeded_by_entry(kind, data, txn)
+            body = data[HEADER_SIZE:] if txn is None else txn
+            outcome = self.handlers[kind](body, done is not None)
             if isinstance(outcome, tuple):
                 revision, pieces = outcome[0], [outcome[1]]
             else:

@@ -1,0 +1,51 @@
+"""A short exchange waits for no timer, and repeats no work."""
+
+import pytest
+
+from kvstore.node import member, proposals, state_machine
+from kvstore.pb.rpc_pb2 import PutRequest, RequestOp, TxnRequest
+from kvstore.sim.rpc import OK
+from raft import Raft
+from tests.harness.stories import Watch, call
+from tests.harness.story import Story
+
+
+def test_a_follower_with_watchers_applies_a_write_before_the_others_hear_of_it(monkeypatch):
+    monkeypatch.setattr(member, "COMMIT_NEWS_S", 60.0)
+    story = Story(0)
+    story.run(2.0)
+    watched, other = story.followers
+    Watch(story, watched)
+    monkeypatch.setattr(Raft, "tick", lambda self: None)  # heartbeats carry commits, too
+    story.put(story.leader)
+    story.run(1.0)
+    assert (watched.store.revision, other.store.revision) == (2, 1)
+
+
+@pytest.mark.parametrize(
+    ("limit", "value", "parsed_when_applied"),
+    [("PARSED_TXNS", proposals.PARSED_TXNS, 2), ("PARSED_TXNS", 0, 3), ("PARSED_BYTES", 100, 3)],
+)
+def test_a_proposer_parses_a_transaction_again_only_if_it_had_no_room_for_it(
+    monkeypatch, limit, value, parsed_when_applied
+):
+    monkeypatch.setattr(proposals, limit, value)
+    parsed, read = [], state_machine.read_request
+    monkeypatch.setattr(state_machine, "read_request", lambda *a: parsed.append(a) or read(*a))
+    story = Story(0)
+    puts = [RequestOp(request_put=PutRequest(key=key)) for key in (b"a", b"b")]
+    answers = call(story, story.followers[0], "/etcdserverpb.KV/Txn", TxnRequest(success=puts))
+    story.until(lambda: answers and all(node.store.revision == 2 for node in story.nodes))
+    assert (answers[0][0], len(parsed)) == (OK, parsed_when_applied)
+    assert not story.followers[0].member.proposals.parsed
+
+
+def test_a_transaction_that_times_out_does_not_stay_parsed():
+    story = Story(0)
+    node = story.followers[0]
+    story.isolate(node)
+    put = RequestOp(request_put=PutRequest(key=b"a"))
+    answers = call(story, node, "/etcdserverpb.KV/Txn", TxnRequest(success=[put]))
+    story.until(lambda: bool(node.member.proposals.parsed))
+    story.until(lambda: answers and not node.member.proposals.parsed)
+    assert answers[0][0] != OK
