@@ -6,7 +6,6 @@ suffix. It stands for the supported API. `own_version` is the version of this co
 
 from __future__ import annotations
 
-import platform
 from typing import Final
 
 VERSION: Final = "3.6.8"
@@ -45,6 +44,8 @@ def versions(cluster_version: str) -> dict[str, str]:
 
 def version_lines() -> str:
     """Return the output of ``--version``. As in etcd, the first line is ``etcd Version: x.y.z``."""
+    import platform
+
     machine = platform.machine()
     architecture = _ARCHITECTURES.get(machine, machine)
     return (

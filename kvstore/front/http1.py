@@ -18,7 +18,6 @@ import h11
 
 from kvstore.front.exchange import Exchange, Field
 from kvstore.front.turn import Turn
-from kvstore.front.websocket import WebsocketWire
 from kvstore.http2.head import MAX_FIELDS, MAX_LIST_BYTES, size_of
 from kvstore.sockets import end_sending, peer_of
 
@@ -272,6 +271,8 @@ class Http1Wire(asyncio.Protocol):
 
     def _switch(self, request: h11.Request) -> None:
         """Go on as a websocket."""
+        from kvstore.front.websocket import WebsocketWire  # slow to import, and seldom needed
+
         wire = WebsocketWire(
             self._port, self._site, self._turn, request, self._peer, secure=self._secure
         )

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.errors import CONTEXT_DEADLINE_EXCEEDED
 from kvstore.front.connection import GrpcConnection
-from kvstore.front.http1 import Http1Wire
 from kvstore.front.site import Site
 from kvstore.front.turn import Turn
 from kvstore.http2.frames import PING, PREFACE, ConnectionFailure, Error, frame
@@ -17,6 +16,7 @@ from kvstore.scheduling.scheduler import Wakeup, Work
 from kvstore.sockets import end_sending, peer_of
 
 if TYPE_CHECKING:
+    from kvstore.front.http1 import Http1Wire
     from kvstore.front.listener import Listener
     from kvstore.front.secure import Door
 
@@ -80,6 +80,8 @@ class Greeting(asyncio.Protocol):
         if self._data.startswith(PREFACE) or not self._http1:
             wire = Http2Wire(self._port, self._site, self._turn)
         else:
+            from kvstore.front.http1 import Http1Wire  # slow to import, and often not needed
+
             wire = Http1Wire(self._port, self._site, self._turn)
         transport.set_protocol(wire)
         wire.connection_made(transport)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from difflib import get_close_matches
 from typing import Final
 
 _SHORT_NAME: Final = 4
@@ -13,6 +12,8 @@ _MIN_PREFIX: Final = 3
 
 def nearest(name: str, known: Iterable[str], cutoff: float = 0.8) -> str:
     """Return the known name most like ``name``; empty if none reaches the similarity ``cutoff``."""
+    from difflib import get_close_matches
+
     return next(iter(get_close_matches(name, list(known), 1, cutoff)), "")
 
 

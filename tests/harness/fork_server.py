@@ -20,6 +20,7 @@ from kvstore.cli.main import GC_OBJECTS, main
 MAX_REQUEST_BYTES = 1 << 20
 PRELOADED = (
     *("importlib.metadata", "kvstore.cli.server", "kvstore.server.process"),
+    "kvstore.front.http1",
     *("kvstore.tls.certificates", "kvstore.tls.trust", "kvstore.bootstrap.peer_pages"),
 )
 """Importing these is most of a real start."""
