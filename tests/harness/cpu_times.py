@@ -31,7 +31,8 @@ _BEGAN = pytest.StashKey[float]()
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    item.stash[_BEGAN] = _used_s()
+    if item.config.getoption("cpu_times"):
+        item.stash[_BEGAN] = _used_s()
 
 
 @pytest.hookimpl(wrapper=True)

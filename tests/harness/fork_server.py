@@ -16,11 +16,12 @@ import sys
 from typing import Any
 
 from kvstore.cli.main import GC_OBJECTS, main
+from kvstore.version import own_version
 
 MAX_REQUEST_BYTES = 1 << 20
 PRELOADED = (
     *("importlib.metadata", "kvstore.cli.server", "kvstore.server.process"),
-    "kvstore.front.http1",
+    *("kvstore.front.http1", "encodings.idna"),
     *("kvstore.tls.certificates", "kvstore.tls.trust", "kvstore.bootstrap.peer_pages"),
 )
 """Importing these is most of a real start."""
@@ -65,6 +66,7 @@ if __name__ == "__main__":
     gc.set_threshold(GC_OBJECTS)
     for module in PRELOADED:
         importlib.import_module(module)
+    own_version()  # lists the installed distributions, which each member would do again
 
     gc.freeze()  # or a member's first collection would copy every page
     with socket.socket(fileno=int(sys.argv[1])) as connection:
