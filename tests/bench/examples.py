@@ -1,6 +1,7 @@
 """How often default settings find each example's bug within a minute, and fail its twin.
 
-The example "controller" runs only if it is named. It needs Kubernetes, and gets two minutes.
+The example "controller" runs only if it is named. It gets two minutes, and needs Kubernetes and
+``make tools``.
 """
 
 from __future__ import annotations
@@ -13,21 +14,24 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.jepsen.programs import FAULT_OF, chaos, example
+from tests.clients.install import KUBERNETES
+from tests.jepsen.programs import ENVIRONMENT, FAULT_OF, SYMPTOMS, chaos, example
 
 LIMIT_S = 60.0
 
 
-def run(name: str, twin: str, seed: int) -> tuple[int, float]:
-    """Return the exit code, and the time of the whole command. Keep the files of a surprise."""
+def run(name: str, twin: str, seed: int) -> float | None:
+    """Return the time of the whole command, or None after a surprise, whose files are kept."""
+    variables = ENVIRONMENT | ({"PYTHONPATH": str(KUBERNETES)} if name == "controller" else {})
     directory, began = Path(tempfile.mkdtemp(prefix="chaos-")), time.monotonic()
-    code, output = chaos(directory, f"--seed={seed}", *example(name, twin))
+    code, output = chaos(directory, f"--seed={seed}", *example(name, twin), env=variables)
     seconds = time.monotonic() - began
-    if code == (twin == "bug"):
+    # A program that cannot even start also gives exit code 1.
+    if (code == 1 and SYMPTOMS[name] in output) if twin == "bug" else code == 0:
         shutil.rmtree(directory)
-    else:
-        print(f"{name}_{twin}, seed {seed}: exit code {code}\n{output}", flush=True)
-    return code, seconds
+        return seconds
+    print(f"{name}_{twin}, seed {seed}: exit code {code}\n{output}", flush=True)
+    return None
 
 
 def main() -> None:
@@ -47,14 +51,14 @@ def main() -> None:
         }
         for (name, twin), futures in runs.items():
             results = [future.result() for future in futures]
+            times = [seconds for seconds in results if seconds is not None]
             if twin == "bug":
-                times = [seconds for code, seconds in results if code == 1]
                 limit_s = 2 * LIMIT_S if name == "controller" else LIMIT_S
                 count = sum(seconds <= limit_s for seconds in times)
                 told = f"found within {limit_s:g} s in {count} of {len(results)}"
                 told += f", median {statistics.median(times):.0f} s" if times else ""
             else:
-                told = f"passed in {sum(code == 0 for code, _ in results)} of {len(results)}"
+                told = f"passed in {len(times)} of {len(results)}"
             print(f"{name}_{twin}: {told}", flush=True)
 
 

@@ -29,6 +29,18 @@ FAULT_OF = {
     "transfer": "kill-copy",
 }
 """Example -> the fault that its bug is about."""
+SYMPTOMS = {
+    "deposit": "but the balance is",
+    "defaults": "would keep 1 backup",
+    "cache": "but has later jobs",
+    "registry": "has not been registered",
+    "config": "is in use",
+    "login": "refused ten times",
+    "invoices": "was issued twice",
+    "transfer": "instead of 1000",
+    "controller": " receipts",
+}
+"""Example -> what it prints when its bug shows."""
 OPTIONS = {
     "controller": ["--kubernetes"],
     "login": ["--user=app:secret"],

@@ -7,18 +7,7 @@ import re
 
 import pytest
 
-from tests.jepsen.programs import EXAMPLES, FAULT_OF, chaos_here, example
-
-SYMPTOMS = {
-    "deposit": "but the balance is",
-    "defaults": "would keep 1 backup",
-    "cache": "but has later jobs",
-    "registry": "has not been registered",
-    "config": "is in use",
-    "login": "refused ten times",
-    "invoices": "was issued twice",
-    "transfer": "instead of 1000",
-}
+from tests.jepsen.programs import EXAMPLES, FAULT_OF, SYMPTOMS, chaos_here, example
 
 
 def test_every_example_is_tested():
