@@ -52,6 +52,11 @@ class MirrorBase(Mapping[AnyStr, AnyStr]):
             value = replica.values[name]
         return self._load(name, value) if self._load else value
 
+    def __contains__(self, key: Any) -> bool:
+        replica, name = self._current(), decode(encode(key), self._prefix)
+        with replica.lock:
+            return name in replica.values
+
     def __len__(self) -> int:
         replica = self._current()
         with replica.lock:

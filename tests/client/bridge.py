@@ -71,6 +71,9 @@ class Bridge:
     def __getitem__(self, key):
         return self._target[key]
 
+    def __contains__(self, key):
+        return key in self._target
+
     def __eq__(self, other):
         return self._target == other
 

@@ -83,6 +83,7 @@ def test_json_values_are_read_updated_and_mirrored(client):
     client.put("c/bad", "{")
     with client.json.mirror("c/") as mirror:
         assert (mirror["c/list"], mirror["c/null"]) == (["é"], None)
+        assert ("c/bad" in mirror, b"c/null" in mirror, "c/none" in mirror) == (True, True, False)
         for read in (lambda: mirror["c/bad"], lambda: client.json.value("c/bad")):
             with pytest.raises(ValueError, match="'c/bad' is not JSON"):
                 read()
