@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
-from kvstore.client.values import Data, encode
+from kvstore.client.values import Data, encode, finished
 from kvstore.pb import rpc_pb2
 
 if TYPE_CHECKING:
@@ -59,6 +59,6 @@ class AsyncJson:
         def change(old: bytes | None) -> bytes:
             if (new := function(load(key, dump(default) if old is None else old))) is None:
                 raise TypeError("the function must return the new value, and it returned None")
-            return dump(new)
+            return dump(finished(new))
 
         return load(key, await self._kv.update(encode(key), change))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import random
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from functools import partial
@@ -26,7 +25,7 @@ from kvstore.client.txn import (
     TxnResult,
     put_request,
 )
-from kvstore.client.values import Data, Entry, decode, encode, entry_of, with_range
+from kvstore.client.values import Data, Entry, decode, encode, entry_of, finished, with_range
 from kvstore.pb import rpc_pb2
 
 T = TypeVar("T")
@@ -155,7 +154,7 @@ class AsyncKV:
         """
 
         def change(values: dict[AnyStr, AnyStr]) -> AnyStr:
-            values[key] = decode(encode(_finished(function(values.get(key))), "value"), key)
+            values[key] = decode(encode(finished(function(values.get(key))), "value"), key)
             return values[key]
 
         return await self.transact([key], change)
@@ -174,7 +173,7 @@ class AsyncKV:
         while True:
             before = dict(zip(reads, (await self.txn(then=reads.values())).results, strict=True))
             values = {key: entry.value for key, entry in before.items() if entry}
-            result = _finished(function(values))
+            result = finished(function(values))
             changes = _changes(before, values)
             unchanged = [
                 Key(k).mod_revision == (e.mod_revision if e else 0) for k, e in before.items()
@@ -183,13 +182,6 @@ class AsyncKV:
                 return result
             await self._connection.sleep(_JITTER.uniform(0, backoff_s))
             backoff_s = min(2 * backoff_s, MAX_BACKOFF_S)
-
-
-def _finished(result: T) -> T:
-    if inspect.iscoroutine(result):
-        result.close()
-        raise TypeError("the function must be a plain function, not async")
-    return result
 
 
 def _changes(

@@ -39,6 +39,13 @@ UNWATCHED_S: Final = 0.1
 _OPERATIONS: Final = {"KV/Put": "put", "KV/DeleteRange": "delete_range", "KV/Txn": "txn"}
 
 
+def deadline_of(timeout_s: float | None) -> float:
+    try:
+        return math.inf if timeout_s is None else monotonic() + timeout_s
+    except TypeError:
+        raise TypeError(f"timeout_s must be a number of seconds, not {timeout_s!r}") from None
+
+
 async def find_contender(
     connection: Connection, name: Data, order: str, **fields: Any
 ) -> tuple[kv_pb2.KeyValue | None, int]:
@@ -104,7 +111,10 @@ class AsyncLock(AsyncKV, Resource):
                 response.header.CopyFrom(outer.header)
                 return response
             self.lost._set("its key was deleted")
-        raise LockLost(f"{self._name!r} is no longer held: {self.lost.reason}")
+        raise self._lost_error()
+
+    def _lost_error(self) -> LockLost:
+        return LockLost(f"{self._name!r} is no longer held: {self.lost.reason}")
 
     @classmethod
     async def _acquire(
@@ -120,7 +130,7 @@ class AsyncLock(AsyncKV, Resource):
         if not encode(name, "name"):
             raise ValueError("the name must not be empty")
         value = encode(value, "value")
-        deadline = math.inf if timeout_s is None else monotonic() + timeout_s
+        deadline = deadline_of(timeout_s)
         connection, lock = leases.connection, None
         while True:
             try:

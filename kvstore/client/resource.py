@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any, NoReturn, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Self, TypeVar
 
 P = ParamSpec("P")
 
@@ -47,6 +47,14 @@ class Opening(Coroutine[Any, Any, R]):
     def __aiter__(self) -> NoReturn:
         self.close()
         raise TypeError("use `async with` or `await` first, then loop over the result")
+
+    if not TYPE_CHECKING:  # which would no longer report the mistake
+
+        def __enter__(self, *_: object) -> NoReturn:
+            self.close()
+            raise TypeError("an AsyncClient needs `async with` instead of `with`")
+
+        __exit__ = __enter__
 
     async def __aenter__(self) -> R:
         self._resource = await self._coroutine

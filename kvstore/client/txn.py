@@ -154,6 +154,8 @@ class Put(Operation[R]):
     def __init__(
         self, key: Data, value: Data = b"", *, lease: SupportsIndex | None = None, **fields: Any
     ) -> None:
+        if "ttl" in fields:
+            raise ValueError("a transaction cannot grant a lease: pass lease= instead of ttl=")
         self._like: Any = key
         self.request = RequestOp(request_put=put_request(key, value, lease, fields))
 
@@ -240,6 +242,8 @@ class Txn(Operation[TxnResult[R]]):
         self, *conditions: Condition, then: Operations[R] = (), otherwise: Operations[R] = ()
     ) -> None:
         for condition in conditions:
+            if isinstance(condition, Operation):
+                raise TypeError(f"{type(condition).__name__} is not a condition: pass it as then=")
             if not isinstance(condition, Condition):
                 raise TypeError(f'{condition!r} is not a condition such as Key("a").value == "1"')
         self._then, self._otherwise = _listed(then), _listed(otherwise)

@@ -6,12 +6,14 @@ as in file names, and are written back unchanged.
 
 from __future__ import annotations
 
+import inspect
 from dataclasses import dataclass
-from typing import Any, AnyStr, Generic
+from typing import Any, AnyStr, Generic, TypeVar
 
 from kvstore.pb import kv_pb2
 
 Data = str | bytes
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -91,3 +93,11 @@ def with_range(key: Data, prefix: bool, given: Any) -> dict[str, Any]:
             raise TypeError("prefix must be True or False: the key is the prefix")
         fields["key"], fields["range_end"] = fields["key"] or b"\0", prefix_end(key)
     return fields
+
+
+def finished(result: T) -> T:
+    """Return what a user's function returned, unless it was async and so has not run."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("the function must be a plain function, not async")
+    return result

@@ -3,6 +3,7 @@
 import pytest
 
 from kvstore.client import (
+    AsyncClient,
     BarrierBroken,
     Closed,
     Key,
@@ -54,9 +55,11 @@ def test_completing_checks_the_claim_and_the_conditions(client):
     client.revoke_lease(stale.lease.id)
     job = jobs.claim()
     for write in (lambda: stale.complete(then=Put("result")), lambda: stale.put("result")):
-        with pytest.raises(LockLost):
+        with pytest.raises(LockLost, match="job 0 is no longer claimed"):
             write()
     assert (client.value("result"), job.complete(), jobs.count()) == (None, True, 0)
+    with pytest.raises(LockLost, match="it was completed"):
+        job.complete()
 
 
 def test_only_one_of_several_calls_completes_a_job(client, background):
@@ -137,7 +140,7 @@ def test_a_barrier_lets_its_parties_pass_twice_and_leaves_no_key(client, backgro
     for _ in range(2):
         waiting = [background(client.barrier, "b", 3, ttl=TTL) for _ in range(2)]
         eventually(lambda: count(client, "b/waiting/") == 2)
-        with pytest.raises(ValueError, match="wait for 3 parties, not 2"):
+        with pytest.raises(ValueError, match="'b' waits for 3 parties, not 2"):
             client.barrier("b", 2)
         assert not any(party.done() for party in waiting)
         client.barrier("b", 3)
@@ -192,3 +195,31 @@ def test_bad_names_and_numbers_are_refused(client):
         with pytest.raises(ValueError, match=r"must|excludes"):
             call()
     assert client.list_leases().leases == []
+
+
+def test_likely_mistakes_are_named(client):
+    async def increment(old):
+        return old + 1
+
+    jobs = client.queue("q", ttl=TTL)
+    jobs.put("a")
+    job = jobs.claim()
+    client.put("data/key", "x")
+    for call, error, text in (
+        (lambda: jobs.claim(timeout_s="1"), TypeError, "timeout_s must be a number"),
+        (lambda: client.semaphore("s", 1, timeout_s="1"), TypeError, "timeout_s must be a number"),
+        (lambda: client.barrier("b", 1, timeout_s="1"), TypeError, "timeout_s must be a number"),
+        (lambda: client.semaphore("data", 2), ValueError, "'data/key' belongs to no semaphore"),
+        (lambda: job.complete(Put("key")), TypeError, "pass it as then="),
+        (lambda: Put("key", ttl=3), ValueError, "pass lease="),
+        (lambda: client.json.update("n", increment, 0), TypeError, "not async"),
+    ):
+        with pytest.raises(error, match=text):
+            call()
+    assert job.complete()
+
+
+def test_a_plain_with_on_the_async_client_names_the_right_form():
+    client = AsyncClient("127.0.0.1:1")
+    with pytest.raises(TypeError, match="`async with`"), client.semaphore("s", 1):
+        pass

@@ -22,7 +22,8 @@ from kvstore.client.errors import (
     Unavailable,
 )
 from kvstore.client.lease import AsyncLease
-from kvstore.client.recipes.waiting import deadline_of, prefix_of, require_count, wait_for_change
+from kvstore.client.lock import deadline_of
+from kvstore.client.recipes.waiting import prefix_of, require_count, wait_for_change
 from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.txn import Delete, Get, Key, Operation, Put
 from kvstore.client.values import Data, Entry, encode, prefix_end
@@ -122,7 +123,7 @@ class _Party:
         value = current.value if current else b"%d %s" % (self._parties, self._id)
         if (parties := value.partition(b" ")[0]) != b"%d" % self._parties:
             theirs = parties[:20].decode(errors="replace")
-            raise ValueError(f"the others wait for {theirs} parties, not {self._parties}")
+            raise ValueError(f"{self._name!r} waits for {theirs} parties, not {self._parties}")
         writes: list[Operation[object]] = [
             Put(self._arrived, value, lease=lease),
             Put(self._intact_prefix(value) + self._id, lease=lease),

@@ -31,8 +31,8 @@ from kvstore.client.errors import (
 )
 from kvstore.client.kv import FIRST_BACKOFF_S, MAX_BACKOFF_S
 from kvstore.client.lease import AsyncLease, require_ttl
-from kvstore.client.lock import AsyncLock
-from kvstore.client.recipes.waiting import deadline_of, prefix_of, wait_for_change
+from kvstore.client.lock import AsyncLock, deadline_of
+from kvstore.client.recipes.waiting import prefix_of, wait_for_change
 from kvstore.client.resource import opening
 from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.runtime import Condition as Signal
@@ -91,7 +91,7 @@ class AsyncJob(AsyncLock, Generic[V]):
         claim = Key(self.key)
         ours = (claim.create_revision == self.revision, claim.version == 1)
         if self.lost and not self._unknown:
-            raise self._no_longer_claimed()
+            raise self._lost_error()
         writes = [Txn(then=then), Delete(self._job), Put(self.key, b"done", ignore_lease=True)]
 
         def is_pending(held: Entry[bytes] | None, *_: object) -> bool:
@@ -115,12 +115,13 @@ class AsyncJob(AsyncLock, Generic[V]):
                 raise unknown
             if not (unknown and is_ours):
                 self.lost._set("another call has completed it" if is_ours else "its key is gone")
-                raise self._no_longer_claimed()
+                raise self._lost_error()
         self._unknown = None
+        self.lost._set("it was completed")
         await self.lease.close()
         return True
 
-    def _no_longer_claimed(self) -> LockLost:
+    def _lost_error(self) -> LockLost:
         return LockLost(f"job {self.number} is no longer claimed: {self.lost.reason}")
 
 

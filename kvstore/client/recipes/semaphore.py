@@ -51,6 +51,8 @@ class AsyncPermit(AsyncLock):
             limit=limit + 1,
         )
         for other in older.kvs:
+            if not other.value.isdigit():
+                raise ValueError(f"{other.key!r} belongs to no semaphore: use another name")
             if other.value != value:
                 theirs = other.value[:20].decode(errors="replace")
                 raise ValueError(f"{other.key!r} has the limit {theirs}, not {limit}")

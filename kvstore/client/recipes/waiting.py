@@ -19,10 +19,6 @@ CHECK_S: Final = 0.5
 """How soon a waiter notices that its lease is lost. The check makes no call."""
 
 
-def deadline_of(timeout_s: float | None) -> float:
-    return math.inf if timeout_s is None else monotonic() + timeout_s
-
-
 def prefix_of(name: Data) -> bytes:
     """Return the prefix of a recipe's keys."""
     if not encode(name, "name"):
