@@ -21,6 +21,7 @@ import grpc
 import pytest
 
 from kvstore.client import Client
+from kvstore.testing.simulation import patching
 from tests.simulate.once import failure, simulated
 
 EARLY_NOW, EARLY_GENERATOR, EARLY_CLIENT = datetime.datetime.now, random.Random(), Client()
@@ -166,6 +167,20 @@ def test_an_escape_fails_the_run_at_its_line_even_if_it_is_caught(what):
     _, text = failure(in_a_process(program))
     line = ESCAPES[what].__code__.co_firstlineno
     assert text.startswith(f"{__file__}:{line}: {what.strip()} cannot be simulated; ")
+
+
+def test_a_function_that_another_tool_has_wrapped_is_replaced_and_restored():
+    """coverage wraps `os._exit` in this way."""
+    system, commands = os.system, []
+
+    def wrapped(command):
+        commands.append(command)
+        return system(command)
+
+    with patching.function(wrapped, lambda original: lambda command: original(f"{command}; :")):
+        assert wrapped("false") == 0
+    assert wrapped("false") != 0
+    assert commands == ["false; :", "false"]
 
 
 @pytest.mark.parametrize(
