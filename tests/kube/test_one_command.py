@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.system import procfs
+from kvstore.testing import Cluster, ControlPlane
 from kvstore.testing.kube.programs import KUBECTL, require
 from tests.cli.local_process import local
 from tests.clients.install import KUBERNETES
@@ -34,6 +35,15 @@ def shell(running, directory, script):
     variables = {"PATH": path, "HOME": str(directory / "home"), "ETCDCTL_DIAL_TIMEOUT": "60s"}
     command = ["bash", "-ec", f"{exports}\n{script}"]
     return subprocess.check_output(command, cwd="/", env=variables, encoding="utf-8")
+
+
+def test_the_last_port_is_kept_unless_a_member_is_going_to_listen_on_it(tmp_path):
+    with Cluster(1, tmp_path) as cluster:
+        assert ControlPlane(cluster).url == ControlPlane(cluster).url
+        place = cluster.members[0].place
+        for port in (place.client_port, place.peer_port):
+            (tmp_path / "kubernetes/port").write_text(f"{port}\n")
+            assert not ControlPlane(cluster).url.endswith(f":{port}")
 
 
 def test_local_serves_kubectl_ends_all_its_programs_and_continues(tmp_path, monkeypatch):

@@ -106,7 +106,7 @@ class ControlPlane:
         self.etcd = etcd
         self._directory = directory = etcd.directory.absolute() / "kubernetes"
         self._credentials = credentials = Credentials(directory, _users)
-        self._port = _port(directory / "port")
+        self._port = _port(directory / "port", etcd)
         self.url = f"https://{HOST}:{self._port}"
         self.kubeconfig = directory.with_name("kubeconfig")
         credentials.write_kubeconfig(self.kubeconfig, self.url)
@@ -224,12 +224,15 @@ class ControlPlane:
         self.close()
 
 
-def _port(record: Path) -> int:
+def _port(record: Path, etcd: Cluster) -> int:
     """Return the port of the last start if it is free, so that running clients go on."""
+    places = [member.place for member in etcd.members]  # which may not be listening yet
+    reserved = {port for place in places for port in (place.client_port, place.peer_port)}
     with contextlib.suppress(OSError, ValueError, OverflowError), socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         probe.bind((HOST, int(record.read_text())))
-        return int(probe.getsockname()[1])
+        if (last := int(probe.getsockname()[1])) not in reserved:
+            return last
     (port,) = free_ports(1)
     record.write_text(f"{port}\n")
     return port
