@@ -48,7 +48,7 @@ class Opening(Coroutine[Any, Any, R]):
         self.close()
         raise TypeError("use `async with` or `await` first, then loop over the result")
 
-    if not TYPE_CHECKING:  # which would no longer report the mistake
+    if not TYPE_CHECKING:  # so that type checkers still reject a plain `with`
 
         def __enter__(self, *_: object) -> NoReturn:
             self.close()

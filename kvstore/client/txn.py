@@ -242,10 +242,11 @@ class Txn(Operation[TxnResult[R]]):
         self, *conditions: Condition, then: Operations[R] = (), otherwise: Operations[R] = ()
     ) -> None:
         for condition in conditions:
+            if isinstance(condition, Condition):
+                continue
             if isinstance(condition, Operation):
                 raise TypeError(f"{type(condition).__name__} is not a condition: pass it as then=")
-            if not isinstance(condition, Condition):
-                raise TypeError(f'{condition!r} is not a condition such as Key("a").value == "1"')
+            raise TypeError(f'{condition!r} is not a condition such as Key("a").value == "1"')
         self._then, self._otherwise = _listed(then), _listed(otherwise)
         txn = rpc_pb2.TxnRequest(
             compare=[condition.compare for condition in conditions],

@@ -23,6 +23,7 @@ def enclose({cells}):
         return target(*args, **kwargs)
     return trampoline
 """
+"""The branch that never runs makes the cells free variables of the trampoline."""
 
 
 @functools.cache
