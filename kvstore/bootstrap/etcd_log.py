@@ -19,6 +19,7 @@ import google_crc32c
 from google.protobuf.message import DecodeError
 
 from kvstore.pb import etcd_log_pb2 as pb
+from kvstore.storage.wal.frame import is_zero
 
 _SEGMENT: Final = "{0}-{0}.wal".format("[0-9a-f]" * 16)
 _HEAD_BYTES: Final = 8
@@ -115,7 +116,7 @@ def _records(segments: Sequence[Path]) -> Iterator[pb.Record]:
             if record.type != pb.Record.CRC:
                 yield record
             at = end + (data[at + _HEAD_BYTES - 1] & 7)
-        if not at or data.count(0, at) != len(data) - at:
+        if not at or not is_zero(data, at, len(data)):
             raise ValueError(f"{path} is torn or damaged at offset {at}")
 
 
