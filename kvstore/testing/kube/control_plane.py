@@ -35,7 +35,8 @@ START_S: Final = 180.0
 KUBECTL_S: Final = 120.0
 LOG_TAIL_LINES: Final = 10
 _ASK_S: Final = 10.0
-_POLL_S: Final = 0.1
+_POLL_S: Final = 0.3
+"""Each poll is a TLS handshake, which takes CPU time from the starting kube-apiserver."""
 
 
 class Component:
