@@ -47,6 +47,9 @@ def puts(draw: st.DrawFn) -> rpc_pb2.PutRequest:
 deletes = st.builds(rpc_pb2.DeleteRangeRequest, key=keys, range_end=ends, prev_kv=bits)
 no_filters = st.just((0, 0, 0, 0))
 filters = no_filters | no_filters | st.tuples(*[st.sampled_from([0, 0, 4, 8, 15])] * 4)
+range_keys, range_ends = keys | st.just(ALL), ends | st.just(b"\0")
+limits = st.sampled_from([-1, 0, 0, 1, 2, 3, 99])
+seldom = st.sampled_from([False, False, False, True])
 
 
 @st.composite
@@ -54,13 +57,13 @@ def ranges(draw: st.DrawFn) -> rpc_pb2.RangeRequest:
     """A Range of the latest revision."""
     low_mod, high_mod, low_create, high_create = draw(filters)
     return rpc_pb2.RangeRequest(
-        key=draw(keys | st.just(ALL)),
-        range_end=draw(ends | st.just(b"\0")),
-        limit=draw(st.sampled_from([-1, 0, 0, 1, 2, 3, 99])),
+        key=draw(range_keys),
+        range_end=draw(range_ends),
+        limit=draw(limits),
         sort_order=draw(st.integers(0, 2)),
         sort_target=draw(st.integers(0, 4)),
         keys_only=draw(bits),
-        count_only=draw(st.sampled_from([False, False, False, True])),
+        count_only=draw(seldom),
         min_mod_revision=low_mod,
         max_mod_revision=high_mod,
         min_create_revision=low_create,

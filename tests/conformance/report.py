@@ -100,7 +100,9 @@ def tests_by_item() -> dict[str, list[str]]:
     """Item name -> ids of the tests that name it (``tests/x/test_y.py::test_z``), sorted."""
     found: dict[str, set[str]] = {}
     for path in sorted(TESTS.rglob("test_*.py")):
-        for test, docstring in _docstrings(ast.parse(path.read_text())):
+        if not _NAMED.search(source := path.read_text()):
+            continue
+        for test, docstring in _docstrings(ast.parse(source)):
             for name in named_in(docstring):
                 found.setdefault(name, set()).add(f"{path.relative_to(ROOT).as_posix()}::{test}")
     return {name: sorted(tests) for name, tests in found.items()}

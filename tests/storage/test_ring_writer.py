@@ -41,7 +41,7 @@ class Log:
 
     async def until(self, condition):
         while not condition():
-            await asyncio.sleep(0)
+            await asyncio.sleep(0.001)
 
     async def write(self, *tokens, size=30):
         """Write batches one after the other."""
