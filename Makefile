@@ -76,18 +76,12 @@ $(VENV)/installed: pyproject.toml | $(VENV)/created
 # uv takes seconds where pip takes a minute. But only pip knows of a mirror in pip's configuration.
 $(VENV)/installed-test: pyproject.toml | $(VENV)/created
 	@{ $(PIP) uv && $(UV) --editable '.[test]'; } || $(PIP) --editable '.[test]'
+	@-$(BIN)/python -m compileall -qq -j0 kvstore raft jepsen  # once, and not in every worker
 	@touch $@ $(VENV)/installed
 
 # Anything unavailable here (no apt, no npm) is reported in one line, and its tests are skipped.
 $(VENV)/installed-clients: tests/clients/install.py | $(VENV)/installed-test
 	@$(BIN)/python tests/clients/install.py
-	@touch $@
-
-# Compile the tests once, on two cores, and not in every worker. The real run reports errors.
-$(VENV)/compiled: | $(VENV)/installed-test
-	@for others in a-h i-z; do \
-		$(BIN)/python -m pytest --collect-only -m 'not long' --ignore-glob="tests/[$$others]*" >/dev/null & \
-	done; wait
 	@touch $@
 
 cluster: $(VENV)/installed
@@ -96,10 +90,10 @@ cluster: $(VENV)/installed
 tools: $(VENV)/installed-test $(VENV)/installed-clients
 
 quick: lint
-	$(PYTEST) -m 'not long' $(CORE) $(ARGS)
+	$(PYTEST) --shard -m 'not long' $(CORE) $(ARGS)
 
-test: $(VENV)/installed-test $(VENV)/compiled
-	$(PYTEST) -m 'not long' $(ARGS)
+test: $(VENV)/installed-test
+	$(PYTEST) --shard -m 'not long' $(ARGS)
 
 test-long: $(VENV)/installed-test $(VENV)/installed-clients
 	$(PYTEST) -m 'long or hypothesis' --hypothesis-profile=thorough $(ARGS)

@@ -16,7 +16,7 @@ from kvstore.testing import processes
 from kvstore.testing.lifetimes import Pool
 from tests.harness.launcher import Launcher
 
-pytest_plugins = ["tests.harness.cpu_times"]
+pytest_plugins = ["tests.harness.cpu_times", "tests.harness.shards"]
 
 TESTS = Path(__file__).parent
 LONG_FOLDERS = ("clients", "jepsen", "kube", "scenarios", "ui")
@@ -36,15 +36,18 @@ FIRST = (
     *("kube/test_apiserver.py", "package/test_installed.py", "upgrade/test_upgrade.py"),
 )
 """Modules that take minutes in a long run."""
+CPU_BOUND = ("apply", "bbolt", "mvcc", "node", "raft", "sim", "simulate", "storage", "watch")
+"""Folders whose tests hardly wait. They end each shard, so that the last workers fill the cores."""
 LAST = "sim/test_simulator.py"
 """Its 200 seeds use both cores while the other workers finish. Beside all other tests, they would
 take a third more CPU time."""
 
 
 @pytest.hookimpl(optionalhook=True)
-def pytest_xdist_auto_num_workers() -> int:
-    """Tests of real processes mostly wait."""
-    return 3 * (os.cpu_count() or 1)
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
+    """Tests of real processes mostly wait, the long ones more than the others."""
+    cores = os.cpu_count() or 1
+    return 2 * cores + 1 if config.getoption("shard") else 3 * cores
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -54,15 +57,18 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
+def pytest_collection_modifyitems(
+    config: pytest.Config, items: list[pytest.Item]
+) -> Iterator[None]:
     """Mark the long folders; once tests are chosen by their marks, order the modules."""
     folders = tuple(f"{TESTS / folder}{os.sep}" for folder in LONG_FOLDERS)
     for item in items:
         if str(item.path).startswith(folders):
             item.add_marker(pytest.mark.long)
     yield
-    ranks = {TESTS / module: -1 for module in FIRST} | {TESTS / LAST: 1}
-    items.sort(key=lambda item: ranks.get(item.path, 0))
+    ranks = {TESTS / module: -1 for module in FIRST} | {TESTS / LAST: 2}
+    late = CPU_BOUND if config.getoption("shard") else ()
+    items.sort(key=lambda item: ranks.get(item.path, item.path.parent.name in late))
 
 
 @pytest.fixture(scope="session", autouse=True)
