@@ -14,6 +14,8 @@ import pytest
 from jepsen.chaos import arguments
 from jepsen.chaos.faults import ALL_FAULTS, FAULTS, PROGRAM_MIX
 from jepsen.chaos.program import schedule, shrink
+from jepsen.chaos.program.outcome import Outcome
+from kvstore.report.records import Fault
 from kvstore.testing import wait_until
 from kvstore.testing.faults.catalogue import CATALOGUE
 from tests.harness.etcdctl import distro_binary
@@ -50,6 +52,21 @@ def test_a_seed_fixes_the_schedule_and_every_kind_comes_before_any_repeats():
 
     assert first(1) == first(1) != first(2)
     assert sorted(step.name for step in first(1)) == sorted(PROGRAM_MIX)
+
+
+def test_hits_are_counted_while_calls_still_arrive():
+    class Call:
+        caller = "program"
+
+        @property
+        def end(self):
+            outcome.calls.append(self)  # as the proxy's thread may at this moment
+            return 5
+
+    before, after = ((None, Fault("kill", [], start, 9, effect=1)) for start in (4, 6))
+    outcome = Outcome(steps=[before, after])
+    outcome.calls.extend([Call(), Call()])
+    assert outcome.hits == [before]
 
 
 @pytest.mark.parametrize("needed", [set(), {0}, {13}, {12, 13}, {2, 13}, {3, 9}])

@@ -70,7 +70,8 @@ class Outcome:
     @property
     def hits(self) -> list[tuple[Step, records.Fault]]:
         """The faults that had an effect, and began before the failure or the last call's end."""
-        ends = (call.end for call in self.calls if call.caller != APISERVER)
+        calls = self.calls.copy()  # the proxy's thread may still append
+        ends = (call.end for call in calls if call.caller != APISERVER)
         last_call = max(ends, default=self.began) - self.began
         until = self.failure.time if self.failure else last_call
         return [pair for pair in self.steps if pair[1].effect and pair[1].start <= until]
