@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import re
 import statistics
 import subprocess
 import sys
@@ -46,7 +47,7 @@ def main(arguments: Sequence[str]) -> int:
         "--share",
         type=whole(0),
         metavar="N",
-        help=f"only share N modulo {SHARES} of the simulated mutants",
+        help=f"only share N modulo {SHARES} of the simulated mutants, recorded seeds first",
     )
     parser.add_argument("--table", action="store_true", help="only write the table of past results")
     parser.add_argument("--jobs", type=whole(1), default=1, help="simulations to run in parallel")
@@ -66,7 +67,9 @@ def main(arguments: Sequence[str]) -> int:
     if unknown:
         parser.error(f"no such mutant: {', '.join(unknown)}")
     if options.worker:
-        found = hunt(known[options.names[0]], first_seed=options.seed, budget_s=options.budget)
+        mutant = known[options.names[0]]
+        likely = None if options.share is None else recorded_seed(mutant)
+        found = hunt(mutant, first_seed=options.seed, budget_s=options.budget, likely_seed=likely)
         print(json.dumps(asdict(found)))
         return 0
     keep = not options.names and options.share is None
@@ -84,8 +87,9 @@ def main(arguments: Sequence[str]) -> int:
     ]
     if not chosen:
         parser.error("no mutant matches")
-    arguments_of_all = (f"--seed={options.seed}", f"--budget={options.budget}")
+    arguments_of_all = [f"--seed={options.seed}", f"--budget={options.budget}"]
     if options.share is not None:
+        arguments_of_all.append(f"--share={options.share % SHARES}")
         print(f"To repeat this share: python -m jepsen mutants --share {options.share % SHARES}")
     return _hunt_all(chosen, options.jobs, arguments_of_all, keep=keep)
 
@@ -149,6 +153,12 @@ def _remember(outcomes: Sequence[Outcome]) -> None:
 
 def _past() -> list[dict[str, object]]:
     return json.loads(RESULTS.read_text()) if RESULTS.exists() else []
+
+
+def recorded_seed(mutant: Mutant) -> int | None:
+    """Return the seed that last found a mutant. It may no longer do so, if the code has changed."""
+    text = next((str(found["text"]) for found in _past() if found["mutant"] == mutant.name), "")
+    return int(seed[1]) if (seed := re.match(r"seed (\d+) ", text)) else None
 
 
 def write_table(known: dict[str, Mutant]) -> None:

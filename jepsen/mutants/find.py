@@ -89,12 +89,21 @@ def half_of(mutant: Mutant) -> str:
     return type(mutant.hunt).__name__.lower()
 
 
-def hunt(mutant: Mutant, *, first_seed: int = 0, budget_s: float = SIM_BUDGET_S) -> Outcome:
-    """Look for a mutant as its plan says. Patches this process if the plan is a simulation."""
+def hunt(
+    mutant: Mutant,
+    *,
+    first_seed: int = 0,
+    budget_s: float = SIM_BUDGET_S,
+    likely_seed: int | None = None,
+) -> Outcome:
+    """Look for a mutant as its plan says. Patches this process if the plan is a simulation.
+
+    A simulation tries `likely_seed` before its other seeds.
+    """
     disabled = logging.root.manager.disable
     logging.disable(logging.CRITICAL)
     try:
-        return _hunt(mutant, first_seed, budget_s)
+        return _hunt(mutant, first_seed, budget_s, likely_seed)
     finally:
         logging.disable(disabled)
 
@@ -109,13 +118,14 @@ class Found(NamedTuple):
     """None: unknown."""
 
 
-def _hunt(mutant: Mutant, first_seed: int, budget_s: float) -> Outcome:
+def _hunt(mutant: Mutant, first_seed: int, budget_s: float, likely_seed: int | None) -> Outcome:
     plan = mutant.hunt
     # Simulations are charged processor time, so the load on the machine does not matter.
     clock = time.process_time if isinstance(plan, Sim) else time.monotonic
     began = clock()
     if isinstance(plan, Sim):
-        found = _simulate(mutant, plan, first_seed, budget_s)
+        seeds = range(first_seed, first_seed + plan.seeds)
+        found = _simulate(mutant, plan, sorted(seeds, key=lambda s: s != likely_seed), budget_s)
     elif isinstance(plan, Chaos):
         found = _chaos(mutant, plan, first_seed)
     else:
@@ -136,16 +146,16 @@ def invariant(text: str) -> str:
     return MEMBER_FAILS
 
 
-def _simulate(mutant: Mutant, plan: Sim, first_seed: int, budget_s: float) -> Found:
+def _simulate(mutant: Mutant, plan: Sim, seeds: list[int], budget_s: float) -> Found:
     from jepsen.mutants.simulation import Violation, simulate
 
     end = time.process_time() + budget_s
     other, tries = ("", 0, ""), 0
     with mutant.applied() as patches:
-        while tries < plan.seeds and (not tries or time.process_time() < end):
+        while tries < len(seeds) and (not tries or time.process_time() < end):
             tries += 1
             try:
-                simulate(first_seed + tries - 1, plan)
+                simulate(seeds[tries - 1], plan)
             except Violation as violation:
                 text = str(violation).splitlines()[0]
                 other = (invariant(text), tries, text)
