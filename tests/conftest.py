@@ -79,6 +79,12 @@ def launcher() -> Iterator[Launcher]:
         yield launcher
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _no_inherited_options() -> None:
+    """Keep this run's options from the runs of pytest that tests start."""
+    os.environ.pop("PYTEST_ADDOPTS", None)
+
+
 @pytest.fixture(scope="module", autouse=True)
 def _no_idle_clusters(_etcd_pool: Pool) -> Iterator[None]:
     """Let only the tests of one module share clusters: an idle one costs more than a fork."""
