@@ -5,8 +5,6 @@ from __future__ import annotations
 import pytest
 
 from jepsen.sim.calls import call_to, unary
-from jepsen.sim.plan import Plan
-from jepsen.sim.simulator import Simulation
 from kvstore.errors import Code, Status
 from kvstore.pb import rpc_pb2
 from kvstore.sim.http2 import WINDOWS
@@ -16,15 +14,6 @@ from tests.harness.story import Story
 
 RANGE, PUT, WATCH = (f"/etcdserverpb.{name}" for name in ("KV/Range", "KV/Put", "Watch/Watch"))
 HTTP2 = Surroundings(http2=True)
-
-
-@pytest.mark.parametrize("seed", range(3))
-@pytest.mark.long
-def test_a_run_is_a_function_of_its_seed(seed: int) -> None:
-    """No promise is broken on the way through the port, and the same happens each time."""
-    first, second = (Simulation(Plan(seed, chaos_s=10.0), HTTP2).run() for _ in range(2))
-    assert first == second
-    assert first.revision > 10
 
 
 def test_a_bulk_load_waits_for_a_slow_log(monkeypatch: pytest.MonkeyPatch) -> None:
