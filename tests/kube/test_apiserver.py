@@ -212,7 +212,7 @@ def test_a_continue_token_expires_by_compaction(plane: Plane) -> None:
             return error.status
         return None
 
-    status = wait_until(expired, DEADLINE_SECONDS, "the token expires")
+    status = wait_until(expired, DEADLINE_SECONDS, "the token expires", poll_s=0.5)
     goes_on = plane.rest.get(path, limit=50, **{"continue": status["metadata"]["continue"]})
     names = [item["metadata"]["name"] for item in first["items"] + goes_on["items"]]
     assert names[:30] == [f"c{n:02}" for n in range(30)]  # others may be of controllers
