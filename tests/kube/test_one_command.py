@@ -4,6 +4,7 @@ import html
 import json
 import os
 import re
+import shlex
 import signal
 import ssl
 import subprocess
@@ -131,8 +132,11 @@ def test_chaos_finds_the_second_child_after_a_lost_answer(tmp_path):
 
 
 def test_the_twin_passes_lost_answers_and_a_restart_of_the_apiserver(tmp_path):
-    faults = "--faults=lose-answer,restart-apiserver"
-    code, output = controller(tmp_path, "fixed", faults, "--steps=1,2", "--loop", 3)
+    """One copy writes throughout, so no fault can pass while a new one is still importing."""
+    faults = ("--faults=lose-answer,restart-apiserver", "--steps=1,2", "--fault-seconds=5")
+    check = shlex.join([sys.executable, str(EXAMPLES / "controller_fixed.py"), "3"])
+    code, output = controller(tmp_path, "fixed", *faults, f"--check={check}", 600)
     assert code == 0, output
-    assert "under 2 faults of 2 kinds" in output
+    assert "under 2 faults of 2 kinds" in output, output
+    assert "The check failed" not in output
     assert "omits" not in output
