@@ -20,7 +20,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    if not config.getoption("shard"):
+    # With --lf, a worker would run all of a shard that has no failure.
+    if not config.getoption("shard") or config.getoption("lf", False):
         return
     if hasattr(config, "workerinput"):
         config.pluginmanager.register(_Worker(config.workerinput))

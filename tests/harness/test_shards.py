@@ -44,3 +44,10 @@ def test_selected_tests_run_once(run, words, passed):
 def test_a_shard_that_cannot_run_to_its_end_fails_the_run(run, pytester, code):
     pytester.makepyfile(test_d=f"import os\n{code}")
     assert run().ret == pytest.ExitCode.TESTS_FAILED
+
+
+@pytest.mark.long
+def test_only_the_last_failures_are_run_again(run, pytester):
+    pytester.makepyfile(test_d="def test(): assert False")
+    run().assert_outcomes(passed=6, failed=1)
+    run("--lf").assert_outcomes(failed=1)
