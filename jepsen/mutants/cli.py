@@ -90,7 +90,7 @@ def main(arguments: Sequence[str]) -> int:
     arguments_of_all = [f"--seed={options.seed}", f"--budget={options.budget}"]
     if options.share is not None:
         arguments_of_all.append(f"--share={options.share % SHARES}")
-        print(f"To repeat this share: python -m jepsen mutants --share {options.share % SHARES}")
+        print("To repeat this share: python -m jepsen mutants", *arguments_of_all)
     return _hunt_all(chosen, options.jobs, arguments_of_all, keep=keep)
 
 
