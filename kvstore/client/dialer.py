@@ -150,8 +150,7 @@ class Dialer:
             with FORKS.opening() as allowed:
                 if allowed:
                     self.runtime.prepare()
-                    if candidate := self._open_if_due():
-                        self.runtime.start(self._try(candidate, check))
+                    self._start_attempt(check)
             if not allowed:
                 await self._changed.wait_for(lambda: self._closed, POLL_S)
                 continue
@@ -160,6 +159,17 @@ class Dialer:
                 min(deadline, self._next_at) - monotonic(),
             )
         return member
+
+    def _start_attempt(self, check: Callable[[Member], Awaitable[None]]) -> None:
+        earlier = self._pending.copy()
+        try:
+            if candidate := self._open_if_due():
+                self.runtime.start(self._try(candidate, check))
+        except BaseException:  # after Ctrl-C, calls would wait for an attempt that never runs
+            for member in self._pending - earlier:
+                self.replace(member)
+            self._changed.notify()
+            raise
 
     def _open_if_due(self) -> Member | None:
         with self._lock:

@@ -114,7 +114,13 @@ def spawn(function: Callable[[], None]) -> Joinable:
         greenlet: Joinable = sys.modules["gevent"].spawn(function)
         return greenlet
     thread = threading.Thread(target=function, name=_NAME, daemon=True)
-    thread.start()
+    try:
+        thread.start()
+    except RuntimeError as error:
+        # Ctrl-C can break `threading`'s wait for a thread that did start.
+        if "unlocked lock" in str(error) and error.__context__ is not None:
+            raise error.__context__ from None
+        raise
     return thread
 
 

@@ -113,6 +113,38 @@ def run_script(cluster, script):
     return subprocess.check_output([sys.executable, "-c", start + script], timeout=WAIT_S)
 
 
+def test_ctrl_c_anywhere_in_starting_to_connect_is_raised_and_the_next_call_works(shared_etcd):
+    """An attempt that was left behind would delay the next one for longer than the call waits."""
+    script = f"""
+        import gc
+        def interrupt(frame, event, _):
+            name = frame.f_code.co_qualname
+            if name == "_ThreadCondition.wait_for":
+                sys.settrace(None)
+            elif name.endswith("remove"):
+                pass  # Python ignores an exception in the callback of a weak reference
+            elif seen or name == "Dialer._open_if_due":
+                seen.append(name)
+                if len(seen) == position:
+                    raise KeyboardInterrupt
+        gc.disable()  # and one in a finalizer
+        etcd.get("k")
+        for position in range(1, 1000):
+            seen = []
+            with k.Client({shared_etcd.endpoints}, timeout_s=30, dial_timeout_s=3600) as client:
+                try:
+                    sys.settrace(interrupt)
+                    client.get("k")
+                except KeyboardInterrupt:
+                    client.get("k")
+                else:
+                    break
+        assert len(seen) < position, seen
+        print(*seen)
+    """
+    assert {b"dial", b"Thread.start"} <= set(run_script(shared_etcd, script).split())
+
+
 def test_ctrl_c_inside_grpcio_stops_neither_streams_nor_closing(shared_etcd):
     """The interrupt comes just as grpcio is about to unlock its channel."""
     script = """
