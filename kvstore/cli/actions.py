@@ -222,6 +222,7 @@ def run(command: Callable[[Invocation], None], options: argparse.Namespace) -> i
         text = f"{error.filename}: {error.strerror}" if error.filename else str(error)
         return 0 if isinstance(error, BrokenPipeError) else _fail(text, EXIT_ERROR)
     except KeyboardInterrupt:
+        output.ignore_unstarted_calls()
         return EXIT_CTRL_C
     return 0
 

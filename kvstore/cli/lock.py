@@ -13,6 +13,7 @@ from typing import Final
 
 from kvstore.cli.actions import Action, BadArguments, Failed, Flag, Invocation, option, switch
 from kvstore.cli.key_output import as_text
+from kvstore.cli.output import ignore_unstarted_calls
 from kvstore.client import Lock
 
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
@@ -32,6 +33,7 @@ def _on_signals(handler: Callable[[int], None]) -> Iterator[None]:
 
 
 def _interrupt(_: int) -> None:
+    ignore_unstarted_calls()
     raise KeyboardInterrupt
 
 

@@ -6,6 +6,7 @@ import base64
 import json
 import os
 import sys
+import warnings
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -26,6 +27,11 @@ def write(text: str | bytes) -> None:
         text = f"{text}\n".encode(errors="surrogateescape") if text else b""
     sys.stdout.buffer.write(text)
     sys.stdout.buffer.flush()
+
+
+def ignore_unstarted_calls() -> None:
+    """Call this after Ctrl-C, which may come between making a coroutine and starting it."""
+    warnings.filterwarnings("ignore", "coroutine .* was never awaited", RuntimeWarning)
 
 
 def drop_unwritten() -> None:
