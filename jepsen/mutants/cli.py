@@ -86,7 +86,10 @@ def main(arguments: Sequence[str]) -> int:
         and options.topic in (None, mutant.topic)
     ]
     if not chosen:
-        parser.error("no mutant matches")
+        given = {"half": options.half, "topic": options.topic, "share": options.share}
+        filters = " ".join(f"--{key}={value}" for key, value in given.items() if value is not None)
+        among = f" among {', '.join(options.names)}" if options.names else ""
+        parser.error(f"no mutant matches {filters}{among}")
     arguments_of_all = [f"--seed={options.seed}", f"--budget={options.budget}"]
     if options.share is not None:
         arguments_of_all.append(f"--share={options.share % SHARES}")
