@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import grpc
+import grpc._channel  # or the first call would, and Python can lose Ctrl-C during an import
 
 from kvstore.client.credentials import TlsFiles
 from kvstore.client.endpoints import Endpoint, parse_endpoint

@@ -145,6 +145,16 @@ def test_ctrl_c_anywhere_in_starting_to_connect_is_raised_and_the_next_call_work
     assert {b"dial", b"Thread.start"} <= set(run_script(shared_etcd, script).split())
 
 
+def test_the_first_calls_import_nothing_because_an_import_can_lose_ctrl_c(shared_etcd):
+    script = """
+        before = set(sys.modules)
+        with etcd, etcd.events("k"), etcd.lock("job"):
+            etcd.get("k")
+        print(*set(sys.modules) - before)
+    """
+    assert run_script(shared_etcd, script).split() == []
+
+
 def test_ctrl_c_inside_grpcio_stops_neither_streams_nor_closing(shared_etcd):
     """The interrupt comes just as grpcio is about to unlock its channel."""
     script = """
