@@ -25,10 +25,13 @@ USERS_LEVEL: Final = 2
 """From here on the log may have users and roles."""
 MIGRATED_LEVEL: Final = 3
 """Needed to apply the lease grants in a log that was migrated from version 0.1.0."""
+CLAIMS_LEVEL: Final = 4
+"""From here on the log records which data directory has each member id (`membership.identity`)."""
 LEVELS: Final[Mapping[int, str]] = {
     FIRST_LEVEL: "3.6.0",
     USERS_LEVEL: "3.6.0",
     MIGRATED_LEVEL: "3.6.0",
+    CLAIMS_LEVEL: "3.6.0",
 }
 """The cluster levels that this program supports, each with the cluster version that etcd's API
 shows at it. A new level is due for a new kind of log entry, for a new field that applying depends
@@ -71,8 +74,9 @@ other."""
 PEER_MAJOR: Final = 4
 """Version of the handshake between members. Others cannot even negotiate, so it should never
 change."""
-PEER_PROTOCOL: Final = Format("peer protocol", 0, 0)
-"""Everything after the handshake. Two members speak the newest version that both know."""
+PEER_PROTOCOL: Final = Format("peer protocol", 0, 1)
+"""Everything after the handshake. Two members speak the newest version that both know. Version 1
+begins with introductions (`peer.handshake`)."""
 
 
 def too_old_for(level: int, supported: int, who: str = "this version of kvstore") -> str:

@@ -187,6 +187,11 @@ class Applier:
         self.on_members_changed()
         return 0, b""
 
+    def claim(self, body: bytes, answered: bool = True) -> Answer:
+        self.cluster.record_claim(*read(changes.decode_claim, body))
+        self.on_members_changed()
+        return 0, b""
+
     # Membership changes (`membership.changes`). The member applies them to Raft as well, and calls
     # on_members_changed when both are done.
 

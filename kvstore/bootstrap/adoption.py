@@ -47,7 +47,7 @@ PLAN: Final = "kvstore-adoption.json"
 """In ``member/snap``, while files are being moved."""
 _STAGING: Final = "kvstore-adoption.tmp"
 _OLD_FILES: Final = {
-    "snap": re.compile(r"db|[0-9a-f]{16}(-[0-9a-f]{16}\.snap(\.broken)?|\.snap\.db)"),
+    "snap": re.compile(r"db|identity|[0-9a-f]{16}(-[0-9a-f]{16}\.snap(\.broken)?|\.snap\.db)"),
     "wal": re.compile(r"[01]\.tmp|[0-9a-f]{16}-[0-9a-f]{16}\.wal(\.broken)?"),
 }
 

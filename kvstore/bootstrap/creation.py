@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+from kvstore.bootstrap import identity_file
 from kvstore.membership.cluster import Cluster
 from kvstore.node.member import store_applied
 from kvstore.storage.backend.contract import Backend, store_format
@@ -26,7 +27,14 @@ def create_and_open(
     store_format(backend)
     store_applied(backend, position)
     backend.commit()
-    metadata = json.dumps({"member_id": member_id, "cluster_id": cluster.cluster_id}).encode()
+    founds, alone = position.index > 0, len(cluster.members) == 1
+    header = {
+        "member_id": member_id,
+        "cluster_id": cluster.cluster_id,
+        "directory": identity_file.draw(),
+        "seed": identity_file.seed_of(backend, alone=alone) if founds else None,
+    }
+    metadata = json.dumps(header).encode()
     hard_state = HardState(term=position.term, vote=0, commit=position.index)
     wal = Wal.create(str(wal_dir), metadata, hard_state=hard_state, snapshot=position)
     return wal, Recovered(metadata, hard_state, position, [])

@@ -6,7 +6,7 @@ import logging
 from typing import Final
 
 from kvstore.bootstrap.datadir import DataDirError, State, has_data
-from kvstore.bootstrap.force_new_cluster import stand_alone
+from kvstore.bootstrap.force_new_cluster import begin_history, stand_alone
 from kvstore.bootstrap.join import JoinError
 from kvstore.bootstrap.memory import MlockFailed, lock_memory
 from kvstore.config.config import Config, ConfigError, DiscoveryFailed
@@ -42,10 +42,16 @@ def find_cluster(config: Config) -> Config:
 def apply_flags(config: Config, state: State, wal: Wal) -> State:
     """Carry out the flags that act once; return the state to start from.
 
-    Raises StorageError, MlockFailed.
+    Raises StorageError, MlockFailed, DataDirError, JoinError.
     """
+    if config.join is not None and not state.fresh and not config.force_new_cluster:
+        # Imported late, so that other starts need no grpcio.
+        from kvstore.bootstrap.self_join import check_own_cluster
+
+        history = state.identity.history if state.identity else None
+        check_own_cluster(config, state.cluster, state.member_id, history.id if history else 0)
     if config.force_new_cluster and not state.fresh:
-        state = stand_alone(state, wal)
+        state = stand_alone(begin_history(state), wal)
     if config.bootstrap_defrag_megabytes:
         _defragment(state.backend, config.bootstrap_defrag_megabytes * MEGABYTE)
     if state.backend.capacity < config.quota_backend_bytes:

@@ -4,6 +4,7 @@
     remove, promote  {"id"}
     update           {"id", "peer_urls"}
     publish          {"id", "name", "client_urls"}
+    claim            {"id", "claim", "new"}
 
 The cluster level is a decimal number.
 
@@ -19,6 +20,7 @@ from typing import Any
 
 from kvstore.formats import LEVELS
 from kvstore.membership.cluster import MemberInfo
+from kvstore.membership.identity import Claim, claim_of
 
 
 def encode_add(info: MemberInfo, max_learners: int) -> bytes:
@@ -66,6 +68,16 @@ def decode_publish(body: bytes) -> tuple[int, str, tuple[str, ...]]:
     """Return id, name and client URLs."""
     record = json.loads(body)
     return _id(record), _text(record["name"]), _urls(record["client_urls"])
+
+
+def encode_claim(member_id: int, claim: Claim, *, new: bool) -> bytes:
+    return json.dumps({"id": member_id, "claim": claim, "new": new}).encode()
+
+
+def decode_claim(body: bytes) -> tuple[int, Claim, bool]:
+    """Return id, claim, and whether the directory has yet to be admitted."""
+    record = json.loads(body)
+    return _id(record), claim_of(record["claim"]), bool(record["new"])
 
 
 def encode_level(level: int) -> bytes:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from kvstore.membership.cluster import MemberInfo
+from kvstore.membership.identity import Claim
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,7 +20,7 @@ class Add:
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Start as a member that was added and has never run."""
+    """Start as a member that was added and that no other directory has claimed."""
 
     member_id: int
 
@@ -37,13 +38,25 @@ class Refuse:
 
 
 def next_step(
-    members: Iterable[MemberInfo], name: str, has_own_url: Callable[[MemberInfo], bool]
+    members: Iterable[MemberInfo],
+    name: str,
+    has_own_url: Callable[[MemberInfo], bool],
+    claim: Claim | None = None,
 ) -> Add | Start | Replace | Refuse:
-    """Return what the member with this name has to do."""
+    """Return what the member with this name has to do.
+
+    Args:
+        claim: that of its directory, if an earlier attempt has left one.
+    """
+    members = list(members)
+    for each in members:
+        if claim is not None and each.claim == claim:
+            return Start(each.id)
     same = [each for each in members if each.name == name or has_own_url(each)]
     if not same:
         return Add()
     if len(same) > 1:
         ids = " and ".join(f"{each.id:x}" for each in same)
         return Refuse(f"the name and peer URLs of this member belong to several members, {ids}")
-    return Replace(same[0]) if same[0].name or same[0].client_urls else Start(same[0].id)
+    [old] = same
+    return Replace(old) if old.name or old.client_urls or old.claim else Start(old.id)

@@ -42,9 +42,10 @@ OPERATIONS: Final = {
     Kind.MEMBER_PROMOTE: "MemberPromote",
     Kind.AUTH: "Auth",
     Kind.AS_USER: "AsUser",
+    Kind.CLAIM: "Claim",
 }
-"""etcd's names for the kinds of requests, used in metrics and in the log. LeaseExpire and
-BeginLife are our own."""
+"""etcd's names for the kinds of requests, used in metrics and in the log. LeaseExpire,
+BeginLife and Claim are our own."""
 
 _MESSAGES: Final[dict[int, Any]] = {
     Kind.PUT: rpc_pb2.PutRequest,

@@ -22,7 +22,7 @@ from enum import IntEnum
 from typing import Final
 
 from kvstore.apply.lives import NO_LIFE
-from kvstore.formats import FIRST_LEVEL, MIGRATED_LEVEL, USERS_LEVEL
+from kvstore.formats import CLAIMS_LEVEL, FIRST_LEVEL, MIGRATED_LEVEL, USERS_LEVEL
 from kvstore.lease.lessor import RandomBits
 
 HEADER: Final = struct.Struct(">BBQQ")
@@ -65,12 +65,15 @@ class Kind(IntEnum):
     """A change of users or roles, or a login (`apply.users`)."""
     AS_USER = 21
     """Another request, and who has sent it (`node.as_user`)."""
+    CLAIM = 22
+    """A start of a member's data directory (`membership.identity`)."""
 
 
 NEEDS: Final[dict[int, int]] = {
     Kind.AUTH: USERS_LEVEL,
     Kind.AS_USER: USERS_LEVEL,
     Kind.MIGRATED_LEASE_GRANT: MIGRATED_LEVEL,
+    Kind.CLAIM: CLAIMS_LEVEL,
 }
 """Kind -> the cluster level that it needs, for kinds that came after `FIRST_LEVEL`. A request that
 means something new to the members that apply it takes a new kind."""

@@ -151,6 +151,7 @@ class StateMachine:
             Kind.MIGRATED_LEASE_GRANT: applier.lease_grant,
             Kind.LEASE_REVOKE: applier.lease_revoke_steps,
             Kind.PUBLISH: applier.publish,
+            Kind.CLAIM: applier.claim,
             Kind.CLUSTER_LEVEL: applier.cluster_level,
             Kind.ALARM: applier.alarm,
             Kind.LEASE_CHECKPOINT: applier.lease_checkpoint,
@@ -343,7 +344,7 @@ class StateMachine:
         if took > times.warning_s:
             times.slow(data, took)
         times.ok[kind].observe(took)
-        if full:
+        if full and not self.raft.is_learner:  # its quota must not stop the voters
             self._filled_up(done or _nobody)
         elif done is not None:
             done(answer)

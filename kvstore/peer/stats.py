@@ -13,6 +13,11 @@ ROUND_TRIP_S = exponential(0.0001, 2, 16)
 SNAPSHOT_S = exponential(0.1, 2, 10)
 """Buckets of etcd_network_peer_round_trip_time_… and etcd_network_snapshot_…_duration, seconds."""
 
+REFUSED_S = 5.0
+"""How long a refusal is reported. A refused member that still runs tries again much sooner."""
+MAX_REFUSED = 64
+"""Most refusals that are remembered: the ids are those that strangers give."""
+
 _Count = Counter[int]
 
 
@@ -58,6 +63,11 @@ class Stats:
     """Peer -> when it connected, in the event loop's time; the earliest comes first."""
     levels: dict[int, int] = field(default_factory=dict)
     """Connected peer -> highest cluster level that it supports."""
+    unreachable: dict[int, str] = field(default_factory=dict)
+    """Connected peer -> why it cannot be dialed at its URLs in the member list."""
+    processes: dict[int, int] = field(default_factory=dict)
+    """Peer -> the token of its process that was accepted last (`peer.processes`)."""
+    _refused: dict[tuple[int, str], float] = field(default_factory=dict)
     disconnects: _Count = field(default_factory=Counter)
     round_trips: dict[int, Histogram] = field(default_factory=dict)
     snapshots_sent: SnapshotStats = field(default_factory=SnapshotStats)
@@ -72,7 +82,19 @@ class Stats:
         """Count the loss of a connection, if there was one."""
         if peer in self.connected:
             del self.connected[peer], self.levels[peer]
+            self.unreachable.pop(peer, None)
             self.disconnects[peer] += 1
+
+    def refuse(self, peer: int, reason: str, now: float) -> None:
+        """Note that a member was refused for its identity."""
+        self._refused.pop((peer, reason), None)
+        self._refused[peer, reason] = now
+        if len(self._refused) > MAX_REFUSED:
+            del self._refused[next(iter(self._refused))]
+
+    def refused(self, now: float) -> list[tuple[int, str]]:
+        """Return (member id, reason) of the recent refusals."""
+        return [refusal for refusal, at in self._refused.items() if now < at + REFUSED_S]
 
     def longest_connected(self, peers: Container[int]) -> int | None:
         """Return the one of `peers` that has been connected the longest, or None."""
@@ -83,7 +105,7 @@ class Stats:
         snapshots = (self.snapshots_sent, self.snapshots_received)
         for figures in (
             *(self.sent, self.received, self.send_failures, self.receive_failures),
-            *(self.disconnects, self.round_trips),
+            *(self.disconnects, self.round_trips, self.processes),
             *(part for s in snapshots for part in (s.successes, s.failures, s.inflight, s.seconds)),
         ):
             figures.pop(peer, None)

@@ -17,7 +17,9 @@ from kvstore.peer import codec, http
 from kvstore.peer.handshake import (
     NOT_OUR_PROTOCOL,
     OWN,
+    WITHOUT_INTRODUCTIONS,
     Answer,
+    Handshake,
     Purpose,
     Verdict,
     encode_answer,
@@ -47,6 +49,10 @@ slow link, the sender's probe waits behind that backlog."""
 
 class Removed(ConnectionRefusedError):
     """The other member says that this one was removed from the cluster."""
+
+
+class NotAdmitted(ConnectionRefusedError):
+    """The introductions keep two members apart. The `Introducer` logs why."""
 
 
 def _tune(transport: asyncio.Transport, options: SocketOptions) -> None:
@@ -101,6 +107,8 @@ class Incoming(Connection):
         self.dialed = dialed
         self._probed_at = 0.0
         self._head = b""
+        self._shake: Handshake | None = None
+        """Set while the other end has yet to introduce itself."""
         self._timer: asyncio.TimerHandle | None = None
         self._calls: dict[int, asyncio.Future[None]] = {}
         self._blocked = False
@@ -132,7 +140,7 @@ class Incoming(Connection):
             if self._timer is None:
                 return  # refused, or an HTTP request that is being answered
             self._head += data
-            data = self._begin()
+            data = self._begin() if self._shake is None else self._meet(self._shake)
             if not self._peer:
                 return
         try:
@@ -198,25 +206,60 @@ class Incoming(Connection):
         if taken is None:
             return b""
         shake, end = taken
-        status, problem = self._owner.check_handshake(shake)
+        self._head = head[end:]
+        problem = self._owner.mismatch(shake)
         if self.dialed not in (0, shake.from_id):
-            status, problem = Verdict.REFUSED, f"member {self.dialed:x} was dialed at this address"
+            problem = f"member {self.dialed:x} was dialed at this address"
+        introducer = self._owner.introducer
+        if not problem and introducer is not None and shake.purpose != Purpose.DIAL_BACK:
+            if shake.support.newest > WITHOUT_INTRODUCTIONS.newest:
+                self._shake, own = shake, introducer.introduce(shake.from_id)
+                self._transport.write(encode_answer(Verdict.ACCEPTED, introduction=own))
+                return self._meet(shake)
+            problem = introducer.meet(shake.from_id, b"", listed=False)
+        if problem:
+            self._refuse(Verdict.REFUSED, problem, shake.from_id)
+            return b""
+        return self._accept(shake)
+
+    def _meet(self, shake: Handshake) -> bytes:
+        """Read the other end's introduction; return the bytes after it."""
+        assert self._transport is not None and self._owner.introducer is not None
+        try:
+            answer = take_answer(self._head)
+        except CodecError as error:
+            self._refuse(Verdict.REFUSED, str(error), shake.from_id)
+            return b""
+        if answer is None:
+            return b""
+        self._head = self._head[answer.size :]
+        if problem := self._owner.introducer.meet(shake.from_id, answer.introduction, listed=False):
+            self._begun()
+            self._transport.write(encode_answer(Verdict.NOT_ADMITTED, problem))
+            close(self._transport)
+            return b""
+        return self._accept(shake)
+
+    def _accept(self, shake: Handshake) -> bytes:
+        """Give the final answer to a handshake; return the bytes that have followed it."""
+        assert self._transport is not None
+        status, problem = self._owner.check_handshake(shake)
         if status is not Verdict.ACCEPTED:
             self._refuse(status, problem, shake.from_id)
             return b""
         self._begun()
-        self._head = b""
+        rest, self._head = self._head, b""
         if shake.purpose == Purpose.DIAL_BACK:
             self._owner.dial_back.arrived(self._transport, shake.from_id)
             return b""
         self._owner.accepted(self._transport, shake)
         self._transport.write(encode_answer(Verdict.ACCEPTED))
         if shake.purpose == Purpose.SNAPSHOT:
-            self._owner.take_over_for_snapshot(self._transport, shake.from_id, head[end:])
+            self._owner.take_over_for_snapshot(self._transport, shake.from_id, rest)
             return b""
         self._peer = shake.from_id
         self._probed_at = asyncio.get_running_loop().time()
-        return head[end:]
+        return rest
 
     def _refuse(self, status: Verdict, problem: str, peer: int = 0) -> None:
         assert self._transport is not None
@@ -306,12 +349,17 @@ class Outgoing(Connection):
         support: the versions that the other end supports, once it has accepted.
         received: number of bytes received.
         url: where the member was dialed; empty if it dialed back.
+        listed: whether that URL is in the member list.
     """
 
     def __init__(self, owner: PeerTransport, peer: int) -> None:
         super().__init__(owner, peer)
         self._head: bytes | None = b""
+        self._introduction = b""
+        self._objection = ""
+        """Why this member refused the other one when it introduced itself."""
         self.url = ""
+        self.listed = False
         self.support = OWN
         self.received = 0
         self.accepted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -335,13 +383,16 @@ class Outgoing(Connection):
     def data_received(self, data: bytes) -> None:
         self.received += len(data)
         try:
-            if self._head is not None:
+            while self._head is not None:
                 self._head += data
                 answer = take_answer(self._head)
                 if answer is None:
                     return
                 data, self._head = self._head[answer.size :], None
-                self._take_answer(answer)
+                if self._reply_to_introduction(answer):
+                    self._head = b""
+                else:
+                    self._take_answer(answer)
             for frame_type, body in self.feed(data):
                 if frame_type == codec.FrameType.REPLY:
                     self._owner.take_reply(self._peer, *codec.decode_reply(body))
@@ -350,10 +401,29 @@ class Outgoing(Connection):
         except CodecError as error:
             self.give_up(error)
 
+    def _reply_to_introduction(self, answer: Answer) -> bool:
+        """Return whether an answer is the provisional one. Even a refused member gets a reply."""
+        introducer = self._owner.introducer
+        if introducer is None or self._introduction or not answer.introduction:
+            return False
+        assert self._transport is not None
+        self._introduction = answer.introduction
+        self._objection = introducer.meet(self._peer, answer.introduction, listed=self.listed)
+        own = introducer.introduce(self._peer)
+        self._transport.write(encode_answer(Verdict.ACCEPTED, introduction=own))
+        return True
+
     def _take_answer(self, answer: Answer) -> None:
         if self.accepted.done():
             return
-        if answer.status == Verdict.REMOVED:
+        introducer, objection = self._owner.introducer, self._objection
+        # Ask again: another process with this id may have connected meanwhile. And a member of
+        # another history cannot remove this one.
+        if introducer and not objection and answer.status in (Verdict.ACCEPTED, Verdict.REMOVED):
+            objection = introducer.meet(self._peer, self._introduction, listed=self.listed)
+        if objection or answer.status == Verdict.NOT_ADMITTED:
+            self.accepted.set_exception(NotAdmitted(objection or answer.text))
+        elif answer.status == Verdict.REMOVED:
             self.accepted.set_exception(Removed(answer.text))
         elif answer.status != Verdict.ACCEPTED:
             self.accepted.set_exception(ConnectionRefusedError(answer.text or NOT_OUR_PROTOCOL))

@@ -45,6 +45,9 @@ class PeerMethod(IntEnum):
     SPACE = 4
     DEFRAGMENT = 5
     """See `server.auto_defrag` for these two."""
+    REACHES = 6
+    HAS_ROOM = 7
+    """See `rpc.promotion` for these two."""
     HASH_KV = 10
 
 

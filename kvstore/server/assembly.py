@@ -31,6 +31,7 @@ from kvstore.node.request import first_change_id
 from kvstore.peer.handshake import Standing
 from kvstore.peer.http import Pages
 from kvstore.peer.snapshots import Chunks
+from kvstore.peer.transport import PeerTransport
 from kvstore.rpc.cluster import Reconfiguration
 from kvstore.rpc.core import Core
 from kvstore.rpc.peer_calls import PeerCalls
@@ -42,6 +43,7 @@ from kvstore.server.backups import Backups
 from kvstore.server.corruption import CorruptionChecker
 from kvstore.server.defrag import Defragmenter
 from kvstore.server.health import HealthChecks
+from kvstore.server.identities import Identities
 from kvstore.server.listeners import build_sites
 from kvstore.server.measurements import Measurements
 from kvstore.server.membership import Membership
@@ -192,7 +194,7 @@ class Parts:
             config,
             core,
             self.calls,
-            Reconfiguration(config.strict_reconfig_check, config.max_learners, peers.connected),
+            Reconfiguration(config.strict_reconfig_check, config.max_learners, peers),
             backend,
             Backups(
                 *(self.state.snap_dir, backend, thread.reading_commit, thread.lock),
@@ -205,11 +207,16 @@ class Parts:
         self.auto_defrag = AutoDefrag(
             core, self.calls, backend, self.defragmenter, config.auto_defrag
         )
-        self.membership = Membership(core, self.transport, self.router)
+        self.identities: Identities | None = None
+        if self.state.identity is not None:
+            assert isinstance(self.transport, PeerTransport)
+            self.identities = Identities(config, self.state, core, self.transport)
+            self.transport.introducer = self.identities
+        self.membership = Membership(core, self.transport, self.router, self.identities)
         health = HealthChecks(core, self.applier.alarms)
         metrics = ServerMetrics(
             *(config, core, backend, self.router, self.services),
-            *(health, self.defragmenter, peers, measured),
+            *(health, self.defragmenter, peers, measured, self.membership.history),
         )
         self.sites = build_sites(config, core, self.router, health, metrics)
 

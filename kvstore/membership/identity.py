@@ -1,0 +1,192 @@
+"""Who a data directory is: the history that its data belongs to, and its claim to a member id.
+
+Raft's proof assumes that a member is one log, and that all logs continue one history. Ids cannot
+vouch for that, because the same flags give the same ids on an empty disk. So two members introduce
+themselves before they exchange any Raft message. Only values and rules live here;
+`server.identities` acts on them.
+
+The data directory and the peer protocol both hold these values as UTF-8 JSON. The `decode`
+functions raise ValueError for anything else.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass
+from enum import StrEnum
+from typing import Any, Final, NamedTuple
+
+NO_DATA: Final = ""
+"""The seed of a cluster that begins empty."""
+FORCED: Final = "forced"
+"""The seed of a history that ``--force-new-cluster`` began. No founder has it."""
+
+
+class Claim(NamedTuple):
+    """One start of a data directory. The log records the latest of each member.
+
+    A directory takes the next number only once the last one is recorded. So of two copies, only one
+    can get a number, and the other one is recognised from then on.
+    """
+
+    number: int
+    token: int
+    """Random."""
+
+    def is_superseded_by(self, recorded: Claim | None) -> bool:
+        """Return whether the recorded claim is that of another directory."""
+        return recorded is not None and recorded != self and recorded.number >= self.number
+
+
+@dataclass(frozen=True, slots=True)
+class History:
+    """Everything that one founding has led to.
+
+    Attributes:
+        id: random.
+        inherited: it was founded by a release without identities.
+        seed: a digest of the data with which it began.
+        founders: (member id, token) of the directories that need no further permission to take
+            part.
+    """
+
+    id: int
+    inherited: bool = False
+    seed: str = NO_DATA
+    founders: tuple[tuple[int, int], ...] = ()
+
+
+UNNAMED: Final = History(0, inherited=True)
+"""The history of a cluster from an earlier release, until all its members are upgraded."""
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """What a data directory knows about itself.
+
+    Attributes:
+        directory: random, and also in the log's header; 0 if an earlier release created the log.
+        history: None until the directory has been admitted. It takes no part in Raft before.
+        seed: a digest of the data with which it would found a cluster; None if it joins one.
+        pledge: (member id, token) of the founder that it waits for; see `membership.founding`.
+        urls: the peer URLs that it advertises.
+        moved: they have changed since its last recorded start, as those of a copy do.
+    """
+
+    directory: int
+    claim: Claim
+    history: History | None
+    seed: str | None = None
+    pledge: tuple[int, int] | None = None
+    urls: tuple[str, ...] = ()
+    moved: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Introduction:
+    """What a member tells another when they connect: who it is, and how it knows the other's id.
+
+    Attributes:
+        process: random, drawn at the sender's start.
+        recorded: the claim that the sender's member list has for that id.
+        granted: the token to which the sender has given that id by itself, or 0.
+        started: a member with that id has published itself.
+        removed: that id was removed for good.
+        connected: the process with that id that the sender is working with, or 0.
+    """
+
+    identity: Identity
+    process: int
+    recorded: Claim | None = None
+    granted: int = 0
+    started: bool = False
+    removed: bool = False
+    connected: int = 0
+
+
+class Conflict(StrEnum):
+    """Why two members must not work together. The values are labels of a metric."""
+
+    HISTORY = "history"
+    SNAPSHOT = "snapshot"
+    DIRECTORY = "directory"
+
+
+def conflict_between(one: Identity, other: Identity) -> Conflict | None:
+    """Return why the data of two directories can never be that of one cluster, if so."""
+    if one.history is None or other.history is None:
+        seeds = {each.history.seed if each.history else each.seed for each in (one, other)}
+        return Conflict.SNAPSHOT if len(seeds - {None}) > 1 else None
+    if UNNAMED in (one.history, other.history):
+        same = one.history.inherited and other.history.inherited  # one has yet to learn the id
+    else:
+        same = one.history.id == other.history.id
+    return None if same else Conflict.HISTORY
+
+
+def is_taken(claimant: Identity, recorded: Claim | None, *, started: bool) -> bool:
+    """Return whether a member id, as a member list has it, belongs to another directory."""
+    if recorded is None:
+        return started and claimant.history is None
+    return claimant.claim.is_superseded_by(recorded)
+
+
+def encode(value: Identity | Introduction) -> bytes:
+    return json.dumps(asdict(value), separators=(",", ":")).encode()
+
+
+def decode_identity(data: bytes) -> Identity:
+    try:
+        return _identity(json.loads(data))
+    except (KeyError, TypeError, RecursionError) as error:
+        raise ValueError(f"not an identity: {error!r}") from None
+
+
+def decode_introduction(data: bytes) -> Introduction:
+    try:
+        found = json.loads(data)
+        return Introduction(
+            _identity(found["identity"]),
+            _number(found["process"]),
+            None if found["recorded"] is None else claim_of(found["recorded"]),
+            _number(found["granted"]),
+            bool(found["started"]),
+            bool(found["removed"]),
+            _number(found["connected"]),
+        )
+    except (KeyError, TypeError, RecursionError) as error:
+        raise ValueError(f"not an introduction: {error!r}") from None
+
+
+def claim_of(found: Any) -> Claim:
+    """Return the claim in a JSON value. Raises ValueError, TypeError."""
+    return Claim(*_pair(found))
+
+
+def _identity(found: Any) -> Identity:
+    history, seed, pledge = found["history"], found["seed"], found["pledge"]
+    return Identity(
+        _number(found["directory"]),
+        claim_of(found["claim"]),
+        None if history is None else _history(history),
+        None if seed is None else str(seed),
+        None if pledge is None else _pair(pledge),
+        tuple(map(str, found["urls"])),
+        bool(found["moved"]),
+    )
+
+
+def _history(found: Any) -> History:
+    founders = tuple(map(_pair, found["founders"]))
+    return History(_number(found["id"]), bool(found["inherited"]), str(found["seed"]), founders)
+
+
+def _pair(found: Any) -> tuple[int, int]:
+    first, second = found
+    return _number(first), _number(second)
+
+
+def _number(found: Any) -> int:
+    if type(found) is not int or not 0 <= found < 1 << 64:
+        raise ValueError(f"{found!r:.40} is not in 0..2**64-1")
+    return found
