@@ -89,7 +89,8 @@ class Introduction:
     Attributes:
         process: random, drawn at the sender's start.
         recorded: the claim that the sender's member list has for that id.
-        granted: the token to which the sender has given that id by itself, or 0.
+        granted: the token to which the sender has granted that id outside the log, or 0.
+        voters: how many the sender knows.
         started: a member with that id has published itself.
         removed: that id was removed for good.
         connected: the process with that id that the sender is working with, or 0.
@@ -99,6 +100,7 @@ class Introduction:
     process: int
     recorded: Claim | None = None
     granted: int = 0
+    voters: int = 0
     started: bool = False
     removed: bool = False
     connected: int = 0
@@ -150,6 +152,7 @@ def decode_introduction(data: bytes) -> Introduction:
             _number(found["process"]),
             None if found["recorded"] is None else claim_of(found["recorded"]),
             _number(found["granted"]),
+            _number(found["voters"]),
             bool(found["started"]),
             bool(found["removed"]),
             _number(found["connected"]),

@@ -4,8 +4,9 @@ Such a directory may lack what an earlier holder of the id has acknowledged. So 
 until the others have committed its claim without it: they then have every acknowledged write among
 themselves, and any later quorum knows who has the id.
 
-In a cluster of two voters, nothing is committed without the claimant. There the other voter decides
-alone, which is as safe, because it is in every quorum.
+Among an even number of voters, the others may have no quorum without the claimant: think of one
+member that adds a second. But there any two quorums share two members, so one forgetful member does
+no harm. Each voter then grants the id by itself, and a new directory needs half of them.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class Claims:
         self.decide()
 
     def granted(self, member_id: int) -> int:
-        """Return the token to which this member alone has given an id, or 0."""
+        """Return the token to which this member has granted an id, or 0."""
         return self._granted.get(member_id, 0)
 
     def is_being_decided_against(self, member_id: int, claim: Claim) -> bool:
@@ -73,7 +74,7 @@ class Claims:
                 self._proposed.pop(member_id, None)
             elif member_id in self._connected:
                 continue
-            elif self._is_in_every_quorum_with(member_id):
+            elif self._may_grant(member_id):
                 self._granted[member_id] = claim.token
             elif (
                 core.member.is_leader
@@ -90,9 +91,11 @@ class Claims:
             return None
         return noted
 
-    def _is_in_every_quorum_with(self, member_id: int) -> bool:
+    def _may_grant(self, member_id: int) -> bool:
+        """Return whether both are among an even number of voters, which is not about to change."""
         raft = self._core.member.raft
-        if set(raft.conf_state.voters) != {raft.id, member_id} or self._core.member.installing:
+        voters = set(raft.conf_state.voters)
+        if len(voters) % 2 or not voters >= {raft.id, member_id} or self._core.member.installing:
             return False
         unapplied = raft.log.slice(raft.applied_index + 1, raft.last_index + 1, sys.maxsize)
         return all(kind != CONF_CHANGE for _, kind, _ in unapplied)

@@ -85,6 +85,8 @@ class Identities:
         """Member id -> the identity that was accepted last."""
         self._second_since: dict[int, float] = {}
         """Member id -> since when it says that it works with another process of this id."""
+        self._grants: dict[int, tuple[int, int]] = {}
+        """Member that has granted this one's id -> its history and its number of voters."""
         self._alone_since = core.loop.time()
         self._claiming = False
         self._asking: asyncio.Future[None] | None = None
@@ -101,6 +103,7 @@ class Identities:
                 self._process,
                 recorded=info.claim if info else None,
                 granted=self._claims.granted(peer),
+                voters=len(self._core.member.raft.conf_state.voters),
                 started=info is not None and info.started,
                 removed=self._core.member.refuses(peer),
                 connected=self._processes.living(peer),
@@ -202,18 +205,24 @@ class Identities:
                 self._give_up(refusals.removed(self._id))
 
     def _is_empty(self) -> bool:
-        """Return whether this directory began without data, and has stored no key since."""
-        history = self.own.history
+        """Return whether this directory began without data, and has got none since."""
+        history, core = self.own.history, self._core
         if history is None:
             return not self.own.seed
-        began_empty = history.seed == NO_DATA and not history.inherited
-        return began_empty and self._core.store.revision == FIRST_REVISION
+        return (
+            history.seed == NO_DATA
+            and not history.inherited
+            and core.member.applied_index == core.member.raft.last_index
+            and core.store.revision == FIRST_REVISION
+            and not len(core.lessor)
+            and not core.callers.on
+        )
 
     def _seek_admission(self, peer: int, theirs: Introduction, conflict: Conflict | None) -> None:
         own, history, now = self.own, theirs.identity.history, self._core.loop.time()
         taken = is_taken(own, theirs.recorded, started=theirs.started) or theirs.removed
         may_enter = history is not None and conflict is None and not taken
-        if history is not None and may_enter and self._is_admitted_by(theirs, history):
+        if history is not None and may_enter and self._is_admitted_by(peer, theirs, history):
             self._become(replace(own, history=history))
             return
         # A restored directory is meant to replace a running history, but an empty one is not.
@@ -225,12 +234,15 @@ class Identities:
             self._founding.see(peer, theirs.identity, now)
         self.found()
 
-    def _is_admitted_by(self, theirs: Introduction, history: History) -> bool:
-        claim = self.own.claim
+    def _is_admitted_by(self, peer: int, theirs: Introduction, history: History) -> bool:
+        claim, grant = self.own.claim, (history.id, theirs.voters)
+        if theirs.granted == claim.token and peer in self._cluster.members:
+            self._grants[peer] = grant
+        grants = list(self._grants.values()).count(grant)
         return (
             history == UNNAMED  # that cluster cannot record claims yet
             or theirs.recorded == claim
-            or theirs.granted == claim.token
+            or 0 < theirs.voters <= 2 * grants
             or (self._id, claim.token) in history.founders
         )
 
