@@ -39,7 +39,7 @@ HANDSHAKE_S = 10.0
 """Time allowed for the handshake before a connection is closed."""
 MAX_CALLS = 4096
 """Most calls in flight on one connection; further ones are refused."""
-CALL_WINDOW = 650
+CALL_WINDOW = 512
 """Most calls of one method that a member has in flight to another. The rest wait at the caller, so
 they never reach `MAX_CALLS`, and a flood of one method does not delay lease renewals."""
 KEEPALIVE_S = 2.0

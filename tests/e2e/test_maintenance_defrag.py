@@ -34,7 +34,7 @@ def snap_dir(cluster: Cluster, i: int) -> Path:
 
 
 def files(cluster: Cluster, i: int) -> list[str]:
-    return sorted(path.name for path in snap_dir(cluster, i).iterdir())
+    return sorted(path.name for path in snap_dir(cluster, i).iterdir() if path.name != "identity")
 
 
 def write_rounds(client: Client, rounds: int) -> int:

@@ -157,7 +157,7 @@ def files_held(cluster: Cluster, i: int) -> list[str]:
         except OSError:
             continue  # closed meanwhile
     there = [str(snap / name) for name in os.listdir(snap)]
-    own = {str(snap / "db"), str(snap / "db-lock")}
+    own = {str(snap / name) for name in ("db", "db-lock", "identity")}
     return [path for path in (*held, *there) if path.startswith(str(snap)) and path not in own]
 
 

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import socket
 from pathlib import Path
 
 from kvstore.node.request import Kind, encode
 from kvstore.peer.codec import encode_message
-from kvstore.peer.handshake import PROTOCOL_VERSION, Handshake, Purpose, Verdict, take_answer
 from kvstore.testing.processes import Member, wait_until
 from raft import NORMAL, Message, MessageKind
 from tests.harness.cluster import Cluster
+from tests.harness.peer_port import connect_as
 
 PASSED_OVER = "passed over a log entry that cannot be read"
 WAIT_S = 20.0
@@ -18,31 +17,10 @@ WAIT_S = 20.0
 
 def forward(cluster: Cluster, entries: list[bytes]) -> None:
     """Send the leader proposals in the name of another member, past all checks of requests."""
-    leader = cluster.leader()
-    header = cluster.client(leader).status().header
-    sender = cluster.client(cluster.followers()[0]).status().header.member_id
-    shake = Handshake(
-        PROTOCOL_VERSION,
-        Purpose.STREAM,
-        header.cluster_id,
-        sender,
-        header.member_id,
-        ("http://x:1",),
-    )
-    message = Message(
-        MessageKind.PROPOSE,
-        header.member_id,
-        sender,
-        entries=[(0, NORMAL, data) for data in entries],
-    )
-    with socket.create_connection(
-        ("127.0.0.1", cluster.members[leader].place.peer_port), WAIT_S
-    ) as peer:
-        peer.sendall(shake.encode())
-        answer = take_answer(peer.recv(1000))
-        assert answer is not None
-        assert answer[0] == Verdict.ACCEPTED
-        peer.sendall(encode_message(message))
+    peer, to, sender = connect_as(cluster, cluster.leader(), cluster.followers()[0])
+    forwarded = [(0, NORMAL, data) for data in entries]
+    with peer:
+        peer.sendall(encode_message(Message(MessageKind.PROPOSE, to, sender, entries=forwarded)))
 
 
 def times_passed_over(member: Member) -> int:
@@ -50,7 +28,7 @@ def times_passed_over(member: Member) -> int:
 
 
 def test_an_entry_that_cannot_be_read_ends_no_member_and_no_start(tmp_path: Path) -> None:
-    bad = [encode(kind, b"\xff\xff\xff") for kind in (Kind.PUT, Kind.TXN, Kind.PUBLISH)]
+    bad = [encode(kind, b"\xff\xff\xff") for kind in (Kind.PUT, Kind.TXN, Kind.PUBLISH, Kind.CLAIM)]
     with Cluster(3, tmp_path) as cluster:
         cluster.start()
         forward(cluster, bad)

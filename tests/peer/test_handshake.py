@@ -72,7 +72,7 @@ def test_another_version_is_known_by_its_number() -> None:
 
 def test_answers_come_back() -> None:
     sent = encode_answer(Verdict.REMOVED, "gone") + b"rest"
-    assert take_answer(sent) == (Verdict.REMOVED, "gone", OWN, len(sent) - 4)
+    assert take_answer(sent) == (Verdict.REMOVED, "gone", OWN, len(sent) - 4, b"")
     assert take_answer(sent[:4]) is None
     long = take_answer(encode_answer(Verdict.REFUSED, "x" * 5000))
     assert long is not None
@@ -80,11 +80,11 @@ def test_answers_come_back() -> None:
 
 
 def test_an_accepted_member_learns_the_versions_of_the_other() -> None:
-    """A later version may add to them."""
+    """Its introduction may follow them."""
     sent = encode_answer(Verdict.ACCEPTED, support=Support(1, 2, 3))
-    assert take_answer(sent) == (Verdict.ACCEPTED, "", Support(1, 2, 3), len(sent))
+    assert take_answer(sent) == (Verdict.ACCEPTED, "", Support(1, 2, 3), len(sent), b"")
     longer = bytes((Verdict.ACCEPTED, 0, 5, 1, 2, 3, 4, 5))
-    assert take_answer(longer) == (Verdict.ACCEPTED, "", Support(1, 2, 3), len(longer))
+    assert take_answer(longer) == (Verdict.ACCEPTED, "", Support(1, 2, 3), len(longer), b"\4\5")
     with pytest.raises(CodecError, match="does not say which versions"):
         take_answer(bytes((Verdict.ACCEPTED, 0, 0)))
 

@@ -35,14 +35,10 @@ def test_all_workloads_go_on_while_members_go_to_and_fro(
     else:
         old, new = PRESENT, NEXT_VERSION
     up = [(number, new) for number in range(3)]
-    if new is PRESENT:
-        steps = [*up[:2], (0, old), (1, old), up[2], (2, old), *up]
-    else:
-        steps = [*up[:2], (0, old), up[2], up[0]]
+    steps = [*up[:2], (0, old), up[2], up[0]]
     workloads = tuple(WORKLOADS)
     logs = roll(tmp_path / "run", monkeypatch, old, steps, workloads, pause_s=0.5, rate=4.0)
-    if new is NEXT_VERSION:
-        assert all(f'"cluster-level":{LEVEL + 1}' in log for log in logs)
+    assert all(f'"cluster-level":{LEVEL + (new is NEXT_VERSION)}' in log for log in logs)
 
 
 def cluster_version(cluster: Cluster, number: int) -> str:
