@@ -1,0 +1,75 @@
+"""A cluster of an earlier release gets its history, and takes members until it has one."""
+
+import pytest
+
+from kvstore.testing import wait_until
+from tests.harness.hosts import VOTES, WAIT_S, Host, Hosts, start_all
+from tests.upgrade.versions import LAST_RELEASE, PRESENT, RELEASES
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def hosts(tmp_path):
+    with Hosts(tmp_path) as made:
+        yield made
+
+
+def run(version, *members):
+    """Start members with a version, and wait until they answer."""
+    for host in members:
+        host.kill()
+        version.give_to(host.member)
+        host.start()
+    for host in members:
+        host.answers()
+
+
+@pytest.mark.parametrize("name", RELEASES)
+def test_an_upgraded_cluster_has_one_history_and_refuses_an_empty_disk(hosts, unpacked, name):
+    members = m1, m2, m3 = hosts.founders(3)
+    run(unpacked(name), *members)
+    m1.client.put("k", "v")
+    if name == "0.1.0":  # its members cannot work with later ones
+        run(PRESENT, *members)
+    else:
+        for host in members:
+            run(PRESENT, host)
+            host.client.put(host.name, "upgraded")
+
+    wait_until(lambda: all(map(Host.history, members)), WAIT_S, "all have a history")
+
+    assert len(set(map(Host.history, members))) == 1
+    m1.kill(), m2.kill(), m3.wipe()
+    m3.start().logs("serving peer traffic")
+    m1.start()
+    assert "has already been bootstrapped" in m3.refusal()
+    assert m2.start().serves().client.value("k") == "v"
+
+
+def test_members_of_two_releases_found_and_join_a_cluster_together(hosts, unpacked):
+    old = unpacked(LAST_RELEASE)
+    m1, m2, m3 = hosts.founders(3)
+    m1.start().logs("serving peer traffic")
+    run(old, m2)
+    m1.serves().client.put("k", "v")
+    start_all(m3)
+    m4, m5 = hosts.new("m4"), hosts.new("m5")
+    old.give_to(m5.member)
+    m4.join(m2).logs(VOTES), m5.join(m1).logs(VOTES)
+    members = (m1, m2, m3, m4, m5)
+    assert [(host.history(), host.client.value("k")) for host in members] == [(0, "v")] * 5
+
+    run(PRESENT, m2, m5)
+
+    wait_until(lambda: all(map(Host.history, members)), WAIT_S, "all have a history")
+
+
+def test_an_empty_disk_is_refused_by_members_of_the_last_release_that_start_later(hosts, unpacked):
+    members = m1, m2, m3 = hosts.founders(3)
+    run(unpacked(LAST_RELEASE), *members)
+    m1.kill(), m2.kill(), m3.wipe()
+    PRESENT.give_to(m3.member)
+    m3.start().logs("serving peer traffic")
+    m1.start(), m2.start()
+    assert "has already been bootstrapped" in m3.refusal()
