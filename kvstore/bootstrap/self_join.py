@@ -47,7 +47,7 @@ CONTACT_S: Final = 20.0
 """Time for the cluster to notice that a member has gone without closing its connections."""
 PEER_TIMEOUT_S: Final = 3.0
 """Longest wait for a member's answer at its peer URL."""
-ANSWER_S: Final = 1.0
+ANSWER_S: Final = 2.0
 """Longest wait of a member with data for an endpoint's answer."""
 _REFUSED: Final = "--join: the cluster refuses: "
 _PASSING: Final = frozenset(

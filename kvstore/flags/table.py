@@ -201,7 +201,7 @@ FLAGS: Final[tuple[Flag, ...]] = (
         _on("advertise-client-urls", Kind.URLS, "http://localhost:2379",
              "client URLs in the member list; required if listen-client-urls is set"),
         _on("join", Kind.STRINGS, "",
-             "client endpoints of a cluster to join by itself, if it has no data; not in etcd"),
+             "client endpoints of a cluster to join, or of the one that has its data; not in etcd"),
         _on("join-replace", Kind.BOOL, "false",
              "first remove a member of the same name or URL, whose data is lost; not in etcd"),
         _on("join-user", Kind.STRING, "", "NAME:PASSWORD with the role root; not in etcd"),
