@@ -7,8 +7,10 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvstore.monitor.commands import shell_word
+from kvstore.monitor.histories import OTHER_HISTORY, history_problems
 from kvstore.monitor.silence import REFUSED
 from kvstore.monitor.state import ClusterState, MemberState, Problem
+from kvstore.monitor.words import listing
 
 MAX_LAG: Final = 10_000
 """Entries. Members are asked at slightly different times, which under load looks like lag."""
@@ -19,33 +21,49 @@ FREE_SPACE: Final = "kvstore compaction --physical now && kvstore defrag --clust
 """Defragmenting frees nothing before the compaction has ended."""
 
 
-def summary_of(state: ClusterState) -> str:
-    """Return the state in one sentence."""
+def summary_of(state: ClusterState, foreign: Sequence[str] = ()) -> str:
+    """Return the state in one sentence. `foreign` names the endpoints of other histories."""
+    if not foreign:
+        return f"{_service(state)}."
+    verb = "has" if len(foreign) == 1 else "have"
+    return f"{_service(state)}; {listing(foreign)} {verb} another history."
+
+
+def _answering(state: ClusterState) -> list[MemberState]:
+    return [m for m in state.members if m.answers and m.error != OTHER_HISTORY]
+
+
+def _service(state: ClusterState) -> str:
     total = len(state.members)
     if state.quorum:
         leader = next((m.name for m in state.members if m.id and m.id == state.leader), "")
         serving = _some(sum(member.serves for member in state.members), total, "serve")
-        return f"{serving}; {leader} leads." if leader else f"{serving}."
-    if answering := sum(member.answers for member in state.members):
-        return f"No quorum: {_some(answering, total, 'answer')}, and none has a leader."
-    return "No member answers."
+        return f"{serving}; {leader} leads" if leader else serving
+    if answering := len(_answering(state)):
+        return f"No quorum: {_some(answering, total, 'answer')}, and none has a leader"
+    return "No member answers"
 
 
 def _some(count: int, total: int, verb: str) -> str:
     return f"{count} of {total} member{'s' * (total != 1)} {verb}{'s' * (count == 1)}"
 
 
-def problems_of(state: ClusterState, strays: Sequence[MemberState] = ()) -> list[Problem]:
+def problems_of(
+    state: ClusterState, strays: Sequence[MemberState] = (), endpoints: Sequence[MemberState] = ()
+) -> list[Problem]:
     """Return what needs attention, the most serious first.
 
     Args:
         strays: endpoints that the user gave and that belong to no member.
+        endpoints: all that were asked, including those that share a member id.
     """
-    problems = [*_of_cluster(state), *_of_space(state)]
+    names = {member.id: member.name for member in state.members}
+    problems = history_problems(endpoints, names)
+    problems += [*_of_cluster(state), *_of_space(state)]
     problems += _of_silent(state)
     for member in state.members:
         problems += _of_member(member, state)
-    problems += _of_links(state)
+    problems += [*_of_peer_urls(state), *_of_links(state)]
     for stray in strays:
         why = "is not a member of this cluster" if stray.answers else _silence(stray)
         text = f"The endpoint {stray.endpoint} {why}. Compare it with the member list."
@@ -62,7 +80,7 @@ def _silence(member: MemberState) -> str:
 
 
 def _of_cluster(state: ClusterState) -> Iterator[Problem]:
-    answering = [member for member in state.members if member.answers]
+    answering = _answering(state)
     if answering and not state.quorum:
         yield _no_quorum(max(answering, key=lambda member: member.applied_index or 0))
     if error := next((member.login_error for member in answering if member.login_error), ""):
@@ -102,7 +120,7 @@ def _corrupt(id_: str, members: Sequence[MemberState]) -> Problem:
 
 def _alarms(state: ClusterState, kind: str) -> set[str]:
     """Return the ids of the members with an alarm. A member that is cut off knows old ones."""
-    current = [member for member in state.members if member.serves or not state.quorum]
+    current = [member for member in _answering(state) if member.serves or not state.quorum]
     return {id_ for member in current for name, id_ in member.alarms if name == kind}
 
 
@@ -131,9 +149,8 @@ def _of_silent(state: ClusterState) -> Iterator[Problem]:
             connected = any(other.peers.get(member.id) for other in state.members)
             groups[member.error, connected and member.error != REFUSED].append(member)
     for (error, connected), members in groups.items():
-        *others, last = (member.name for member in members)
-        who = f"{', '.join(others)} and {last} do" if others else f"{last} does"
-        each, its = ("each", "their") if others else ("it", "its")
+        verb, each, its = ("do", "each", "their") if len(members) > 1 else ("does", "it", "its")
+        who = f"{listing([member.name for member in members])} {verb}"
         if error == REFUSED:
             advice = f"Start {each} (in kvstore local: kvstore fault heal), or check {its} address."
         elif connected:
@@ -147,6 +164,8 @@ def _of_silent(state: ClusterState) -> Iterator[Problem]:
 
 def _of_member(member: MemberState, state: ClusterState) -> Iterator[Problem]:
     name = member.name
+    if member.error == OTHER_HISTORY:
+        return
     if not member.endpoint:
         text = f"Member {name} was added but has not started. Start it, or remove it."
         yield Problem("unstarted", text, f"kvstore member remove {member.id}")
@@ -158,9 +177,35 @@ def _of_member(member: MemberState, state: ClusterState) -> Iterator[Problem]:
         yield Problem("lag", text, _STATUS)
 
 
+def _unreachable(state: ClusterState) -> dict[str, list[str]]:
+    """Return, by id, the names of the members that a peer does not answer at its peer URL."""
+    found = defaultdict[str, list[str]](list)
+    for member in _answering(state):
+        for id_ in member.unreachable_peers:
+            found[id_].append(member.name)
+    return found
+
+
+def _of_peer_urls(state: ClusterState) -> Iterator[Problem]:
+    members = {member.id: member for member in state.members}
+    for id_, reporters in sorted(_unreachable(state).items()):
+        member = members.get(id_, MemberState(name=f"member {id_}"))
+        where = " ".join(["its peer URL", *member.peer_urls])
+        text = (
+            f"{listing(reporters)} cannot reach {member.name} at {where}. Two such members cannot"
+            " reach each other, so one failure can cost the quorum. Fix the network or firewall, or"
+            " set the right URL."
+        )
+        command = f"kvstore member update {shell_word(id_)} --peer-urls=URL"
+        yield Problem("unreachable", text, command)
+
+
 def _of_links(state: ClusterState) -> Iterator[Problem]:
+    unreachable = _unreachable(state)
     serving = {member.id: member.name for member in state.members if member.serves}
     for link in state.links:
+        if all(end in unreachable for end in link.ends):
+            continue  # their peer URLs explain it
         if link.up is False and all(end in serving for end in link.ends):
             one, other = (serving[end] for end in link.ends)
             text = f"{one} and {other} are not connected. Check their peer URLs and the network."

@@ -97,7 +97,7 @@ class MemberMonitor:
         elif not state.serves or state.term != self._term or monotonic() >= self._scrape_at:
             self._term = state.term
             await self._scrape()
-        _take_metrics(state, self._metrics)
+        take_metrics(state, self._metrics)
         state.reads_per_s, state.fsync_ms = self._rates if state.answers else (None, None)
         if members is not None:
             self.members = list(members.members)
@@ -170,13 +170,20 @@ def _take_status(state: MemberState, status: rpc_pb2.StatusResponse) -> None:
     state.alarms = [(kind, f"{int(member or 0):x}") for member, kind in alarms]
 
 
-def _take_metrics(state: MemberState, metrics: Metrics) -> None:
+def take_metrics(state: MemberState, metrics: Metrics) -> None:
+    """Fill in what a scrape says about a member."""
+
+    def present(name: str) -> list[dict[str, str]]:
+        return [labels for labels, value in metrics.series(name) if value]
+
     def whole(name: str) -> int | None:
         value = metrics.value(name)
         return None if value is None else int(value)
 
     for labels, _ in metrics.series("etcd_server_id"):
         state.answers, state.id = True, labels.get("server_id", "")
+        if started_at := metrics.value("process_start_time_seconds"):
+            state.uptime_s = max(metrics.taken_at - started_at, 0)
     state.claims_to_lead = bool(whole("etcd_server_is_leader"))
     state.learner = bool(whole("etcd_server_is_learner"))
     state.commit_index = whole("etcd_server_proposals_committed_total")
@@ -184,8 +191,13 @@ def _take_metrics(state: MemberState, metrics: Metrics) -> None:
     state.watchers = whole("etcd_debugging_mvcc_watcher_total")
     state.db_bytes = whole("etcd_mvcc_db_total_size_in_bytes")
     state.quota_bytes = max(whole("etcd_server_quota_backend_bytes") or 0, 0) or None
-    for labels, value in metrics.series("etcd_debugging_server_alarms"):
-        if value:
-            state.alarms.append((labels.get("alarm_type", ""), labels.get("server_id", "")))
+    for labels in present("etcd_debugging_server_alarms"):
+        state.alarms.append((labels.get("alarm_type", ""), labels.get("server_id", "")))
     for labels, value in metrics.series("etcd_network_active_peers"):
         state.peers[labels.get("Remote", "")] = value > 0
+    for labels in present("kvstore_server_history"):
+        state.history = labels.get("history", "")
+    for labels in present("kvstore_network_peer_unreachable"):
+        state.unreachable_peers.append(labels.get("Remote", ""))
+    for labels in present("kvstore_network_peer_refused"):
+        state.refused_peers.append((labels.get("Remote", ""), labels.get("reason", "")))

@@ -6,8 +6,10 @@ import contextlib
 import os
 import re
 import ssl
+import time
 from collections import defaultdict
 from dataclasses import astuple
+from email.utils import parsedate_to_datetime
 from typing import Final
 
 import aiohttp
@@ -18,16 +20,26 @@ _SAMPLE: Final = re.compile(
     r"^(etcd_(?:server_(?:id|is_leader|is_learner|quota_backend_bytes"
     r"|proposals_(?:applied|committed)_total)|mvcc_(?:range_total|db_total_size_in_bytes)"
     r"|debugging_mvcc_watcher_total|debugging_server_alarms|network_active_peers"
-    r"|disk_wal_fsync_duration_seconds_(?:sum|count)))(?:\{(.*)\})? (\d[\d.e+-]*)$",
+    r"|disk_wal_fsync_duration_seconds_(?:sum|count))|process_start_time_seconds"
+    r"|kvstore_(?:server_history|network_peer_(?:unreachable|refused)))"
+    r"(?:\{(.*)\})? (\d[\d.e+-]*)$",
     re.MULTILINE,
 )
 _LABEL: Final = re.compile(r'(\w+)="([^"]*)"')
 
 
 class Metrics:
-    """One scrape. It is empty if the member did not answer."""
+    """One scrape. It is empty if the member did not answer.
 
-    def __init__(self, text: str = "") -> None:
+    Attributes:
+        taken_at: seconds since 1970, by the member's clock if it sent a Date header.
+    """
+
+    def __init__(self, text: str = "", date: str = "") -> None:
+        try:
+            self.taken_at = parsedate_to_datetime(date).timestamp()
+        except ValueError:
+            self.taken_at = time.time()
         self._samples: dict[str, list[tuple[dict[str, str], float]]] = defaultdict(list)
         for name, labels, value in _SAMPLE.findall(text):
             self._samples[name].append((dict(_LABEL.findall(labels)), float(value)))
@@ -69,7 +81,8 @@ class Scraper:
             async with self._session.get(
                 self._url, ssl=self._context, allow_redirects=False
             ) as response:
-                return Metrics((await response.read()).decode(errors="replace"))
+                text = (await response.read()).decode(errors="replace")
+                return Metrics(text, response.headers.get("Date", ""))
         except (aiohttp.ClientError, OSError, ValueError):
             self._reload()
             return Metrics()

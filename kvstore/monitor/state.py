@@ -19,7 +19,8 @@ class MemberState:
     learner: bool = False
     answers: bool = False
     serves: bool = False
-    """It has answered a linearizable read; a learner, a serializable one."""
+    """It has answered a linearizable read; a learner, a serializable one. A member of another
+    history does not serve this cluster."""
     error: str = ""
     claims_to_lead: bool = False
     cluster_id: str = ""
@@ -42,11 +43,20 @@ class MemberState:
     peers: dict[str, bool] = field(default_factory=dict)
     """Whether it is connected to each peer."""
     login_error: str = ""
+    peer_urls: list[str] = field(default_factory=list)
+    uptime_s: float | None = None
+    """The age of its process when it gave its metrics."""
+    history: str = ""
+    """The identity of its data's history. Empty on etcd and on older releases."""
+    unreachable_peers: list[str] = field(default_factory=list)
+    """Ids of connected peers that do not answer it at their peer URLs."""
+    refused_peers: list[tuple[str, str]] = field(default_factory=list)
+    """(claimed member id, reason) of the processes that it has just refused."""
 
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """The connection between two members. It is up if neither end reports it down."""
+    """The connection between two members. `up` is None if it is not known."""
 
     ends: tuple[str, str]
     up: bool | None
