@@ -67,8 +67,10 @@ async def _observe(settings: Settings) -> tuple[ClusterState, str]:
     try:
         state = await monitor.state()
         if all(member.serves for member in state.members):  # rates need a second look
-            await asyncio.sleep(FRESH_S)
+            await asyncio.gather(monitor.compare(), asyncio.sleep(FRESH_S))
             state = await monitor.state()
+        else:
+            state = await monitor.compare()
         return state, monitor.endpoints
     finally:
         await monitor.close()
@@ -80,7 +82,8 @@ def in_words(state: ClusterState, settings: Settings, endpoints: str) -> str:
     rows = [head, *(_row(member, state) for member in state.members)]
     parts = [printable(state.summary)]
     if any(member.answers for member in state.members):
-        parts += [table([list(map(printable, row)) for row in rows]), _activity(state)]
+        facts = filter(None, [_activity(state), printable(state.comparison.text)])
+        parts += [table([list(map(printable, row)) for row in rows]), "\n".join(facts)]
     wrapper = textwrap.TextWrapper(_WIDTH, subsequent_indent="  ", break_on_hyphens=False)
     for problem in state.problems:
         text = wrapper.fill(f"! {printable(problem.text)}")

@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from time import monotonic
 from typing import Final
 
 from kvstore.client import Endpoint, parse_endpoints
 from kvstore.client.settings import Settings
+from kvstore.monitor.comparison import Replica, compare
 from kvstore.monitor.member import MemberMonitor
-from kvstore.monitor.state import ClusterState
+from kvstore.monitor.state import ClusterState, Comparison
 from kvstore.monitor.survey import Answer, Survey
 
 FRESH_S: Final = 0.3
 """Callers within this time share one result."""
 PATIENCE_S: Final = 0.1
 """Wait for members that failed last time. A later answer counts in the next round."""
+COMPARE_S: Final = 60.0
+"""Time between comparisons of the data in the background."""
+RECOMPARE_S: Final = 10.0
+"""The same after a comparison that found a difference, or compared nothing."""
 
 
 class ClusterMonitor:
@@ -34,7 +40,9 @@ class ClusterMonitor:
         self.endpoints = ",".join(monitor.url for monitor in self._given)
         self._lock = asyncio.Lock()
         self._last: ClusterState | None = None
-        self._last_at = 0.0
+        self._last_at = self._compare_at = 0.0
+        self._comparison = Comparison(reason="the first comparison has not ended")
+        self._comparing: asyncio.Task[ClusterState] | None = None
 
     def recent(self, max_age_s: float) -> ClusterState | None:
         """Return the last state, unless it is older than this."""
@@ -47,13 +55,32 @@ class ClusterMonitor:
                 return state
             await _refresh([*self._given, *self._discovered.values()])
             await _refresh(await self._discover())
-            state, now = self._survey().combined(), monotonic()
+            state, now = self._survey().combined(self._comparison), monotonic()
             if self._last and 0 < self._last.revision <= state.revision:
                 state.writes_per_s = (state.revision - self._last.revision) / (now - self._last_at)
             self._last, self._last_at = state, now
             return state
 
+    async def compare(self) -> ClusterState:
+        """Compare the data of the members that answered last. Later states keep the result."""
+        monitors = {m.url: m for m in [*self._given, *self._discovered.values()]}
+        members = self._survey().comparable()
+        found = await compare([Replica(each, monitors[each.endpoint].call) for each in members])
+        agreed = found.members and not found.groups
+        self._compare_at = monotonic() + (COMPARE_S if agreed else RECOMPARE_S)
+        self._comparison = found
+        rate = self._last.writes_per_s if self._last else None
+        return replace(self._survey().combined(found), writes_per_s=rate)
+
+    def compare_if_due(self) -> None:
+        """Start a comparison in the background, unless one is running or recent."""
+        idle = self._comparing is None or self._comparing.done()
+        if idle and monotonic() >= self._compare_at:
+            self._comparing = asyncio.create_task(self.compare())
+
     async def close(self) -> None:
+        if self._comparing is not None:
+            self._comparing.cancel()
         for monitor in [*self._given, *self._discovered.values()]:
             await monitor.close()
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvstore.monitor.commands import shell_word
-from kvstore.monitor.histories import OTHER_HISTORY, history_problems
+from kvstore.monitor.histories import OTHER_HISTORY, REPLACE, history_problems
 from kvstore.monitor.silence import REFUSED
 from kvstore.monitor.state import ClusterState, MemberState, Problem
 from kvstore.monitor.words import listing
@@ -48,6 +48,26 @@ def _some(count: int, total: int, verb: str) -> str:
     return f"{count} of {total} member{'s' * (total != 1)} {verb}{'s' * (count == 1)}"
 
 
+def comparison_of(state: ClusterState) -> str:
+    """Return in one sentence which data was compared."""
+    found = state.comparison
+    if found.method == "none":
+        return f"Data was not compared: {found.reason}."
+    sample = f"key counts and {found.sampled_keys or 0:,} of {found.keys or 0:,} keys"
+    what = {"hash": "hashes of all keys", "sample": sample}.get(found.method, "revisions only")
+    everyone = set(found.members) == {member.id for member in state.members}
+    who = f"all {len(found.members)} members" if everyone else _names(found.members, state)
+    if found.only_sampled:
+        who += f", and {sample} on {_names(found.only_sampled, state)},"
+    result = "they differ" if found.groups else "no difference"
+    return f"Compared {what} on {who} at revision {found.revision:,}: {result}."
+
+
+def _names(ids: Sequence[str], state: ClusterState) -> str:
+    names = {member.id: member.name for member in state.members}
+    return listing([names.get(id_, f"member {id_}") for id_ in ids])
+
+
 def problems_of(
     state: ClusterState, strays: Sequence[MemberState] = (), endpoints: Sequence[MemberState] = ()
 ) -> list[Problem]:
@@ -59,7 +79,7 @@ def problems_of(
     """
     names = {member.id: member.name for member in state.members}
     problems = history_problems(endpoints, names)
-    problems += [*_of_cluster(state), *_of_space(state)]
+    problems += [*_of_data(state), *_of_cluster(state), *_of_space(state)]
     problems += _of_silent(state)
     for member in state.members:
         problems += _of_member(member, state)
@@ -77,6 +97,29 @@ def _at(member: MemberState, command: str) -> str:
 
 def _silence(member: MemberState) -> str:
     return f"does not answer ({member.error})"
+
+
+def _of_data(state: ClusterState) -> Iterator[Problem]:
+    found = state.comparison
+    if not found.groups:
+        return
+    largest, *others = found.groups
+    at = f"at revision {found.revision:,}"
+    if 2 * len(largest) > len(found.members):
+        odd = [id_ for group in others for id_ in group]
+        text = (
+            f"The data of {_names(odd, state)} differs from that of {_names(largest, state)} {at},"
+            f" so reads depend on the member. Stop {'each odd member' if odd[1:] else 'it'},"
+        )
+    else:
+        text = (
+            f"The data of {_names(found.members, state)} differs {at}, and no majority agrees."
+            " Save a snapshot of each, and decide which is right. Then stop each wrong member,"
+        )
+    command = f"kvstore endpoint hashkv --cluster --rev={found.revision} -w table"
+    if found.method == "revision":
+        command = _STATUS
+    yield Problem("data", f"{text} {REPLACE}.", command)
 
 
 def _of_cluster(state: ClusterState) -> Iterator[Problem]:

@@ -81,16 +81,21 @@ class MemberMonitor:
         await self._client.close()
         await self._scraper.close()
 
+    async def call(self, name: str, request: Any) -> Any:
+        """Call a unary RPC, which does not count in the rate of reads. Raises ClientError."""
+        self._own_reads += name == "KV/Range"
+        return await self._client.call(name, request)
+
     async def _ask(self) -> None:
         state = MemberState(endpoint=self.url)
         _, status, members = await asyncio.gather(
             self._read(state),
-            self._call("Maintenance/Status", rpc_pb2.StatusRequest()),
-            self._call("Cluster/MemberList", rpc_pb2.MemberListRequest()),
+            self._try("Maintenance/Status", rpc_pb2.StatusRequest()),
+            self._try("Cluster/MemberList", rpc_pb2.MemberListRequest()),
         )
         if state.serves and status and (not status.leader or status.raftTerm < state.term):
             # The read has waited for an election.
-            status = await self._call("Maintenance/Status", rpc_pb2.StatusRequest())
+            status = await self._try("Maintenance/Status", rpc_pb2.StatusRequest())
         self._own_reads += 1
         if state.error == TIMED_OUT and status is None and not self._logs_in:
             self._metrics = Metrics()  # a scrape would only time out as well
@@ -108,9 +113,9 @@ class MemberMonitor:
             state.id, state.cluster_id = self.state.id, self.state.cluster_id
         self.state = state
 
-    async def _call(self, name: str, request: Any) -> Any:
+    async def _try(self, name: str, request: Any) -> Any:
         try:
-            return await self._client.call(name, request)
+            return await self.call(name, request)
         except ClientError:
             return None
 

@@ -72,6 +72,28 @@ class Problem:
 
 
 @dataclass(slots=True)
+class Comparison:
+    """How far the members' data was compared, and the result."""
+
+    method: str = "none"
+    """``hash``: all keys and their history. ``sample``: the key count and some keys with their
+    values. ``revision``: only that some members lack a committed revision. Or ``none``."""
+    revision: int = 0
+    members: list[str] = field(default_factory=list)
+    """Ids of the members that were compared."""
+    groups: list[list[str]] = field(default_factory=list)
+    """Empty unless they differ. Then the ids of those that agree, the largest group first."""
+    only_sampled: list[str] = field(default_factory=list)
+    """Beside hashed members, the ids of those that gave no hash, such as learners."""
+    keys: int | None = None
+    sampled_keys: int | None = None
+    reason: str = ""
+    """Why nothing was compared."""
+    text: str = ""
+    """All this in one sentence."""
+
+
+@dataclass(slots=True)
 class ClusterState:
     """The whole cluster at one moment."""
 
@@ -86,3 +108,4 @@ class ClusterState:
     revision: int = 0
     writes_per_s: float | None = None
     """New revisions: a transaction counts once."""
+    comparison: Comparison = field(default_factory=Comparison)

@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 
 from kvstore.client import Endpoint, InvalidSetting
 from kvstore.client.endpoints import parse_endpoint
-from kvstore.monitor.diagnosis import problems_of, summary_of
+from kvstore.monitor.diagnosis import comparison_of, problems_of, summary_of
 from kvstore.monitor.histories import OTHER_HISTORY, is_foreign, main_history
 from kvstore.monitor.member import url_of
-from kvstore.monitor.state import ClusterState, Link, MemberState
+from kvstore.monitor.state import ClusterState, Comparison, Link, MemberState
 from kvstore.pb import rpc_pb2
 
 CONNECT_S: Final = 5.0
@@ -60,7 +60,13 @@ class Survey:
                 wanted |= advertised
         return wanted
 
-    def combined(self) -> ClusterState:
+    def comparable(self) -> list[MemberState]:
+        """Return the members that answer and should have the same data."""
+        members, _ = self._members()
+        own = [m for m in members if m.answers and m.cluster_id and not self._foreign(m)]
+        return list({m.id: m for m in own if m.cluster_id == own[0].cluster_id}.values())
+
+    def combined(self, comparison: Comparison) -> ClusterState:
         """Return the cluster's state, with its summary and problems."""
         members, strays = self._members()
         state = ClusterState(members, [_link(*pair) for pair in combinations(members, 2)])
@@ -76,6 +82,8 @@ class Survey:
                     member.lag = max(leader.commit_index - member.applied_index, 0)
         names = {member.endpoint: member.name for member in members}
         foreign = [names.get(s.endpoint, s.endpoint) for s in self._states if self._foreign(s)]
+        state.comparison = replace(comparison)
+        state.comparison.text = comparison_of(state)
         state.summary = summary_of(state, foreign)
         state.problems = problems_of(state, strays, self._states)
         return state

@@ -113,6 +113,7 @@ class Dashboard:
 
     async def _cluster(self, _: Arguments) -> Json:
         state = await self._monitor.state()
+        self._monitor.compare_if_due()
         problems = [self._advise(problem) for problem in state.problems]
         if self._experiments:
             problems = self._experiments.advise(problems)

@@ -6,7 +6,7 @@ from kvstore.cli.status import in_words
 from kvstore.client.settings import Settings
 from kvstore.monitor.diagnosis import MAX_LAG, problems_of, summary_of
 from kvstore.monitor.metrics import Metrics
-from kvstore.monitor.state import ClusterState, Link, MemberState
+from kvstore.monitor.state import ClusterState, Comparison, Link, MemberState
 
 
 def cluster(links=(), **last):
@@ -98,3 +98,11 @@ def test_members_that_are_silent_in_the_same_way_share_one_remedy():
     assert refused.text.startswith("a and b do not answer (connection refused). Start each")
     assert refused.command == "ETCDCTL_ENDPOINTS=http://a:1,http://b:1 kvstore endpoint health"
     assert timed_out.text.startswith("c does not answer (timed out).")
+
+
+@pytest.mark.parametrize("groups", [[["a"], ["b"]], [["a"], ["b"], ["c"]]])
+def test_without_a_majority_no_member_is_blamed_for_data_that_differs(groups):
+    state = cluster()
+    state.comparison = Comparison("hash", 7, [id_ for (id_,) in groups], groups)
+    (problem,) = problems_of(state)
+    assert problem.kind == "data" and "at revision 7, and no majority agrees" in problem.text

@@ -164,3 +164,18 @@ def test_bad_arguments_are_named_and_exit_with_2(flags, text):
     done = status(f"127.0.0.1:{free_ports(1)[0]}", *flags)
     assert (done.returncode, done.stdout) == (2, "")
     assert text in done.stderr and "Traceback" not in done.stderr
+
+
+def test_members_that_have_never_connected_are_reported_until_they_do(program, tmp_path):
+    with Cluster(3, tmp_path / "cluster", program=program) as cluster:
+        cluster.cut(1, 2)
+        cluster.cut(2, 1)
+        cluster.start(0, 1)
+        cluster.client(cluster.leader(), timeout_s=WAIT_S).move_leader(
+            cluster.status(0).header.member_id
+        )
+        cluster.start(2)
+        state = settled(cluster.endpoints[0], ["link"])
+        assert [link["up"] for link in state["links"]] == [True, True, False]
+        cluster.heal()
+        settled(cluster.endpoints[0], [])

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.monitor.member import take_metrics
 from kvstore.monitor.metrics import Metrics
-from kvstore.monitor.state import MemberState
+from kvstore.monitor.state import Comparison, MemberState
 from kvstore.monitor.survey import CONNECT_S, Answer, Survey
 from kvstore.pb import rpc_pb2
 
@@ -48,7 +48,7 @@ def unreachable(id_):
 
 
 def combined(*given):
-    return Survey(given, []).combined()
+    return Survey(given, []).combined(Comparison())
 
 
 def kinds(state):
@@ -68,10 +68,11 @@ def test_a_member_of_another_history_is_reported_once_and_does_not_count_as_serv
         answer("a", refused("b", "history"), history=STRAY, listed="a", peers="", revision=99),
         answer("c", refused("a", "history"), peers="b"),
     ]
-    state = Survey(answers[:given], answers[given:]).combined()
+    state = Survey(answers[:given], answers[given:]).combined(Comparison())
     assert state.summary == "2 of 3 members serve; ma has another history."
     assert (kinds(state), state.leader, state.revision) == (["history"], "", 7)
     assert f"{STRAY} on ma at http://a:1." in state.problems[0].text
+    assert [member.id for member in Survey(answers, []).comparable()] == ["b", "c"]
 
 
 def test_of_two_histories_with_one_answer_each_the_larger_cluster_is_shown():
@@ -82,7 +83,7 @@ def test_of_two_histories_with_one_answer_each_the_larger_cluster_is_shown():
 def test_an_endpoint_of_another_history_and_the_member_with_its_id_do_not_hide_each_other():
     given = [answer("a", history=STRAY, listed="a", endpoint="http://x:1"), answer("b")]
     assert list(Survey(given, []).uncovered()) == ["http://a:1", "http://c:1"]
-    state = Survey(given, [answer("a"), answer("c")]).combined()
+    state = Survey(given, [answer("a"), answer("c")]).combined(Comparison())
     assert kinds(state) == ["history"]
     assert f"{STRAY} on ma at http://x:1." in state.problems[0].text
     assert state.members[0].endpoint == "http://a:1"
@@ -91,7 +92,7 @@ def test_an_endpoint_of_another_history_and_the_member_with_its_id_do_not_hide_e
 
 def test_a_member_that_was_restored_with_new_ids_is_not_taken_for_silent():
     restored = answer("d", history=STRAY, listed="d", endpoint="http://c:1", cluster_id="2")
-    state = Survey([answer("a")], [answer("b"), restored]).combined()
+    state = Survey([answer("a")], [answer("b"), restored]).combined(Comparison())
     assert kinds(state) == ["history"]
     assert state.summary == "2 of 3 members serve; ma leads; mc has another history."
 

@@ -80,5 +80,6 @@ export function view() {
         tile("Watchers", number(sum(cluster, "watchers"))),
         tile("Alarms", alarms.length ? h("span.bad.coloured", alarms.join(", ")) : known ? "none" : "–"))),
     memberTable(cluster),
+    known && h("p.dim", visible(cluster.comparison.text)),
   ];
 }
