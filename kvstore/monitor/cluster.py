@@ -65,7 +65,7 @@ class ClusterMonitor:
         """Compare the data of the members that answered last. Later states keep the result."""
         monitors = {m.url: m for m in [*self._given, *self._discovered.values()]}
         members = self._survey().comparable()
-        found = await compare([Replica(each, monitors[each.endpoint].call) for each in members])
+        found = await compare([Replica(each, monitors[each.endpoint]) for each in members])
         agreed = found.members and not found.groups
         self._compare_at = monotonic() + (COMPARE_S if agreed else RECOMPARE_S)
         self._comparison = found

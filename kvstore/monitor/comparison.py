@@ -2,7 +2,8 @@
 
 HashKV reads the whole database, and etcd finishes it even if the caller has gone. So only small
 databases are hashed. Of larger ones, the key count and a sample are compared, which finds missing
-and extra keys but can miss a changed value.
+and extra keys but can miss a changed value. etcd counts by walking its index, even for a read with
+a limit. Where that walk is long, only the keys that changed last are compared.
 """
 
 from __future__ import annotations
@@ -11,18 +12,23 @@ import asyncio
 import contextlib
 import hashlib
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from time import monotonic
 from typing import Any, Final, NamedTuple
 
 from kvstore.client import AuthenticationFailed, ClientError, Compacted, PermissionDenied
-from kvstore.monitor.member import HEALTH_KEY
+from kvstore.monitor.member import HEALTH_KEY, MemberMonitor
 from kvstore.monitor.sampling import spans
 from kvstore.monitor.state import Comparison, MemberState
 from kvstore.pb import rpc_pb2
 
 MAX_HASHED_BYTES: Final = 16 * 2**20
 """The largest database that is hashed."""
+MAX_COUNTED_KEYS: Final = 200_000
+"""The most keys that etcd is asked to count."""
+MIN_KEY_BYTES: Final = 64
+"""About the least room that a key takes, to estimate their number without metrics."""
+RECENT_REVISIONS: Final = 16
 PAGE_KEYS: Final = 16
 """Keys per read. It is small because each value may have over a megabyte."""
 MAX_PAGES: Final = 64
@@ -34,10 +40,10 @@ ATTEMPTS: Final = 3
 
 
 class Replica(NamedTuple):
-    """A member that answers, and the function that calls an RPC on it."""
+    """A member that answers, and the connection to it."""
 
     state: MemberState
-    call: Callable[[str, Any], Awaitable[Any]]
+    monitor: MemberMonitor
 
 
 class _TooFew(Exception):
@@ -90,7 +96,7 @@ class _Run:
 
         async def ask(id_: str) -> Any:
             try:
-                return await self._replicas[id_].call(name, request(id_))
+                return await self._replicas[id_].monitor.call(name, request(id_))
             except ClientError as error:
                 return error
 
@@ -119,6 +125,8 @@ class _Run:
     async def _at(self, revision: int) -> Comparison:
         """Return the strongest result that can be trusted. Raises Compacted."""
         hashed = await self._hash(revision)
+        if hashed is None and not all(_countable(state) for state, _ in self._replicas.values()):
+            return await self._recent(revision)
         if hashed and not hashed.groups and len(hashed.members) == len(self._replicas):
             return hashed
         sample = await self._sample(revision)
@@ -162,7 +170,7 @@ class _Run:
             page = max(pages.values(), key=lambda each: each.count)
             counts.append(page.count)
             keys, size = keys + len(page.kvs), size + page.ByteSize()
-            if len(set(digests.values())) > 1 or size >= MAX_SAMPLE_BYTES or monotonic() > deadline:
+            if _ends(digests, size, deadline):
                 break
             try:
                 span = plan.send(page)
@@ -171,6 +179,39 @@ class _Run:
         result = _verdict("sample", revision, digests)
         result.keys, result.sampled_keys = counts[0], keys
         return result
+
+    async def _recent(self, revision: int) -> Comparison:
+        # etcd reads all events up to its present revision, so ask the member that has the fewest.
+        source = min(self._replicas.values(), key=lambda replica: replica.state.revision).monitor
+        keys = await source.changed_keys(max(revision - RECENT_REVISIONS, 1), revision, MAX_PAGES)
+        if not keys:
+            return Comparison(reason="counting keys may be slow, and no recent change is readable")
+        request = rpc_pb2.RangeRequest(revision=revision, serializable=True)
+        deadline, read, size = monotonic() + SAMPLE_S, 0, 0
+        for key in keys:
+            request.key = key
+            pages = await self._ask("KV/Range", lambda _: request)
+            digests = {id_: _digest(page) for id_, page in pages.items()}
+            read, size = read + 1, size + max(page.ByteSize() for page in pages.values())
+            if _ends(digests, size, deadline):
+                break
+        result = _verdict("recent", revision, digests)
+        result.sampled_keys = read
+        return result
+
+
+def _countable(state: MemberState) -> bool:
+    """Return whether a member counts its keys quickly."""
+    if state.is_kvstore:
+        return True
+    if state.keys is not None:
+        return state.keys <= MAX_COUNTED_KEYS
+    return state.db_bytes is not None and state.db_bytes <= MAX_COUNTED_KEYS * MIN_KEY_BYTES
+
+
+def _ends(digests: Mapping[str, Hashable], size: int, deadline: float) -> bool:
+    """Return whether a sample has found a difference or used up its budget."""
+    return len(set(digests.values())) > 1 or size >= MAX_SAMPLE_BYTES or monotonic() > deadline
 
 
 def _digest(page: rpc_pb2.RangeResponse) -> tuple[int, bytes]:

@@ -54,7 +54,12 @@ def comparison_of(state: ClusterState) -> str:
     if found.method == "none":
         return f"Data was not compared: {found.reason}."
     sample = f"key counts and {found.sampled_keys or 0:,} of {found.keys or 0:,} keys"
-    what = {"hash": "hashes of all keys", "sample": sample}.get(found.method, "revisions only")
+    what = {
+        "hash": "hashes of all keys",
+        "sample": sample,
+        "recent": f"only {found.sampled_keys} of the keys changed last",
+        "revision": "only revisions",
+    }[found.method]
     everyone = set(found.members) == {member.id for member in state.members}
     who = f"all {len(found.members)} members" if everyone else _names(found.members, state)
     if found.only_sampled:

@@ -7,6 +7,7 @@ needs a leader. ``/metrics`` may be on another port. Only a read proves that the
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 from time import monotonic
 from typing import Any, Final
@@ -15,9 +16,11 @@ from kvstore.client import (
     AsyncClient,
     AuthenticationFailed,
     ClientError,
+    Compacted,
     PermissionDenied,
 )
 from kvstore.client.endpoints import Endpoint
+from kvstore.client.history import replay
 from kvstore.client.settings import Settings
 from kvstore.errors import NOT_SUPPORTED_FOR_LEARNER
 from kvstore.monitor.metrics import Metrics, Scraper
@@ -61,7 +64,7 @@ class MemberMonitor:
         )
         self._scraper = Scraper(endpoint, settings.tls, timeout_s)
         self._task: asyncio.Task[None] | None = None
-        self._logs_in = bool(settings.user)
+        self._logs_in, self._timeout_s = bool(settings.user), timeout_s
         self._metrics = Metrics()
         self._scraped_at = self._scrape_at = 0.0
         self._own_reads = self._term = 0
@@ -85,6 +88,27 @@ class MemberMonitor:
         """Call a unary RPC, which does not count in the rate of reads. Raises ClientError."""
         self._own_reads += name == "KV/Range"
         return await self._client.call(name, request)
+
+    async def changed_keys(self, after: int, until: int, most: int) -> list[bytes]:
+        """Return up to `most` keys that changed between two revisions, as far as the member says.
+
+        A compaction, a missing permission or a timeout shortens the list.
+        """
+        keys: dict[bytes, None] = {}
+        with contextlib.suppress(ClientError, TimeoutError):
+            async with asyncio.timeout(self._timeout_s):
+                while after < until:
+                    events = replay(self._client._connection, b"", after, until, prefix=True)
+                    try:
+                        async with contextlib.aclosing(events):
+                            async for event in events:
+                                keys[event.kv.key] = None
+                                if len(keys) >= most:
+                                    break
+                        break
+                    except Compacted as error:
+                        after = max(error.compact_revision, after + 1)
+        return list(keys)
 
     async def _ask(self) -> None:
         state = MemberState(endpoint=self.url)
@@ -194,6 +218,8 @@ def take_metrics(state: MemberState, metrics: Metrics) -> None:
     state.commit_index = whole("etcd_server_proposals_committed_total")
     state.applied_index = whole("etcd_server_proposals_applied_total")
     state.watchers = whole("etcd_debugging_mvcc_watcher_total")
+    state.keys = whole("etcd_debugging_mvcc_keys_total")
+    state.is_kvstore = whole("kvstore_reads_refused_total") is not None
     state.db_bytes = whole("etcd_mvcc_db_total_size_in_bytes")
     state.quota_bytes = max(whole("etcd_server_quota_backend_bytes") or 0, 0) or None
     for labels in present("etcd_debugging_server_alarms"):

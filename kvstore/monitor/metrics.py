@@ -19,9 +19,9 @@ from kvstore.client import Endpoint, Tls
 _SAMPLE: Final = re.compile(
     r"^(etcd_(?:server_(?:id|is_leader|is_learner|quota_backend_bytes"
     r"|proposals_(?:applied|committed)_total)|mvcc_(?:range_total|db_total_size_in_bytes)"
-    r"|debugging_mvcc_watcher_total|debugging_server_alarms|network_active_peers"
+    r"|debugging_mvcc_(?:watcher|keys)_total|debugging_server_alarms|network_active_peers"
     r"|disk_wal_fsync_duration_seconds_(?:sum|count))|process_start_time_seconds"
-    r"|kvstore_(?:server_history|network_peer_(?:unreachable|refused)))"
+    r"|kvstore_(?:reads_refused_total|server_history|network_peer_(?:unreachable|refused)))"
     r"(?:\{(.*)\})? (\d[\d.e+-]*)$",
     re.MULTILINE,
 )

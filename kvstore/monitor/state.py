@@ -35,6 +35,9 @@ class MemberState:
     fsync_ms: float | None = None
     reads_per_s: float | None = None
     watchers: int | None = None
+    keys: int | None = None
+    is_kvstore: bool = False
+    """Its metrics show that it is not etcd."""
     db_bytes: int | None = None
     db_in_use_bytes: int | None = None
     quota_bytes: int | None = None
@@ -77,7 +80,8 @@ class Comparison:
 
     method: str = "none"
     """``hash``: all keys and their history. ``sample``: the key count and some keys with their
-    values. ``revision``: only that some members lack a committed revision. Or ``none``."""
+    values. ``recent``: only the keys changed last. ``revision``: only that some members lack a
+    committed revision. Or ``none``."""
     revision: int = 0
     members: list[str] = field(default_factory=list)
     """Ids of the members that were compared."""

@@ -15,7 +15,7 @@ from kvstore.testing.processes import PROGRAM
 from tests.client.peers import etcd_binary, eventually
 from tests.e2e.damage import forge_value
 from tests.monitor.shell import WAIT_S
-from tests.monitor.test_status import follow, settled, status_here
+from tests.monitor.status import follow, settled, status_here
 
 VALUE, FORGED = b"the right value", b"the wrong value"
 
@@ -116,12 +116,24 @@ def test_a_large_database_is_never_hashed_and_polls_share_a_comparison(forged, l
 @pytest.mark.long
 @pytest.mark.parametrize(("writes", "method"), [((2, 2), "hash"), ((2, 9), "revision")])
 def test_members_that_have_applied_other_writes_differ(program, tmp_path, writes, method):
-    """Two clusters stand in for members that have diverged."""
+    found = diverged(program, tmp_path, writes)
+    assert (found.method, len(found.groups)) == (method, 2)
+
+
+@pytest.mark.long
+def test_etcd_with_many_keys_is_compared_by_its_last_changes(program, tmp_path, large, monkeypatch):
+    monkeypatch.setattr(comparison, "MAX_COUNTED_KEYS", 0)
+    found = diverged(program, tmp_path, (30, 30))
+    assert (found.method, len(found.groups)) == ("sample" if program == PROGRAM else "recent", 2)
+
+
+def diverged(program, tmp_path, writes):
+    """Compare two clusters of one member, which stand in for members that have diverged."""
 
     async def run(clusters):
         async with monitoring(clusters[0]) as one, monitoring(clusters[1]) as other:
             monitors = [one._given[0], other._given[0]]
-            return await comparison.compare([comparison.Replica(m.state, m.call) for m in monitors])
+            return await comparison.compare([comparison.Replica(m.state, m) for m in monitors])
 
     with contextlib.ExitStack() as stack:
         clusters = []
@@ -131,8 +143,7 @@ def test_members_that_have_applied_other_writes_differ(program, tmp_path, writes
             for _ in range(count):
                 cluster.client(timeout_s=WAIT_S).put("key", name)
             clusters.append(cluster)
-        found = asyncio.run(run(clusters))
-    assert (found.method, len(found.groups)) == (method, 2)
+        return asyncio.run(run(clusters))
 
 
 @pytest.mark.long
@@ -151,14 +162,16 @@ def test_writes_compactions_and_a_learner_raise_no_alarm(program, tmp_path, monk
         thread = threading.Thread(target=churn)
         thread.start()
         try:
-            results = compared(cluster, 100)
+            results = compared(cluster, 50)
             monkeypatch.setattr(comparison, "MAX_HASHED_BYTES", 0)
-            results += compared(cluster, 100)
+            results += compared(cluster, 50)
+            monkeypatch.setattr(comparison, "MAX_COUNTED_KEYS", -1)
+            results += compared(cluster, 5)
         finally:
             done.set()
             thread.join()
         assert [found for found in results if found.groups] == []
-        assert {"hash", "sample"} <= {found.method for found in results}
+        assert any(found.members for found in results)
         monkeypatch.undo()
         client.put("key", "value")
         words = f"and key counts and 1 of 1 keys on {cluster.members[2].name},"

@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from jepsen import history
+from tests.client.peers import eventually
 from tests.monitor.shell import WAIT_S, environment
 from tests.ui.dashboards import dashboard_of
 
@@ -34,6 +35,7 @@ def test_the_dashboard_reads_and_writes_for_the_holder_of_its_token(etcd, tmp_pa
         assert ui.request("GET", f"/?token={ui.token}")[0] == 200
         assert ui.request("POST", "/api/children", "{}")[0] == 401
         assert ui.call("cluster")["summary"].startswith("1 of 1 member serves")
+        eventually(lambda: "two members" in ui.call("cluster")["comparison"]["text"])
         assert [(row["key"], row["count"]) for row in ui.call("children")["rows"]] == [("app/", 1)]
         ui.call("put", key="app/key", value="new", expected=revision)
         ui.call("put", 409, key="app/key", value="late", expected=revision)
