@@ -16,7 +16,9 @@ from kvstore.monitor.words import listing
 
 OTHER_HISTORY: Final = "its data has another history"
 REPLACE: Final = "empty its data directory, and start it with --join and --join-replace"
-_REMEDY: Final = f"Stop the wrong one and check that its disk is mounted. If it is, {REPLACE}."
+_REMEDY: Final = (
+    f"Stop the wrong one and check that its disk is mounted. If its data is not needed, {REPLACE}."
+)
 _CAUSES: Final = (
     "A member was founded anew on an empty disk, or not all were restored, or an old member has"
     " returned after --force-new-cluster."

@@ -2,7 +2,6 @@
 
 import shutil
 import subprocess
-import sys
 
 import pytest
 
@@ -13,12 +12,6 @@ from tests.harness.hosts import READY, VOTES, WAIT_S, start_all
 from tests.harness.snapshots import ETCDUTL, OURS
 
 OTHER_HISTORY = "was founded again on an empty disk, restored or forced"
-
-
-def status(host):
-    command = [sys.executable, "-m", "kvstore", "status", f"--endpoints={host.endpoint}"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False)
-    return done.returncode, " ".join(done.stdout.split())
 
 
 def save(host, path):
@@ -60,8 +53,8 @@ def test_a_founder_on_an_empty_disk_and_its_real_cluster_refuse_each_other(hosts
 
     for host in (m1, m2):
         host.logs(OTHER_HISTORY)
-        code, said = status(host)
-        assert code == 1 and "history" in said, said
+        code, said = host.status()
+        assert code == 1 and "different histories" in said, said
     m2.client.put("later", "1")
     assert [host.client.value("real") for host in (m1, m2, m3)] == [None, "1", "1"]
     assert [host.client.value("stray") for host in (m1, m2, m3)] == ["1", None, None]
@@ -69,7 +62,7 @@ def test_a_founder_on_an_empty_disk_and_its_real_cluster_refuse_each_other(hosts
     assert "is of history" in m1.start(f"--join={m2.endpoint}").refusal()
     m1.mount()
     assert m1.start(f"--join={m2.endpoint}").serves().client.value("later") == "1"
-    wait_until(lambda: status(m1)[0] == 0, WAIT_S, "the cluster is healthy")
+    wait_until(lambda: m1.status()[0] == 0, WAIT_S, "the cluster is healthy")
 
 
 @pytest.mark.long

@@ -40,8 +40,11 @@ def test_member_promote_names_a_wrong_peer_url_until_member_update(hosts):
     m2, member_id = add_learner(hosts, m1, url=(wrong := unused_url()))
     said = m1.etcdctl("--command-timeout=1m", "member", "promote", member_id)
     assert NOT_READY in said and f"does not reach the learner at {wrong}" in said
+    code, said = m1.status()
+    assert code == 1 and f"member update {member_id}" in said, said
     m1.etcdctl("member", "update", member_id, f"--peer-urls={m2.peer_url}")
     wait_until(lambda: "promoted" in m1.etcdctl("member", "promote", member_id), WAIT_S, "it votes")
+    wait_until(lambda: m1.status()[0] == 0, WAIT_S, "the cluster is healthy")
 
 
 def test_a_member_with_too_small_a_quota_does_not_join(hosts):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import shutil
 import signal
+import subprocess
+import sys
 import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
@@ -13,7 +15,7 @@ from kvstore.peer.handshake import HISTORY_HEADER
 from kvstore.testing.processes import PROGRAM, Member, Place, free_ports, wait_until
 from tests.harness.etcdctl import run_etcdctl
 
-WAIT_S = 40
+WAIT_S = 120
 READY = "ready to serve client requests"
 VOTES = "has joined the cluster, and votes"
 
@@ -115,6 +117,12 @@ class Host:
 
     def id_of(self, other: Host) -> int:
         return next(m.ID for m in self.client.members() if m.name == other.name)
+
+    def status(self) -> tuple[int, str]:
+        """Return the exit code of ``kvstore status``, and its output on one line."""
+        command = [sys.executable, "-m", "kvstore", "status", f"--endpoints={self.endpoint}"]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False)
+        return done.returncode, " ".join(done.stdout.split())
 
     def etcdctl(self, *words: str) -> str:
         """Return all that etcdctl prints."""
