@@ -22,9 +22,10 @@ from jepsen.sim import ledger
 from jepsen.sim.clients import SHARED
 from jepsen.sim.days import simulation_of
 from jepsen.sim.faults import KINDS
+from jepsen.sim.mistakes.run import EPISODES, Mistakes
 from jepsen.sim.plan import CHAOS_S, Plan
 from jepsen.sim.shrink import Failed, shrink
-from jepsen.sim.simulator import Outcome
+from jepsen.sim.simulator import Outcome, Simulation
 from kvstore.sim.loop import Violation
 
 SHOWN_FAILURES = 3
@@ -96,7 +97,18 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument(
         "--plain", action="store_true", help="equal members, quick links, no bursts of large puts"
     )
-    made.add_argument("--without", type=_kinds, default=frozenset(), help=", ".join(KINDS))
+    made.add_argument(
+        "--mistakes",
+        action="store_true",
+        help="an operator's mistakes, through the real start and join code; --without and --skip"
+        " then name episodes, and of the other settings of a run only --members counts",
+    )
+    made.add_argument(
+        "--without",
+        type=_kinds,
+        default=frozenset(),
+        help=f"{', '.join(KINDS)}; with --mistakes: {', '.join(EPISODES)}",
+    )
     made.add_argument("--skip", type=_numbers, default=frozenset(), help="faults, by number")
     made.add_argument(
         "--files",
@@ -114,7 +126,7 @@ def parser() -> argparse.ArgumentParser:
 
 def _kinds(text: str) -> frozenset[str]:
     kinds = frozenset(filter(None, text.split(",")))
-    if unknown := sorted(kinds - {*KINDS, "heal"}):
+    if unknown := sorted(kinds - {*KINDS, *EPISODES, "heal"}):
         raise argparse.ArgumentTypeError(f"no kind of fault: {', '.join(unknown)}")
     return kinds
 
@@ -144,6 +156,7 @@ def _plans(options: argparse.Namespace) -> list[Plan]:
         without=options.without,
         skip=options.skip,
         files=options.files,
+        mistakes=options.mistakes,
     )
     return [replace(first, seed=options.start + number) for number in range(options.seeds)]
 
@@ -151,6 +164,8 @@ def _plans(options: argparse.Namespace) -> list[Plan]:
 def main(arguments: Sequence[str]) -> int:
     """Run the command; return its exit code."""
     options = parser().parse_args(arguments)
+    if options.mistakes and options.ledger:
+        parser().error("--ledger does not count runs with --mistakes")
     chosen = _plans(options)
     with quiet():
         if options.trace or options.hash:
@@ -207,10 +222,14 @@ def _quiet() -> None:
     gc.set_threshold(GC_OBJECTS, 20, 100)
 
 
+def _simulation(plan: Plan) -> Simulation | Mistakes:
+    return Mistakes(plan) if plan.mistakes else simulation_of(plan)
+
+
 def _show(chosen: Iterable[Plan], *, trace: bool) -> int:
     """Run one after the other and print what happens, or its digest."""
     for plan in chosen:
-        simulation = simulation_of(plan)
+        simulation = _simulation(plan)
         if trace:
             simulation.loop.on_event = print
         try:
@@ -227,7 +246,7 @@ def _show(chosen: Iterable[Plan], *, trace: bool) -> int:
 def run_one(plan: Plan) -> Ran:
     """Run a plan to its end or its failure."""
     started = time.process_time()
-    simulation = simulation_of(plan)
+    simulation = _simulation(plan)
     failure = ""
     try:
         simulation.run()

@@ -51,6 +51,9 @@ class Plan:
     files: bool | None = None
     """Whether logs and backends are real files (`kvstore.sim.files`); None: with every fourth seed.
     The run is the same either way."""
+    mistakes: bool = False
+    """Whether it is a run of `jepsen.sim.mistakes`. Only `members`, `without` and `skip` count
+    there, and the last two name episodes."""
 
     @property
     def on_files(self) -> bool:
@@ -63,6 +66,8 @@ class Plan:
     def command(self) -> str:
         """The command that repeats this run."""
         words = [f"python -m jepsen sim --seeds 1 --start {self.seed}"]
+        if self.mistakes:
+            words.append("--mistakes")
         if self.members:
             words.append(f"--members {self.members}")
         if self.clients >= 0:

@@ -50,6 +50,10 @@ def shrink(
 
 def _smaller(plan: Plan, failed: Failed) -> Iterator[Plan]:
     """Plans with something left out, what saves most first."""
+    if plan.mistakes:
+        for number in sorted({*range(1, failed.faults + 1)} - plan.skip):
+            yield replace(plan, skip=plan.skip | {number})
+        return
     end = round(failed.at_s + 0.1, 1)
     if end < plan.chaos_s:
         yield replace(plan, chaos_s=end)

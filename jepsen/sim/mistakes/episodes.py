@@ -1,0 +1,349 @@
+"""Episodes with a mistake. Each makes it, lets it act, undoes it, and expects service again."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from jepsen.sim.mistakes import upkeep
+from jepsen.sim.mistakes.host import SMALL_QUOTA, Host
+from jepsen.sim.mistakes.site import Site, initial_cluster, set_flags
+from jepsen.sim.mistakes.truth import Directory
+from kvstore.bootstrap.self_join import CONTACT_S
+from kvstore.config.config import DEFAULT_QUOTA_BACKEND_BYTES
+from kvstore.node.request import Kind
+from kvstore.peer.processes import HEAD_START_S
+from raft import Message
+
+ACT_S: Final = 6.0
+"""Time for which a mistake acts."""
+NOWHERE: Final = "http://nowhere.invalid:2380"
+
+
+def _some(site: Site) -> list[Host]:
+    return site.random.sample(site.members, site.random.randint(1, len(site.members)))
+
+
+def _others(site: Site, *some: Host) -> list[Host]:
+    return [host for host in site.members if host not in some]
+
+
+async def _grow_to(site: Site, size: int) -> None:
+    while len(site.members) < size:
+        await upkeep.join(site)
+
+
+def _begin_anew(site: Site, size: int) -> None:
+    for old in site.members:
+        old.kill()
+    upkeep.plan_founding(site, [site.new_host() for _ in range(size)])
+
+
+async def _start_on(site: Site, wrong: dict[Host, Directory]) -> dict[Host, Directory]:
+    """Run hosts on wrong directories, perhaps out of sight of the rest. Return the right ones."""
+    right = {host: host.mount(directory) for host, directory in wrong.items()}
+    if site.chance():
+        site.isolate(list(wrong))
+    for host in wrong:
+        await site.start_with_kills(host)
+    await asyncio.sleep(site.random.uniform(0.0, ACT_S))
+    site.hosts.links.heal()
+    await site.disturb(ACT_S / 2)
+    return right
+
+
+async def _mount_again(site: Site, right: dict[Host, Directory]) -> None:
+    for host in site.shuffled(list(right)):
+        host.mount(right[host])
+        host.start()
+        await site.disturb(site.random.uniform(0.0, 2.0))
+    await site.settle()
+
+
+def _followers(site: Site, *besides: Host) -> list[Host]:
+    """Return the largest minority of the members, without some hosts and without the leader."""
+    others = site.shuffled(_others(site, *besides))
+    others.sort(key=lambda host: host.up and host.parts.member.is_leader)
+    return others[: (len(site.members) - 1) // 2]
+
+
+async def _leave_behind(site: Site, *hosts: Host, behind: Sequence[Host]) -> None:
+    """Kill members with writes that some others lack. Perhaps leave only those others running."""
+    site.isolate(behind)
+    directory = hosts[0].directory
+    count = len(directory.history.acknowledged)
+    await site.until(lambda: len(directory.history.acknowledged) > count + 2, ACT_S)
+    for host in hosts:
+        host.kill()
+    if site.chance():
+        for other in _others(site, *behind):
+            other.kill()
+        site.hosts.links.heal()
+
+
+async def empty_disks(site: Site) -> None:
+    """Some members start without their disks, with their usual commands."""
+    wrong = {host: site.truth.new_directory() for host in _some(site)}
+    await _mount_again(site, await _start_on(site, wrong))
+
+
+async def lost_disk(site: Site) -> None:
+    """A member loses its disk for good, and is replaced as its message says."""
+    await _grow_to(site, 3)
+    host = site.random.choice(site.members)
+    set_flags(host, join=site.random.choice((host.command.join, site.join_flag(host))))
+    await _start_on(site, {host: site.truth.new_directory()})
+    host.mount(site.truth.new_directory())
+    set_flags(
+        host,
+        join=site.join_flag(host, replaces=True),
+        initial_cluster=initial_cluster(site.members),
+    )
+    await site.start_with_kills(host)
+    await site.disturb(ACT_S / 2)
+    await site.settle()
+    set_flags(host, join=site.join_flag(host))
+
+
+async def early_empty_disks(site: Site) -> None:
+    """Founders of a new cluster start without their disks before all know that they have run."""
+    _begin_anew(site, max(len(site.members), site.random.choice((3, 3, 6))))
+    hosts = _followers(site)
+    behind = _followers(site, *hosts)
+    for host in site.members:
+        host.start()
+    await site.until(lambda: all(each.speaker.heard for each in behind), ACT_S)
+    await _leave_behind(site, *hosts, behind=behind)
+    if not hosts[0].directory.history.acknowledged:
+        hosts = []  # with the founders that have no history yet, they could found a second one
+    right = {host: host.mount(site.truth.new_directory()) for host in hosts}
+    for host in hosts:
+        host.start()
+    await asyncio.sleep(ACT_S)
+    await site.disturb(ACT_S / 2)
+    await site.settle(spares={host: host.mount(right[host]) for host in hosts})
+
+
+async def command_twice(site: Site) -> None:
+    """The command of a new member runs on a second host as well."""
+    host, twin = await upkeep.newcomer(site), site.new_host()
+    await upkeep.announce(site, host, site.random.choice(("join", "voter", "learner")))
+    twin.command = host.command
+    for each in site.shuffled((host, twin)):
+        await site.start_with_kills(each)
+        await asyncio.sleep(site.random.choice((0.0, 0.05, 1.0, ACT_S)))
+    await site.disturb(ACT_S, host, twin)
+    twin.kill()
+    await upkeep.admit(site, host, twin)
+
+
+async def founder_twice(site: Site) -> None:
+    """The command of a founder of a new cluster runs on a second host as well."""
+    _begin_anew(site, site.random.randint(2, 5))
+    host, twin = site.random.choice(site.members), site.new_host()
+    twin.command = host.command
+    for each in site.shuffled((*site.members, twin)):
+        await site.start_with_kills(each)
+        await asyncio.sleep(site.random.choice((0.0, 0.0, 0.05, ACT_S)))
+    await asyncio.sleep(ACT_S)
+    await site.settle(spares={host: twin.mount(site.truth.new_directory())})
+
+
+async def _try_learner(site: Site, host: Host) -> None:
+    """Start a learner that must not be promoted."""
+    await upkeep.announce(site, host, site.random.choice(("join", "learner")))
+    await site.start_with_kills(host)
+    await site.until(lambda: host.serves or host.refusal, 2 * ACT_S)
+    for _ in range(2):
+        await site.disturb(ACT_S / 4, host)
+        await upkeep.promote(site, host)
+
+
+async def wrong_url(site: Site) -> None:
+    """A new member advertises a URL at which nobody listens."""
+    host = await upkeep.newcomer(site)
+    set_flags(host, initial_advertise_peer_urls=(NOWHERE,))
+    await _try_learner(site, host)
+    await site.settle()
+    host.start()
+    await site.until(lambda: host.serves, 5 * ACT_S)
+    host.kill()
+    set_flags(host, initial_advertise_peer_urls=(host.url,))
+    if host.command.join is None:
+        await upkeep.update_urls(site, host.parts.member.raft.id, host)
+    await upkeep.admit(site, host)
+
+
+async def small_quota(site: Site) -> None:
+    """A new member has a quota that the data does not fit."""
+    await site.write(site.members[0], bytes(8 * SMALL_QUOTA))
+    host = await upkeep.newcomer(site)
+    set_flags(host, quota_backend_bytes=SMALL_QUOTA)
+    await _try_learner(site, host)
+    host.kill()
+    set_flags(host, quota_backend_bytes=DEFAULT_QUOTA_BACKEND_BYTES)
+    await upkeep.admit(site, host)
+
+
+async def wrong_endpoint(site: Site) -> None:
+    """``--join`` names a second cluster, in which a member of the same name may be down."""
+    await _grow_to(site, 3)
+    host = site.random.choice(site.members)
+    other = Site(site.loop, site.hosts, site.truth, "second", site.random)
+    names = (site.random.choice((host.command.name, host.command.name, "")), "", "")
+    upkeep.plan_founding(other, [other.new_host(name) for name in names])
+    await other.settle()
+    other.members[0].kill()
+    command, right = host.command, host.directory
+    for directory in site.shuffled((right, site.truth.new_directory())):
+        host.mount(directory)
+        join = other.join_flag(host, replaces=site.chance(0.75))
+        set_flags(host, join=join, initial_cluster=initial_cluster(site.members))
+        await site.start_with_kills(host)
+        await site.until(lambda: not host.runs, ACT_S)
+    for each in other.members:
+        each.kill()
+    host.command = command
+    await _mount_again(site, {host: right})
+
+
+async def living_name(site: Site) -> None:
+    """``--join-replace`` names a member that runs, perhaps out of the new host's reach."""
+    await _grow_to(site, 3)
+    living = site.random.choice(site.members)
+    host = site.new_host(living.command.name)
+    set_flags(host, join=site.join_flag(host, replaces=True))
+    await asyncio.sleep(ACT_S)
+    if site.chance():
+        site.hosts.cut(host, living)
+    await site.start_with_kills(host)
+    await site.until(lambda: not host.runs, 2 * CONTACT_S)
+    host.kill()
+    site.hosts.links.heal()
+    await site.settle()
+
+
+async def _stale_copy(site: Site) -> tuple[Host, Directory]:
+    """Return a member, and a copy of its directory that lacks a write."""
+    await _grow_to(site, 2)  # only another member can recognise a copy
+    host = site.random.choice(site.members)
+    await asyncio.sleep(1.0)  # until its database has its last start
+    copy = site.copy(host.directory)
+    await site.settle()
+    return host, copy
+
+
+async def copy_elsewhere(site: Site) -> None:
+    """A stale copy starts under other URLs. It may get the id while the original is away."""
+    host, copy = await _stale_copy(site)
+    twin = site.new_host(host.command.name)
+    twin.mount(copy)
+    await site.start_with_kills(twin)
+    await asyncio.sleep(site.random.uniform(0.0, 2 * HEAD_START_S))
+    if site.chance():
+        await _leave_behind(site, host, behind=_followers(site, host))
+        await asyncio.sleep(ACT_S / 2)
+    await site.disturb(ACT_S, twin)
+    await site.settle(spares={host: twin.mount(site.truth.new_directory())})
+
+
+async def original_returns(site: Site) -> None:
+    """A copy gets the id, and the original returns to members that have not heard the outcome."""
+    await _grow_to(site, 3)
+    host, copy = await _stale_copy(site)
+    twin = site.new_host(host.command.name)
+    twin.mount(copy)
+    behind = _followers(site, host)
+
+    def deafen(member: Host, message: Message) -> None:
+        if any(data[:1] == bytes([Kind.CLAIM]) for _, _, data in message.entries):
+            for other in _others(site, host, *behind):
+                site.hosts.links.cut(other.id, member.id)
+
+    for each in behind:
+        site.hosts.cut(twin, each)
+        each.on_message = partial(deafen, each)
+    if site.chance():
+        host.kill()
+    for other in _others(site, host, *behind):
+        site.hosts.cut(host, other)
+    twin.start()
+    await site.until(lambda: twin.serves, 3 * ACT_S)
+    for each in behind:
+        each.on_message = lambda message: None
+    site.isolate([host, *behind])
+    host.start()
+    await asyncio.sleep(ACT_S)
+    site.hosts.links.heal()
+    await site.disturb(ACT_S / 2, twin)
+    await site.settle(spares={host: twin.mount(site.truth.new_directory())})
+
+
+async def copy_beside(site: Site) -> None:
+    """A stale copy starts with the original's command, on another host.
+
+    There are no faults: if the original were away, nothing could tell the two apart.
+    """
+    host, copy = await _stale_copy(site)
+    twin = site.new_host()
+    twin.command = host.command
+    twin.mount(copy)
+    await site.start_with_kills(twin)
+    await site.until(lambda: not twin.runs, site.random.choice((1, 3)) * ACT_S)
+    twin.kill()
+    await site.settle()
+
+
+async def rollback(site: Site) -> None:
+    """A member starts on a copy from before its last restart."""
+    host, copy = await _stale_copy(site)
+    host.kill()
+    await site.settle()
+    await asyncio.sleep(1.0)  # until all databases have that start
+    await _leave_behind(site, host, behind=_followers(site, host))
+    await _mount_again(site, await _start_on(site, {host: copy}))
+
+
+async def partial_restore(site: Site) -> None:
+    """Only some members are restored, or one of them from another snapshot or from none."""
+    older = site.snapshot()
+    await asyncio.sleep(1.0)
+    await site.settle()
+    snapshot, commands = site.snapshot(), {host: host.command for host in site.members}
+    upkeep.plan_founding(site, site.members)
+    some = site.members if site.chance() else _some(site)
+    wrong = {host: site.restored(host, snapshot) for host in some}
+    if len(some) == len(site.members):
+        odd = site.random.choice(some)
+        wrong[odd] = site.restored(odd, older) if site.chance() else site.truth.new_directory()
+    right = await _start_on(site, wrong)
+    for host, command in commands.items():
+        host.command = command
+    await _mount_again(site, right)
+
+
+async def forced_cluster(site: Site) -> None:
+    """One member is forced to be a new cluster, and the others return. They keep their history."""
+    await _grow_to(site, 3)
+    host = site.random.choice(site.members)
+    if len(site.members) < upkeep.MAX_MEMBERS and site.chance():  # it will not know one member
+        stale = site.copy(host.directory)
+        await upkeep.join(site)
+        host.mount(stale)
+    old = _others(site, host)
+    for each in site.members:
+        each.kill()
+    set_flags(host, force_new_cluster=True, join=None)
+    await site.start_with_kills(host)
+    await site.settle([host])
+    set_flags(host, force_new_cluster=False)
+    await site.disturb(ACT_S)
+    await site.settle([host])
+    await site.settle(old)
+    for each in old:
+        each.mount(site.truth.new_directory())
+    site.members = [host]
+    await upkeep.announce(site, old[0], "join")
+    await upkeep.admit(site, old[0])

@@ -1,0 +1,313 @@
+"""A host: a URL, a command line, a mounted directory, and the process that they make."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import Executor
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
+from typing import Final, cast
+
+from jepsen.sim.mistakes import refusals
+from jepsen.sim.mistakes.network import Hosts
+from jepsen.sim.mistakes.start import Start
+from jepsen.sim.mistakes.truth import (
+    EMPTY,
+    Directory,
+    History,
+    Speaker,
+    Truth,
+    check_applied,
+    check_revision,
+)
+from kvstore.bootstrap.datadir import State
+from kvstore.config.config import Config
+from kvstore.mvcc.store import Changes
+from kvstore.node.bootstrap import FIRST_INDEX
+from kvstore.pb import rpc_pb2
+from kvstore.peer.streams import Incoming
+from kvstore.peer.transport import PeerTransport
+from kvstore.server.assembly import Parts, PeerEvents
+from kvstore.server.process import Server
+from kvstore.sim.aio import SimThread, new_event_loop
+from kvstore.sim.disk import Disk, DiskWriter
+from kvstore.sim.loop import Loop, Process, Violation
+from kvstore.sim.node import COMMIT_S, Node
+from kvstore.sim.rpc import Exchange, SimPort
+from kvstore.storage.wal.log import Batch, Wal
+from kvstore.storage.wal.replay import LogState
+from raft import Message
+
+SMALL_QUOTA: Final = 8192
+"""Bytes; less than the data of any cluster in which it is used."""
+
+
+class Host:
+    """See the module docstring.
+
+    Attributes:
+        cluster: the name of the cluster that the operator means it for.
+        command: the flags of its next start; `config` has those of its last one.
+        refusal: why its last process has ended by itself; empty if it has not.
+        on_message: sees each Raft message that it receives, to time a fault.
+        disturbed_until: the end of its last start or fault.
+    """
+
+    # Of the present process.
+    config: Config
+    outside: _Outside
+    parts: Parts
+    server: Server
+    sender: Speaker
+    """The process whose bytes it is reading."""
+
+    def __init__(self, loop: Loop, hosts: Hosts, truth: Truth, cluster: str) -> None:
+        self.id = len(hosts.all) + 1
+        self.name = f"h{self.id}"
+        self.url = f"http://{self.name}.invalid:2380"
+        self.client_url = f"http://{self.name}.invalid:2379"
+        self.cluster = cluster
+        self.command = Config()
+        self.directory = truth.new_directory()
+        self.speaker = Speaker(self.name, self.directory)
+        self.loop = loop
+        self.hosts = hosts
+        self.network = hosts.links
+        self.observer = truth
+        self.machine = SimpleNamespace(handle=lambda size: None)
+        self.process = Process()
+        self.aio = new_event_loop(loop, self.process, self.name)
+        self.calls: dict[Exchange, None] = {}
+        self.files = ExitStack()
+        self.up = False
+        """Whether its process has finished the start code, and listens."""
+        self.refusal = ""
+        self.on_message: Callable[[Message], None] = lambda message: None
+        self.disturbed_until = 0.0
+        self._start: Start | None = None
+        hosts.add(self)
+
+    @property
+    def runs(self) -> bool:
+        return self._start is not None
+
+    @property
+    def serves(self) -> bool:
+        return self.up and self.server.serving
+
+    @property
+    def has_small_quota(self) -> bool:
+        return self.config.quota_backend_bytes == SMALL_QUOTA
+
+    def later(self, what: str, work: Callable[[], None]) -> None:
+        """Do something in an event of its own, unless the process dies first."""
+        self.loop.after(0.0, f"{self.name} {what}", work, self.process)
+
+    def start(self, kill_at: int = 0) -> None:
+        """Run the command, unless it runs. See `Start` for the argument."""
+        if self.runs:
+            return
+        self.config = replace(self.command, data_dir=str(self.directory.path))
+        self.speaker = Speaker(self.name, self.directory)
+        self.refusal = ""
+        self.aio = new_event_loop(self.loop, self.process, self.name)
+        self._start = Start(self, kill_at)
+        self.later(f"starts on {self.directory.path.name}", self._start.resume)
+
+    def kill(self) -> None:
+        """End the process, if there is one. What is not durable is lost."""
+        if self._start is None:
+            return
+        self.loop.trace(f"{self.name} ends")
+        self._start.kill()
+        self._start = None
+        self.hosts.died(cast(Node, self))
+        self.process.life += 1
+        self.process.paused_until = 0.0
+        if self.up:
+            self.outside.crash()
+        self.up = False
+        for exchange in self.calls:
+            exchange.died()
+        self.calls = {}
+        self.aio.bury()
+        self.files.close()
+
+    def mount(self, directory: Directory) -> Directory:
+        """Kill the process and change its directory. Return the previous one."""
+        self.kill()
+        before, self.directory, self.refusal = self.directory, directory, ""
+        return before
+
+    def end(self, refusal: str) -> None:
+        """Let the process exit."""
+        self.refusal = refusal.replace(self.config.data_dir, self.directory.path.name)
+        refusals.count(self.observer, refusal)
+        self.later(f"exits: {self.refusal}", self.kill)
+
+    def begin(self, state: State, wal: Wal) -> None:
+        """Run the member, as `server.process` does."""
+        directory = self.directory
+        for url in self.config.join.endpoints if self.config.join else ():
+            other = self.hosts.at(url)
+            if other and other.cluster != self.cluster and other.serves:
+                raise Violation(f"{self.name} starts although --join answers for another cluster")
+        if self.config.force_new_cluster:
+            directory.history = History(f"what {self.name} was forced with", state.applied.index)
+            directory.has_spoken = False
+        elif directory.history.origin is None and state.applied.index == FIRST_INDEX:
+            directory.history.origin = EMPTY
+        self.outside = _Outside(self, wal)
+        self.parts = Parts(self.config, state, self.outside)
+        self.server = Server(self.parts)
+        self.server.ports = [SimPort(self.calls)]
+        self._observe(self.parts)
+        self.up = True
+        self.parts.tasks.spawn(self._serve())
+        self.aio.create_task(self._exit_when_stopping())
+
+    async def _serve(self) -> None:
+        await self.server.join()
+        await self.server.work()
+        self.server.serving = not self.server.stopping.is_set()
+        self.disturbed_until = max(self.disturbed_until, self.loop.now)
+
+    async def _exit_when_stopping(self) -> None:
+        await self.server.stopping.wait()
+        await self.server.stop()
+        self.end(self.server.refusal or "the member has been permanently removed")
+
+    def _observe(self, parts: Parts) -> None:
+        """Show the checks what the member receives, applies and refuses."""
+        truth, speaker, machine = self.observer, self.speaker, parts.member.machine
+        handler, publish, applied = (
+            parts.transport.handler,
+            parts.store.on_events,
+            machine.on_applied,
+        )
+        assert isinstance(handler, PeerEvents) and parts.identities is not None
+        meet, checked = parts.identities.meet, parts.member.applied_index
+
+        def receive(message: Message) -> None:
+            truth.received(speaker, self.sender, message)
+            self.on_message(message)
+            handler.receive(message)
+
+        def on_events(first: int, changes: Changes) -> None:
+            for revision, events in enumerate(changes, first):
+                check_revision(speaker, revision, [key for _, key, *_ in events])
+            publish(first, changes)
+
+        def on_applied() -> None:
+            applied()
+            nonlocal checked
+            for index in range(checked + 1, parts.member.applied_index + 1):
+                if term := parts.member.raft.log.term_at(index):
+                    check_applied(speaker, index, term)
+            checked = parts.member.applied_index
+            self._applied()
+
+        def met(peer: int, introduction: bytes, *, listed: bool) -> str:
+            objection = meet(peer, introduction, listed=listed)
+            refusals.count(truth, objection)
+            return objection
+
+        parts.transport.handler = replace(handler, receive=receive)
+        parts.store.on_events, machine.on_applied = on_events, on_applied
+        parts.identities.meet = met  # type: ignore[method-assign]
+        parts.router.on_failure = self.loop.fail
+
+    def _applied(self) -> None:
+        """If this member is the first to have come so far, check promotions and alarms."""
+        member, history = self.parts.member, self.directory.history
+        if member.applied_index <= max(history.committed, FIRST_INDEX):
+            return
+        members = self.parts.core.cluster.members
+        for info in members.values():
+            if info.id in history.learners and not info.is_learner:
+                self._check_promotion(history.holders[info.id], info.peer_urls)
+            if self.parts.applier.alarms.has(info.id, rpc_pb2.NOSPACE):
+                raise Violation(f"{info.name} has raised NOSPACE in a cluster that has room")
+        history.committed = member.applied_index
+        history.voters = [info.id for info in members.values() if not info.is_learner]
+        history.learners = members.keys() - history.voters
+
+    def _check_promotion(self, directory: Directory, urls: tuple[str, ...]) -> None:
+        self.observer.count("learner promoted")
+        for host in self.hosts.all:
+            if host.directory is directory and host.url not in urls:
+                raise Violation(f"{host.name} was promoted, and cannot be reached at {urls[0]}")
+            if host.directory is directory and host.up and host.has_small_quota:
+                raise Violation(f"{host.name} was promoted, and the data does not fit its quota")
+
+
+class _Log(Disk):
+    """The real log, behind the delays of `DiskWriter`."""
+
+    def __init__(self, wal: Wal, directory: Directory) -> None:
+        super().__init__(LogState())
+        self._wal = wal
+        self._directory = directory
+
+    def append(self, batches: list[Batch]) -> None:
+        self._wal.append(batches)
+        self._directory.last_index = self._wal._state.last_index
+
+    def release(self, index: int) -> None:
+        self._wal.release(index)
+
+
+class _Outside:
+    """The `Outside` of one process, and its log writer."""
+
+    def __init__(self, host: Host, wal: Wal) -> None:
+        self.random = host.loop.random
+        self.fatal = host.loop.fail
+        self._host = host
+        self._log = _Log(wal, host.directory)
+        self._thread = SimThread(host.loop, host.process, host.name, lambda: COMMIT_S)
+
+    def processor_time(self) -> float:
+        return 0.0
+
+    def next_iteration(self, work: Callable[[], None]) -> None:
+        self._host.aio.call_later(0.0, work)
+
+    def log_writer(self, persisted: Callable[[int], None], observe: object) -> _Outside:
+        host = self._host
+        self._writer = DiskWriter(
+            *(host.loop, host.process, host.name, self._log),
+            lambda token: host.aio.enter(partial(persisted, token)),
+            self.fatal,
+        )
+        self.submit, self.release = self._writer.submit, self._writer.release
+        return self
+
+    async def close(self) -> None:
+        self._writer.close()
+
+    def on_full_disk(self, make_room: Callable[[], None]) -> None:
+        """Do nothing: the disk always has room."""
+
+    def transport(self, state: State) -> PeerTransport:
+        host = self._host
+        self._transport = PeerTransport(
+            state.cluster.cluster_id,
+            state.member_id,
+            own_urls=host.config.initial_advertise_peer_urls,
+            connect=lambda peer, url, factory: host.hosts.dial(host, url, factory),
+        )
+        return self._transport
+
+    def accept_peer(self) -> asyncio.Protocol:
+        return Incoming(self._transport)
+
+    def backend_thread(self) -> Executor:
+        return self._thread
+
+    def crash(self) -> None:
+        self._writer.crash()
+        self._thread.crash()

@@ -1,0 +1,124 @@
+"""Connections between hosts. A URL leads to a host, whichever member runs there."""
+
+from __future__ import annotations
+
+import asyncio
+import http.client
+import io
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+
+from kvstore.errors import Code, EtcdError, Status
+from kvstore.sim.aio import fail, succeed
+from kvstore.sim.loop import Loop
+from kvstore.sim.network import Network
+from kvstore.sim.node import Node
+from kvstore.sim.rpc import REFUSED, Exchange
+from kvstore.sim.streams import End, Streams
+from kvstore.sim.surroundings import Surroundings
+
+if TYPE_CHECKING:
+    from jepsen.sim.mistakes.host import Host
+
+P = TypeVar("P", bound=asyncio.Protocol)
+
+CALL_S: Final = 3.0
+"""Time that a client gives a call."""
+UNREACHABLE: Final = Status(Code.UNAVAILABLE, REFUSED)
+
+
+class Hosts(Streams):
+    """All hosts, and their links. A `Host` has the attributes of a `Node` that connections use."""
+
+    def __init__(self, loop: Loop) -> None:
+        self.links = Network(loop)
+        self.all: list[Host] = []
+        super().__init__(self.links, loop, Surroundings())
+
+    def add(self, host: Host) -> None:
+        self.all.append(host)
+        self.links.endpoints[host.id] = cast(Node, host)
+
+    def at(self, url: str) -> Host | None:
+        return next((host for host in self.all if url in (host.url, host.client_url)), None)
+
+    def cut(self, one: Host, other: Host) -> None:
+        self.links.cut(one.id, other.id)
+        self.links.cut(other.id, one.id)
+
+    def are_linked(self, one: Host, other: Host) -> bool:
+        return self.links.passes(one.id, other.id) and self.links.passes(other.id, one.id)
+
+    async def dial(
+        self, host: Host, url: str, factory: Callable[[], P]
+    ) -> tuple[asyncio.Transport, P]:
+        """Connect to a peer URL. Raises OSError."""
+        if (target := self.at(url)) is None:
+            raise OSError(f"{url}: no such host")
+        return await self.connect(cast(Node, host), target.id, url, factory)
+
+    async def page(
+        self, host: Host, url: str, path: str, timeout_s: float
+    ) -> tuple[bytes, http.client.HTTPMessage]:
+        """Do what `peer_pages.get` does. Raises OSError."""
+        async with asyncio.timeout(timeout_s):
+            transport, download = await self.dial(host, url, _Download)
+            try:
+                transport.write(f"GET {path} HTTP/1.1\r\n\r\n".encode())
+                answer = io.BytesIO(await download.whole)
+            finally:
+                transport.abort()
+        if b" 200 " not in answer.readline():
+            raise OSError("no page")
+        headers = http.client.parse_headers(answer)
+        return answer.read(), headers
+
+    def _listens(self, node: Node, url: str) -> bool:
+        return node.up
+
+    def join(
+        self, node: Node, ours: asyncio.Protocol | None, peer: Node, theirs: asyncio.Protocol
+    ) -> End:
+        end = super().join(node, ours, peer, theirs)
+        _name_sender(end)
+        _name_sender(end.other)
+        return end
+
+
+def _name_sender(end: End) -> None:
+    """Let a host know which process has sent the bytes that it reads."""
+    host, read = cast("Host", end.node), end.read
+    sender = cast("Host", end.other.node).speaker
+
+    def named(data: bytes) -> None:
+        host.sender = sender
+        read(data)
+
+    end.read = named  # type: ignore[method-assign]
+
+
+class _Download(asyncio.Protocol):
+    def __init__(self) -> None:
+        self.whole: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        self._data = b""
+
+    def data_received(self, data: bytes) -> None:
+        self._data += data
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        succeed(self.whole, b"" if exc else self._data)
+
+
+async def call(client: str, host: Host, method: str, request: Any) -> bytes:
+    """Call a unary method such as ``KV/Put`` at a host. Raises EtcdError, TimeoutError."""
+    aio: Any = asyncio.get_running_loop()
+    answer: asyncio.Future[bytes] = aio.create_future()
+    exchange = Exchange(
+        *(host.loop, cast(Node, host), f"/etcdserverpb.{method}", client),
+        timeout_s=CALL_S,
+        on_message=lambda message: aio.deliver(lambda: succeed(answer, message)),
+        on_end=lambda status: aio.deliver(lambda: fail(answer, EtcdError(status))),
+    )
+    exchange.send(request.SerializeToString(), last=True)
+    async with asyncio.timeout(CALL_S):
+        return await answer

@@ -1,0 +1,30 @@
+"""The server's refusals, by their words. They are counted to show that a run has reached them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from jepsen.sim.mistakes.truth import Truth
+
+REFUSALS: Final = {
+    "another history": "its data is of",
+    "other restored data": "restore each from the same snapshot",
+    "another directory": "its id belongs to another data directory",
+    "another process": "another process with its id",
+    "claim not committed": "has yet to give its id",
+    "already bootstrapped": "has already been bootstrapped",
+    "superseded": "from another copy or a later state",
+    "empty without --join-replace": "add --join-replace",
+    "member is running": "and is running",
+    "contradicting --initial-cluster": "--initial-cluster describes another",
+    "quota at a join": "this member's quota",
+    "data of another cluster": "is of another cluster",
+    "learner not reached": "does not reach the learner",
+    "learner without room": "does not fit the learner's quota",
+}
+
+
+def count(truth: Truth, text: str) -> None:
+    for name, words in REFUSALS.items():
+        if words in text:
+            truth.count(f"refused: {name}")

@@ -1,0 +1,104 @@
+"""A run with mistakes: a founding, then some episodes, while clients write and read."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final
+
+from jepsen.sim.mistakes import episodes, upkeep
+from jepsen.sim.mistakes.network import Hosts
+from jepsen.sim.mistakes.site import Site
+from jepsen.sim.mistakes.start import simulated_starts
+from jepsen.sim.mistakes.truth import Truth
+from jepsen.sim.plan import Plan
+from jepsen.sim.simulator import Outcome, failure
+from kvstore.sim.aio import new_event_loop
+from kvstore.sim.loop import Loop, Process, Violation
+from kvstore.system.files import memory_directory
+
+EPISODES: Final[dict[str, Callable[[Site], Awaitable[None]]]] = {
+    episode.__name__.replace("_", "-"): episode
+    for episode in (
+        *(upkeep.join, upkeep.member_add, upkeep.member_update, upkeep.restore),
+        *(episodes.empty_disks, episodes.lost_disk, episodes.early_empty_disks),
+        *(episodes.command_twice, episodes.founder_twice, episodes.wrong_url, episodes.small_quota),
+        *(episodes.wrong_endpoint, episodes.living_name),
+        *(
+            episodes.copy_elsewhere,
+            episodes.original_returns,
+            episodes.copy_beside,
+            episodes.rollback,
+        ),
+        *(episodes.partial_restore, episodes.forced_cluster),
+    )
+}
+EPISODES_IN_A_RUN: Final = 3
+CLIENTS: Final = 2
+LONGEST_S: Final = 3600.0
+"""Virtual time that only bounds a hang."""
+
+
+class Mistakes:
+    """One run. Make it, then `run` it, once."""
+
+    def __init__(self, plan: Plan) -> None:
+        self.plan = plan
+        self.loop = Loop(plan.seed)
+        self._folder = TemporaryDirectory(prefix="sim-", dir=memory_directory())
+        self._truth = Truth(Path(self._folder.name))
+        self._hosts = Hosts(self.loop)
+        self._site = Site(self.loop, self._hosts, self._truth, "first", plan.stream("founding"))
+        self._aio = new_event_loop(self.loop, Process(), "operator")
+        self._episodes = 0
+
+    def run(self) -> Outcome:
+        """Raises Violation for any promise broken, any exception of the members included."""
+        with self._folder, simulated_starts(self.plan.stream("tokens")):
+            try:
+                for number in range(CLIENTS):
+                    self._spawn(self._site.be_client(self.plan.stream(f"client {number}")))
+                if not self.loop.run_until(LONGEST_S, self._spawn(self._operate()).done):
+                    raise Violation("not settled: the operator still waits")
+            except Exception as error:
+                raise failure(self.plan, self.loop, error) from error
+            finally:
+                self._aio.bury()
+                for host in self._hosts.all:
+                    host.kill()
+        return self.outcome()
+
+    def outcome(self) -> Outcome:
+        """What happened so far."""
+        histories = [directory.history for directory in self._truth.directories]
+        return Outcome(
+            self.plan.seed,
+            len(self._hosts.all),
+            self.loop.events,
+            self.loop.now,
+            max((max(history.revisions, default=1) for history in histories), default=1),
+            0,
+            dict(sorted(self._truth.counts.items())),
+            self.loop.trace_hash(),
+            self._episodes,
+        )
+
+    def _spawn(self, work: Any) -> asyncio.Task[None]:
+        task: asyncio.Task[None] = self._aio.enter(lambda: self._aio.create_task(work))
+        task.add_done_callback(asyncio.Task.result)  # what it raises ends the run
+        return task
+
+    async def _operate(self) -> None:
+        plan, site = self.plan, self._site
+        size = site.random.choice((1, 2, 3, 3, 3, 3, 4, 5))
+        upkeep.plan_founding(site, [site.new_host() for _ in range(plan.members or size)])
+        await upkeep.found(site)
+        for number in range(1, EPISODES_IN_A_RUN + 1):
+            self._episodes, site.random = number, plan.stream(f"episode {number}")
+            kinds = [kind for kind in site.shuffled(list(EPISODES)) if kind not in plan.without]
+            if kinds and number not in plan.skip:
+                self.loop.trace(f"episode {number}: {kinds[0]}")
+                self._truth.count(f"episode: {kinds[0]}")
+                await EPISODES[kinds[0]](site)

@@ -1,0 +1,177 @@
+"""Runs the server's blocking start code on virtual time.
+
+Each start has a thread, which runs only while the simulation waits for it. Its contacts with the
+outside and its durable steps hand control back, and a kill may come at any of them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from random import Random
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+from unittest.mock import patch
+
+from jepsen.sim.mistakes.join_client import JoinClient
+from kvstore.bootstrap import datadir, flags, identity_file, peer_pages, self_join
+from kvstore.config import urls
+from kvstore.sim.files import MAP_BYTES, SEGMENT_BYTES
+from kvstore.storage.backend.lmdb import LmdbBackend
+from kvstore.storage.wal.log import Wal
+
+if TYPE_CHECKING:
+    from jepsen.sim.mistakes.host import Host
+
+T = TypeVar("T")
+
+STEP_S: Final = 0.002
+"""Mean time of a durable step."""
+_DURABLE_STEPS: Final = (
+    *((datadir, "sync_directory"), (datadir, "remove_log"), (identity_file, "replace_durably")),
+    *((LmdbBackend, "commit"), (Wal, "create"), (Wal, "append")),
+)
+
+
+class _Killed(BaseException):
+    """Unwinds the thread of a process that has died."""
+
+
+class Start(threading.Thread):
+    """The start of one process, up to its event loop."""
+
+    def __init__(self, host: Host, kill_at: int) -> None:
+        """Args: kill_at: the number of the step at which the process is killed; 0: none."""
+        super().__init__(daemon=True)
+        self.host = host
+        self._steps_left = kill_at
+        self._runs = threading.Semaphore(0)
+        self._waits = threading.Semaphore(0)
+        self._killed = False
+        self._next: Callable[[], object]
+        """What the thread wants done in the host's event loop, once it waits."""
+        self.start()
+
+    def run(self) -> None:
+        host = self.host
+        try:
+            self._wait_for_turn()
+            state, wal = datadir.open_state(host.config)
+            self._next = partial(host.begin, flags.apply_flags(host.config, state, wal), wal)
+        except _Killed:
+            pass
+        except flags.REFUSALS as error:
+            self._next = partial(host.end, str(error))
+        except BaseException as error:
+            self._next = partial(host.loop.fail, error)
+        self._waits.release()
+
+    def resume(self) -> None:
+        """Let the thread run until it waits or ends."""
+        self._runs.release()
+        self._waits.acquire()
+        self.host.aio.enter(self._next)
+
+    def kill(self) -> None:
+        self._killed = True
+        self._runs.release()
+        self.join()
+
+    def wait(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """In the thread: have the host's event loop do something, and return its result."""
+        host, tasks = self.host, []
+
+        def begin() -> None:
+            tasks.append(host.aio.create_task(work()))
+            tasks[0].add_done_callback(lambda _: host.later("goes on", self.resume))
+
+        def kill() -> None:
+            host.observer.count("start killed at a step")
+            host.later("is killed in its start", host.kill)
+
+        self._steps_left -= 1
+        self._next = kill if self._steps_left == 0 else begin
+        self._waits.release()
+        self._wait_for_turn()
+        return tasks[0].result()
+
+    def sleep(self, seconds: float) -> None:
+        self.wait(lambda: asyncio.sleep(seconds))
+
+    def _wait_for_turn(self) -> None:
+        self._runs.acquire()
+        if self._killed:
+            raise _Killed
+
+
+def _current() -> Start | None:
+    thread = threading.current_thread()
+    return thread if isinstance(thread, Start) else None
+
+
+def _start() -> Start:
+    start = _current()
+    assert start is not None, "only a start may block"
+    return start
+
+
+@contextmanager
+def simulated_starts(random: Random) -> Iterator[None]:
+    """Replace what the start code has outside its process, and make its files small."""
+    clock = SimpleNamespace(
+        monotonic=lambda: _start().host.loop.now, sleep=lambda seconds: _start().sleep(seconds)
+    )
+    open_backend, open_wal = LmdbBackend.__init__, Wal.__init__
+
+    def small_backend(backend: LmdbBackend, path: str, map_size: int = MAP_BYTES) -> None:
+        open_backend(backend, path, map_size)
+        if start := _current():
+            start.host.files.callback(_close, backend)
+
+    def small_wal(wal: Wal, directory: str, lock: int, metadata: bytes, _: int, state: Any) -> None:
+        open_wal(wal, directory, lock, metadata, SEGMENT_BYTES, state)
+        if start := _current():
+            start.host.files.callback(wal.close)
+
+    with ExitStack() as patches:
+        for owner, name, value in (
+            (peer_pages, "get", _get),
+            (self_join, "Client", lambda endpoints, **_: JoinClient(_start(), endpoints)),
+            (self_join, "time", clock),
+            (identity_file, "draw", lambda: random.getrandbits(64) or 1),
+            (urls, "_addresses", lambda url: set()),
+            (LmdbBackend, "__init__", small_backend),
+            (Wal, "__init__", small_wal),
+            *((owner, name, _step(getattr(owner, name))) for owner, name in _DURABLE_STEPS),
+        ):
+            patches.enter_context(patch.object(owner, name, value))
+        yield
+
+
+def _close(backend: LmdbBackend) -> None:
+    if backend._failure is None:  # else the start code has closed it
+        backend.close()
+
+
+def _get(url: str, path: str, tls: object, timeout_s: float) -> Any:
+    host = _start().host
+    return _start().wait(lambda: host.hosts.page(host, url, path, timeout_s))
+
+
+def _step(durable: Callable[..., T]) -> Callable[..., T]:
+    """Return a function that a start can be killed before and after."""
+
+    def pause() -> None:
+        if start := _current():
+            start.sleep(start.host.loop.random.expovariate(1 / STEP_S))
+
+    def step(*arguments: Any, **named: Any) -> T:
+        pause()
+        result = durable(*arguments, **named)
+        pause()
+        return result
+
+    return step

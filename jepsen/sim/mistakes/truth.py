@@ -1,0 +1,154 @@
+"""Which directory continues which history, and the checks that follow from that.
+
+Nothing here reads the server's identities, which a broken server could get wrong. Each directory
+begins a history of its own, and a Raft message makes one of the sender's and the receiver's. That
+is a violation if they began with different data, or if each has committed entries already.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from kvstore.sim.loop import Violation
+from raft import Message
+
+EMPTY: Final = "no data"
+
+
+@dataclass(slots=True, eq=False)
+class History:
+    """What some directories have done together."""
+
+    origin: str | None = None
+    """The data with which it began; None for a directory that takes whatever a leader sends."""
+    committed: int = 0
+    """The highest index that a member has applied; 0 until one has applied an entry."""
+    voters: Collection[int] = ()
+    learners: Collection[int] = ()
+    """Both as of `committed`."""
+    holders: dict[int, Directory] = field(default_factory=dict)
+    """Member id -> the directory that has begun to speak for it last."""
+    terms: dict[int, int] = field(default_factory=dict)
+    """Index -> term, of entries that were applied."""
+    revisions: dict[int, list[bytes]] = field(default_factory=dict)
+    """The keys that each revision has written."""
+    acknowledged: list[bytes] = field(default_factory=list)
+
+
+@dataclass(slots=True, eq=False)
+class Directory:
+    """A data directory, mounted or not."""
+
+    path: Path
+    history: History
+    last_index: int = 0
+    """Of its durable log."""
+    has_spoken: bool = False
+    """Whether a member has received a Raft message from it."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Speaker:
+    """One process of a member."""
+
+    name: str
+    directory: Directory
+    heard: dict[int, list[Speaker]] = field(default_factory=dict)
+    """Member id -> the processes from which this one has had Raft messages, oldest first."""
+
+
+class Truth:
+    """All directories of a run."""
+
+    def __init__(self, folder: Path) -> None:
+        self.counts: Counter[str] = Counter()
+        self.directories: list[Directory] = []
+        self._folder = folder
+
+    def count(self, what: str) -> None:
+        self.counts[what] += 1
+
+    def new_directory(self, history: History | None = None) -> Directory:
+        """Return a directory that does not exist yet."""
+        made = Directory(self._folder / f"d{len(self.directories)}", history or History())
+        self.directories.append(made)
+        return made
+
+    def received(self, receiver: Speaker, sender: Speaker, message: Message) -> None:
+        """Check a Raft message before its receiver gets it."""
+        self._unite(receiver, sender)
+        heard = receiver.heard.setdefault(message.from_, [])
+        if sender not in heard:
+            heard.append(sender)
+        elif sender is not heard[-1]:
+            raise Violation(
+                f"{sender.name} and {heard[-1].name} speak for one member at once, to"
+                f" {receiver.name}"
+            )
+        if not sender.directory.has_spoken:
+            sender.directory.has_spoken = True
+            _take_over(sender, message.from_)
+
+    def _unite(self, receiver: Speaker, sender: Speaker) -> None:
+        kept, ended = receiver.directory.history, sender.directory.history
+        if kept is ended:
+            return
+        origins = {kept.origin, ended.origin} - {None}
+        if len(origins) > 1 or (kept.committed and ended.committed):
+            raise Violation(
+                f"a Raft message crosses histories: from {sender.name}, which began with"
+                f" {ended.origin}, to {receiver.name}, which began with {kept.origin}"
+            )
+        if ended.committed:
+            kept, ended = ended, kept
+        kept.origin = next(iter(origins), None)
+        kept.holders = ended.holders | kept.holders
+        for directory in self.directories:
+            if directory.history is ended:
+                directory.history = kept
+
+
+def _take_over(speaker: Speaker, member_id: int) -> None:
+    """Give an id to a directory. Every quorum must still have what its predecessor helped to
+    commit."""
+    history = speaker.directory.history
+    before = history.holders.get(member_id)
+    history.holders[member_id] = speaker.directory
+    if before is None or member_id not in history.voters:
+        return
+    index = min(before.last_index, history.committed)
+    holders = [history.holders.get(voter) for voter in history.voters]
+    lacking = sum(each is None or each.last_index < index for each in holders)
+    if speaker.directory.last_index < index and lacking > len(holders) // 2:
+        raise Violation(
+            f"{speaker.name} takes over a member id, and now a quorum lacks committed entry {index}"
+        )
+
+
+def check_applied(speaker: Speaker, index: int, term: int) -> None:
+    """All members of a history apply the same entry at an index."""
+    first = speaker.directory.history.terms.setdefault(index, term)
+    if first != term:
+        raise Violation(
+            f"state machine safety: {speaker.name} applies term {term} at index {index}, and"
+            f" another member term {first}"
+        )
+
+
+def check_revision(speaker: Speaker, revision: int, keys: list[bytes]) -> None:
+    """All members of a history write the same at a revision."""
+    first = speaker.directory.history.revisions.setdefault(revision, keys)
+    if first != keys:
+        raise Violation(
+            f"{speaker.name} has other events at revision {revision}: {keys} instead of {first}"
+        )
+
+
+def check_read(name: str, acknowledged: Collection[bytes], found: Collection[bytes]) -> None:
+    """A linearizable read has every write that its history had acknowledged before."""
+    if lost := sorted(set(acknowledged).difference(found)):
+        raise Violation(f"{lost[0]!r} was acknowledged, and {name} reads without it")

@@ -1,0 +1,68 @@
+"""No mistake of an operator forks a cluster or loses a write, and runs do make those mistakes."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import threading
+from collections import Counter
+
+import pytest
+
+from jepsen.sim import cli
+from jepsen.sim.mistakes.refusals import REFUSALS
+from jepsen.sim.mistakes.run import EPISODES
+from jepsen.sim.plan import Plan
+
+
+def run(seed: int, only: str = "") -> Counter[str]:
+    """Run a seed, or one episode of a kind on three members. Return what happened."""
+    plan = Plan(seed, mistakes=True)
+    if only:
+        without = frozenset(EPISODES) - {only}
+        plan = Plan(seed, members=3, without=without, skip=frozenset({2, 3}), mistakes=True)
+    with cli.quiet():
+        ran = cli.run_one(plan)
+    assert not ran.failure, ran.failure
+    return Counter(ran.outcome.counts)
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_a_run_keeps_its_promises_and_leaves_no_thread_behind(seed: int) -> None:
+    threads = set(threading.enumerate())
+    counts = run(seed)
+    assert counts["write acknowledged"]
+    assert counts["read checked"]
+    assert set(threading.enumerate()) <= threads
+
+
+def test_a_seed_gives_the_same_trace_in_another_process(capsys) -> None:
+    words = Plan(2, mistakes=True).command().split()[1:]
+    assert cli.main([*words[3:], "--hash"]) == 0
+    other = subprocess.run(
+        [sys.executable, *words, "--hash"],
+        env={**os.environ, "PYTHONHASHSEED": "7"},
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    assert other.stdout == capsys.readouterr().out != ""
+
+
+def test_the_ledger_is_refused_for_runs_with_mistakes(tmp_path, capsys) -> None:
+    with pytest.raises(SystemExit):
+        cli.main(["--mistakes", "--ledger", str(tmp_path / "ledger.tsv")])
+    assert "--ledger does not count" in capsys.readouterr().err
+
+
+@pytest.mark.long
+def test_every_mistake_is_made_and_every_refusal_is_reached() -> None:
+    counts = sum((run(seed, kind) for kind in EPISODES for seed in range(4)), Counter[str]())
+    expected = {
+        *(f"episode: {kind}" for kind in EPISODES),
+        *(f"refused: {name}" for name in REFUSALS),
+        *(f"fault: {fault}" for fault in ("kill", "pause", "partition")),
+        *("start killed at a step", "learner promoted", "id went to the second directory"),
+    }
+    assert expected - counts.keys() == set()
