@@ -130,6 +130,8 @@ def _step(config: Config, client: Client, claim: Claim | None) -> tuple[int, Rem
     step = next_step(members, config.name, has_own_url, claim)
     if isinstance(step, Refuse):
         raise JoinError(f"--join: {step.reason}")
+    if isinstance(step, Add):
+        _require_same_cluster(config, members, cluster_id)
     if isinstance(step, Replace):
         _require_lost(config, step.old, members, cluster_id)
     # Before anything is changed: a cluster that this member cannot work with must not wait for it.

@@ -56,6 +56,10 @@ def test_the_ledger_is_refused_for_runs_with_mistakes(tmp_path, capsys) -> None:
     assert "--ledger does not count" in capsys.readouterr().err
 
 
+def test_a_join_adds_no_member_to_a_cluster_that_its_initial_cluster_contradicts() -> None:
+    assert run(4, "wrong-endpoint")["refused: contradicting --initial-cluster"]
+
+
 @pytest.mark.long
 def test_every_mistake_is_made_and_every_refusal_is_reached() -> None:
     counts = sum((run(seed, kind) for kind in EPISODES for seed in range(4)), Counter[str]())
