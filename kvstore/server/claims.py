@@ -13,19 +13,16 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Container
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
 
 from kvstore.formats import CLAIMS_LEVEL
-from kvstore.membership.changes import encode_claim
+from kvstore.membership.changes import decode_claim, encode_claim
 from kvstore.membership.founding import SEEN_S
-from kvstore.membership.identity import Claim, Identity
-from kvstore.node.request import Kind
+from kvstore.membership.identity import Claim, Identity, is_taken
+from kvstore.node.request import HEADER_SIZE, Kind
 from kvstore.rpc.core import Core
-from raft import CONF_CHANGE
-
-PROPOSAL_S: Final = 2.0
-"""Election timeouts after which a claim that was proposed and not applied is proposed again."""
+from raft import CONF_CHANGE, Entry, Role
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +38,6 @@ class Claims:
         self._core = core
         self._connected = connected
         self._waiting: dict[int, _Noted] = {}
-        self._proposed: dict[int, _Noted] = {}
         self._granted: dict[int, int] = {}
 
     def __bool__(self) -> bool:
@@ -56,13 +52,25 @@ class Claims:
         """Return the token to which this member has granted an id, or 0."""
         return self._granted.get(member_id, 0)
 
-    def is_being_decided_against(self, member_id: int, claim: Claim) -> bool:
-        """Return whether a rival's claim is on its way through the log.
+    def in_force(self, member_id: int) -> Claim | None:
+        """Return the claim to an id by which this member goes.
 
-        The present holder must not help to commit it, because its copy would not count afterwards.
+        A candidate or leader counts its whole log, because any claim in it may be committed: the
+        earlier holder must neither elect this member nor help it to commit. Others count only what
+        they have applied, because that holder may be a leader that has yet to overwrite the claim.
         """
-        proposed = self._proposal(member_id)
-        return proposed is not None and proposed.identity.claim != claim
+        info = self._core.cluster.members.get(member_id)
+        if info is None:
+            return None
+        found = info.claim
+        needs_quorum = self._core.member.raft.role in (Role.CANDIDATE, Role.LEADER)
+        for _, kind, data in self._unapplied() if needs_quorum else ():
+            if kind != CONF_CHANGE and data and data[0] == Kind.CLAIM:
+                with suppress(ValueError, KeyError, TypeError):
+                    claimed, claim, new = decode_claim(data[HEADER_SIZE:])
+                    void = (new and info.started) or claim.is_superseded_by(found)
+                    found = claim if claimed == member_id and not void else found
+        return found
 
     def decide(self) -> None:
         """Propose or grant the waiting claims, as far as this member may."""
@@ -71,25 +79,15 @@ class Claims:
             info, claim = core.cluster.members.get(member_id), noted.identity.claim
             if info is None or info.claim == claim or now > noted.at + SEEN_S:
                 del self._waiting[member_id]
-                self._proposed.pop(member_id, None)
             elif member_id in self._connected:
                 continue
             elif self._may_grant(member_id):
                 self._granted[member_id] = claim.token
-            elif (
-                core.member.is_leader
-                and core.cluster.level >= CLAIMS_LEVEL
-                and self._proposal(member_id) is None
-            ):
-                self._proposed[member_id] = _Noted(noted.identity, now)
-                body = encode_claim(member_id, claim, new=noted.identity.history is None)
-                core.member.propose_as_leader(Kind.CLAIM, body)
-
-    def _proposal(self, member_id: int) -> _Noted | None:
-        noted, core = self._proposed.get(member_id), self._core
-        if noted is None or core.loop.time() > noted.at + PROPOSAL_S * core.election_s:
-            return None
-        return noted
+            elif core.member.is_leader and core.cluster.level >= CLAIMS_LEVEL:
+                held = self.in_force(member_id)
+                if held != claim and not is_taken(noted.identity, held, started=info.started):
+                    body = encode_claim(member_id, claim, new=noted.identity.history is None)
+                    core.member.propose_as_leader(Kind.CLAIM, body)
 
     def _may_grant(self, member_id: int) -> bool:
         """Return whether both are among an even number of voters, which is not about to change."""
@@ -97,5 +95,9 @@ class Claims:
         voters = set(raft.conf_state.voters)
         if len(voters) % 2 or not voters >= {raft.id, member_id} or self._core.member.installing:
             return False
-        unapplied = raft.log.slice(raft.applied_index + 1, raft.last_index + 1, sys.maxsize)
-        return all(kind != CONF_CHANGE for _, kind, _ in unapplied)
+        return all(kind != CONF_CHANGE for _, kind, _ in self._unapplied())
+
+    def _unapplied(self) -> list[Entry]:
+        member, log = self._core.member, self._core.member.raft.log
+        first = max(member.applied_index, log.snapshot_index) + 1
+        return log.slice(first, log.last_index + 1, sys.maxsize)

@@ -145,7 +145,7 @@ class Identities:
             if info is not None and self._processes.is_preferred(peer, theirs.process):
                 self._claims.add(peer, identity)
             return "the cluster has yet to give its id to this directory"
-        if self._claims.is_being_decided_against(peer, identity.claim):
+        if identity.claim.is_superseded_by(self._claims.in_force(peer)):
             return "the cluster is giving its id to another directory"
         if self._processes.accept(peer, theirs.process):
             self._transport.hang_up(peer)
@@ -317,13 +317,17 @@ class Identities:
             self._give_up(refusals.superseded(self._id, self._config.data_dir))
         elif self.own.history == UNNAMED and cluster.first_token:
             self._become(replace(self.own, history=History(cluster.first_token, inherited=True)))
-        for peer, identity in list(self._met.items()):
-            if identity.claim.is_superseded_by(self._recorded(peer)):
-                del self._met[peer]
-                self._transport.hang_up(peer)
+        self.drop_superseded()
         if self._claims:
             self._transport.dial_now()
         self._claims.decide()
+
+    def drop_superseded(self) -> None:
+        """Hang up on directories that have lost their id. Call this at each change of role too."""
+        for peer, identity in list(self._met.items()):
+            if identity.claim.is_superseded_by(self._claims.in_force(peer)):
+                del self._met[peer]
+                self._transport.hang_up(peer)
 
     def _recorded(self, member_id: int) -> Claim | None:
         info = self._cluster.members.get(member_id)
