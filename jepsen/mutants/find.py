@@ -19,6 +19,13 @@ from jepsen.mutants.registry import Chaos, Mutant, Power, Sim
 SIM_BUDGET_S: Final = 240.0
 """Processor seconds: enough for 80 seeds of the dearest kind on a slow machine."""
 INVARIANTS: Final[tuple[tuple[str, str], ...]] = (
+    ("histories stay apart", r"crosses histories"),
+    ("one process for an id", r"speak for one member at once"),
+    ("a new holder of an id loses nothing", r"takes over a member id"),
+    ("only a fit learner is promoted", r"was promoted, and"),
+    ("no alarm while there is room", r"has raised NOSPACE in"),
+    ("a join does no harm", r"changes a cluster|in contact with its cluster"),
+    ("data and --join agree", r"--join answers for another"),
     ("election safety", r"election safety"),
     ("log matching", r"log matching"),
     ("leader completeness", r"leader completeness"),

@@ -17,7 +17,8 @@ from typing import Any, Final
 from kvstore.sim.surroundings import Surroundings
 
 TOPICS: Final = ("elections", "log", "members", "reads", "node", "peer", "storage", "mvcc", "txn",
-                 "watch", "lease", "server", "front", "users", "scheduling")  # fmt: skip
+                 "watch", "lease", "server", "front", "users", "scheduling",
+                 "identity")  # fmt: skip
 """Modules of this package that contain mutants, in the order of the table."""
 
 _ABSENT: Final = object()
@@ -133,6 +134,8 @@ class Sim:
     """None: drawn by the seed."""
     pre_vote: bool = True
     """Safety must not depend on it. Without it, many more rivals meet in one term."""
+    mistakes: tuple[str, ...] = ()
+    """Episodes of `jepsen.sim.mistakes`. With any, only `members` and `seeds` count besides."""
     seeds: int = 300
     """Maximum number of seeds."""
 

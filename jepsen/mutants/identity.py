@@ -1,0 +1,182 @@
+"""Mutants of the guards against an operator's mistakes. `jepsen.sim.mistakes` finds them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Final
+
+from jepsen.mutants.registry import Patches, Sim, mutant
+from kvstore.bootstrap import flags, identity_file, self_join
+from kvstore.membership import founding
+from kvstore.membership.identity import Claim, Conflict, Identity
+from kvstore.node.quota import Quota
+from kvstore.peer.processes import Processes
+from kvstore.rpc.promotion import PromotionChecks
+from kvstore.server import identities
+from kvstore.server.claims import Claims
+from kvstore.server.identities import Identities
+
+APART: Final = "histories stay apart"
+TAKEOVER: Final = ("a new holder of an id loses nothing", "acknowledged writes are there")
+FORK: Final = ("state machine safety", "equal revision, equal events", TAKEOVER[1])
+FIT: Final = "only a fit learner is promoted"
+HARMLESS: Final = "a join does no harm"
+
+
+def during(*episodes: str, members: int = 3) -> Sim:
+    return Sim(members=members, mistakes=episodes)
+
+
+def _overlook(patch: Patches, conflict: Conflict) -> None:
+    @patch.around(identities, "conflict_between")
+    def between(original: Any, one: Identity, other: Identity) -> Any:
+        found = original(one, other)
+        return None if found is conflict else found
+
+
+@mutant("two foundings exchange nothing", "identity", APART, hunt=during("empty-disks"))
+def histories_not_compared(patch: Patches) -> None:
+    _overlook(patch, Conflict.HISTORY)
+
+
+@mutant("founders begin with the same data", "identity", APART, hunt=during("partial-restore"))
+def seeds_not_compared(patch: Patches) -> None:
+    _overlook(patch, Conflict.SNAPSHOT)
+
+
+@mutant("--force-new-cluster begins a history", "identity", APART, "liveness",
+        hunt=during("forced-cluster"))  # fmt: skip
+def forced_cluster_keeps_its_history(patch: Patches) -> None:
+    @patch.around(flags, "begin_history")
+    def begin(original: Any, state: Any) -> Any:
+        identity = replace(original(state).identity, history=state.identity.history)
+        identity_file.save(state.snap_dir, identity)
+        return replace(state, identity=identity)
+
+
+@mutant("a new directory waits for its claim", "identity", *TAKEOVER,
+        hunt=during("early-empty-disks"))  # fmt: skip
+def new_directory_admitted_at_once(patch: Patches) -> None:
+    patch.set(Identities, "_is_admitted_by", lambda self, peer, theirs, history: True)
+
+
+@mutant("a claim is committed without the claimant", "identity", *TAKEOVER,
+        hunt=during("copy-elsewhere"))  # fmt: skip
+def claim_granted_when_proposed(patch: Patches) -> None:
+    @patch.around(Claims, "granted")
+    def granted(original: Any, self: Claims, member_id: int) -> Any:
+        claim = self.in_force(member_id)
+        return claim.token if claim else original(self, member_id)
+
+
+@mutant("a candidate counts the claims in its log", "identity", *FORK,
+        hunt=during("original-returns"))  # fmt: skip
+def candidate_counts_only_applied_claims(patch: Patches) -> None:
+    @patch.around(Claims, "in_force")
+    def in_force(original: Any, self: Claims, member_id: int) -> Any:
+        info = self._core.cluster.members.get(member_id)
+        return original(self, member_id) if self._core.member.is_leader else info and info.claim
+
+
+@mutant("a superseded directory elects nobody", "identity", *FORK, hunt=during("original-returns"))
+def superseded_directory_stays_connected(patch: Patches) -> None:
+    patch.set(Identities, "drop_superseded", lambda self: None)
+
+
+@mutant("a superseded directory is refused", "identity", *TAKEOVER, hunt=during("rollback"))
+def superseded_claims_accepted(patch: Patches) -> None:
+    patch.set(Claim, "is_superseded_by", lambda self, recorded: False)
+
+
+@mutant("one process speaks for an id", "identity", "one process for an id", *TAKEOVER,
+        hunt=during("copy-beside"))  # fmt: skip
+def second_process_accepted(patch: Patches) -> None:
+    patch.set(Processes, "living", lambda self, peer: 0)
+
+
+@mutant("a moved directory waits for its claim", "identity", *TAKEOVER,
+        hunt=during("copy-elsewhere"))  # fmt: skip
+def moved_directory_accepted_at_once(patch: Patches) -> None:
+    patch.set(Identities, "_may_be_a_copy", lambda self, peer, theirs: False)
+
+
+@mutant("only an even number of voters grants an id", "identity", *TAKEOVER,
+        hunt=during("early-empty-disks"))  # fmt: skip
+def odd_number_of_voters_grants_an_id(patch: Patches) -> None:
+    patch.set(Claims, "_may_grant", lambda self, member_id: True)
+
+    @patch.around(Identities, "_is_admitted_by")
+    def admitted(original: Any, self: Identities, peer: int, theirs: Any, history: Any) -> Any:
+        """Half is rounded down."""
+        return original(self, peer, replace(theirs, voters=theirs.voters // 2 * 2), history)
+
+
+@mutant("a new directory needs the grants of half the voters", "identity", *TAKEOVER,
+        hunt=during("early-empty-disks", members=6))  # fmt: skip
+def one_grant_is_enough(patch: Patches) -> None:
+    @patch.around(Identities, "_is_admitted_by")
+    def admitted(original: Any, self: Identities, peer: int, theirs: Any, history: Any) -> Any:
+        return original(self, peer, replace(theirs, voters=2), history)
+
+
+@mutant("founders agree on one history", "identity", "liveness", hunt=during("restore", members=5))
+def founding_without_pledges(patch: Patches) -> None:
+    @patch.around(founding.Founding, "step")
+    def step(original: Any, self: Any, own: Identity, now: float, draw: Any) -> Any:
+        """The lowest of a majority founds at once."""
+        seen = self._seen
+        pledge = self._own_id, own.claim.token
+        self._seen = {
+            peer: (replace(each, pledge=pledge if peer > self._own_id else None), at)
+            for peer, (each, at) in seen.items()
+        }
+        found = original(self, own, now, draw)
+        self._seen = seen
+        return replace(found, pledge=None)
+
+
+@mutant("a promoted learner is reachable", "joining", FIT, hunt=during("wrong-url"))
+def unreachable_learner_promoted(patch: Patches) -> None:
+    patch.set(PromotionChecks, "_reaches", lambda self, learner, process: "")
+
+
+@mutant("a promoted learner has room", "joining", FIT, hunt=during("small-quota"))
+def full_learner_promoted(patch: Patches) -> None:
+    @patch.instead(PromotionChecks, "_answer_has_room")
+    async def answer(self: PromotionChecks, payload: bytes) -> bytes:
+        return b""
+
+
+@mutant("a join checks its quota first", "joining", HARMLESS, hunt=during("small-quota"))
+def join_ignores_its_quota(patch: Patches) -> None:
+    patch.set(self_join, "_require_room", lambda config, status: None)
+
+
+@mutant("a learner's quota does not stop the voters", "joining", "no alarm while there is room",
+        hunt=during("small-quota"))  # fmt: skip
+def learner_raises_nospace(patch: Patches) -> None:
+    @patch.around(Quota, "exceeded_by_entry")
+    def exceeded(original: Any, self: Quota, *entry: Any) -> Any:
+        if full := original(self, *entry):
+            self.alarm(lambda: None)
+        return full
+
+
+@mutant("--join-replace goes by the cluster's contact", "joining", HARMLESS,
+        hunt=during("living-name", members=4))  # fmt: skip
+def replace_ignores_the_clusters_contact(patch: Patches) -> None:
+    @patch.around(self_join, "fetch")
+    def fetch(original: Any, *arguments: Any) -> Any:
+        remote = original(*arguments)
+        return remote and replace(remote, connected=frozenset())
+
+
+@mutant("a join checks --initial-cluster", "joining", HARMLESS, hunt=during("wrong-endpoint"))
+def join_ignores_the_initial_cluster(patch: Patches) -> None:
+    patch.set(self_join, "_require_same_cluster", lambda config, others, cluster_id: None)
+
+
+@mutant("a member with data checks --join", "joining", "data and --join agree",
+        hunt=during("wrong-endpoint"))  # fmt: skip
+def join_ignored_with_data(patch: Patches) -> None:
+    patch.set(self_join, "check_own_cluster", lambda config, cluster, member_id, history: None)
