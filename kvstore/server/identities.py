@@ -326,6 +326,7 @@ class Identities:
         """Hang up on directories that have lost their id. Call this at each change of role too."""
         for peer, identity in list(self._met.items()):
             if identity.claim.is_superseded_by(self._claims.in_force(peer)):
+                self._refuse(peer, Conflict.DIRECTORY, refusals.OTHER_DIRECTORY)
                 del self._met[peer]
                 self._transport.hang_up(peer)
 

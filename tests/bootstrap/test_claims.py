@@ -126,7 +126,7 @@ def test_a_directory_that_was_rolled_back_across_a_restart_is_refused(hosts):
     older = copy_of(hosts, m3).data_dir
     m3.start().serves()
     recorded(members, 2)
-    m2.kill()
+    m2.stop()  # after a kill, it may no longer know that the claim is committed
     m1.client.put("paid", "yes")
     m1.kill(), m3.unmount()
     older.rename(m3.data_dir)
