@@ -25,6 +25,7 @@ INVARIANTS: Final[tuple[tuple[str, str], ...]] = (
     ("only a fit learner is promoted", r"was promoted, and"),
     ("no alarm while there is room", r"has raised NOSPACE in"),
     ("a join does no harm", r"changes a cluster|in contact with its cluster"),
+    ("nobody serves beside its cluster", r"serves alone, although"),
     ("data and --join agree", r"--join answers for another"),
     ("election safety", r"election safety"),
     ("log matching", r"log matching"),

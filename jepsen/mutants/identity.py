@@ -15,16 +15,21 @@ from kvstore.rpc.promotion import PromotionChecks
 from kvstore.server import identities
 from kvstore.server.claims import Claims
 from kvstore.server.identities import Identities
+from kvstore.server.process import Server
 
 APART: Final = "histories stay apart"
 TAKEOVER: Final = ("a new holder of an id loses nothing", "acknowledged writes are there")
 FORK: Final = ("state machine safety", "equal revision, equal events", TAKEOVER[1])
 FIT: Final = "only a fit learner is promoted"
+ALONE: Final = "nobody serves beside its cluster"
 HARMLESS: Final = "a join does no harm"
 
 
 def during(*episodes: str, members: int = 3) -> Sim:
     return Sim(members=members, mistakes=episodes)
+
+
+ONCE_ALONE: Final = during("first-member-alone")
 
 
 def _overlook(patch: Patches, conflict: Conflict) -> None:
@@ -34,7 +39,7 @@ def _overlook(patch: Patches, conflict: Conflict) -> None:
         return None if found is conflict else found
 
 
-@mutant("two foundings exchange nothing", "identity", APART, hunt=during("empty-disks"))
+@mutant("two foundings exchange nothing", "identity", APART, hunt=during("forced-cluster"))
 def histories_not_compared(patch: Patches) -> None:
     _overlook(patch, Conflict.HISTORY)
 
@@ -85,7 +90,8 @@ def superseded_directory_stays_connected(patch: Patches) -> None:
 
 @mutant("a superseded directory is refused", "identity", *TAKEOVER, hunt=during("rollback"))
 def superseded_claims_accepted(patch: Patches) -> None:
-    patch.set(Claim, "is_superseded_by", lambda self, recorded: False)
+    for owner in (Claim, Identity):
+        patch.set(owner, "is_superseded_by", lambda self, recorded: False)
 
 
 @mutant("one process speaks for an id", "identity", "one process for an id", *TAKEOVER,
@@ -179,4 +185,34 @@ def join_ignores_the_initial_cluster(patch: Patches) -> None:
 @mutant("a member with data checks --join", "joining", "data and --join agree",
         hunt=during("wrong-endpoint"))  # fmt: skip
 def join_ignored_with_data(patch: Patches) -> None:
-    patch.set(self_join, "check_own_cluster", lambda config, cluster, member_id, history: None)
+    patch.set(self_join, "check_own_cluster", lambda config, cluster, member_id, own: None)
+
+
+@mutant("the only voter listens before it serves", "identity", ALONE, hunt=ONCE_ALONE)
+def only_voter_serves_at_once(patch: Patches) -> None:
+    @patch.instead(Server, "_confirm_identity")
+    async def confirm(self: Server, identities: Identities) -> None:
+        await identities.recorded.wait()
+
+
+@mutant("a copy that overtakes its original is recognised", "identity", ALONE, APART,
+        hunt=ONCE_ALONE)  # fmt: skip
+def earlier_claims_forgotten(patch: Patches) -> None:
+    @patch.instead(Identity, "is_superseded_by")
+    def superseded(self: Identity, recorded: Claim | None) -> bool:
+        return self.claim.is_superseded_by(recorded)
+
+
+@mutant("a member with data checks its claim at --join", "joining", ALONE, hunt=ONCE_ALONE)
+def join_ignores_a_later_claim(patch: Patches) -> None:
+    @patch.around(self_join, "fetch")
+    def fetch(original: Any, *arguments: Any) -> Any:
+        remote = original(*arguments)
+        members = remote and {i: replace(info, claim=None) for i, info in remote.members.items()}
+        return remote and replace(remote, members=members)
+
+
+@mutant("a cluster with a quorum is not forced", "identity", ALONE,
+        hunt=during("forced-needlessly"))  # fmt: skip
+def forced_beside_a_quorum(patch: Patches) -> None:
+    patch.set(flags, "require_lost_quorum", lambda config, state: None)

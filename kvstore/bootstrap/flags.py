@@ -6,10 +6,11 @@ import logging
 from typing import Final
 
 from kvstore.bootstrap.datadir import DataDirError, State, has_data
-from kvstore.bootstrap.force_new_cluster import begin_history, stand_alone
+from kvstore.bootstrap.force_new_cluster import begin_history, require_lost_quorum, stand_alone
 from kvstore.bootstrap.join import JoinError
 from kvstore.bootstrap.memory import MlockFailed, lock_memory
 from kvstore.config.config import Config, ConfigError, DiscoveryFailed
+from kvstore.config.urls import same_addresses
 from kvstore.storage.backend.contract import Backend
 from kvstore.storage.errors import CopyFailed, StorageError
 from kvstore.storage.wal.log import Wal
@@ -44,14 +45,24 @@ def apply_flags(config: Config, state: State, wal: Wal) -> State:
 
     Raises StorageError, MlockFailed, DataDirError, JoinError.
     """
-    if config.join is not None and not state.fresh and not config.force_new_cluster:
+    identity = state.identity
+    assert identity is not None
+    if config.force_new_cluster and state.fresh:
+        log.warning(
+            "--force-new-cluster found no data in %s, so this member begins empty; if it has run"
+            " before, stop it and check that its disk is mounted",
+            config.data_dir,
+        )
+    elif config.force_new_cluster:
+        require_lost_quorum(config, state)
+        state = stand_alone(begin_history(state), wal)
+    elif config.join is not None and not state.fresh:
         # Imported late, so that other starts need no grpcio.
         from kvstore.bootstrap.self_join import check_own_cluster
 
-        history = state.identity.history if state.identity else None
-        check_own_cluster(config, state.cluster, state.member_id, history.id if history else 0)
-    if config.force_new_cluster and not state.fresh:
-        state = stand_alone(begin_history(state), wal)
+        check_own_cluster(config, state.cluster, state.member_id, identity)
+    elif identity.history is None and identity.seed:
+        _check_restored_members(config, state)
     if config.bootstrap_defrag_megabytes:
         _defragment(state.backend, config.bootstrap_defrag_megabytes * MEGABYTE)
     if state.backend.capacity < config.quota_backend_bytes:
@@ -62,6 +73,24 @@ def apply_flags(config: Config, state: State, wal: Wal) -> State:
     if config.memory_mlock:
         lock_memory()
     return state
+
+
+def _check_restored_members(config: Config, state: State) -> None:
+    """Compare the flags with a restored member list. Members restored alone never meet.
+
+    Raises DataDirError.
+    """
+    if len(state.cluster.members) > 1 or len(config.initial_cluster) == 1:
+        return
+    text = (
+        f"{config.data_dir} was restored as a cluster of one, but --initial-cluster names"
+        f" {len(config.initial_cluster)} members. For one cluster of them all, restore each with"
+        " its --name, --initial-advertise-peer-urls and --initial-cluster"
+    )
+    restored = state.cluster.members[state.member_id].peer_urls
+    if not same_addresses(restored, config.initial_advertise_peer_urls):
+        raise DataDirError(text)
+    log.warning("%s", text)
 
 
 def _defragment(backend: Backend, threshold: int) -> None:

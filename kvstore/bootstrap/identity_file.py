@@ -10,6 +10,7 @@ import hashlib
 import logging
 import os
 import secrets
+from collections.abc import Sequence
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
@@ -19,6 +20,7 @@ from kvstore.bootstrap.errors import DataDirError
 from kvstore.config.config import Config
 from kvstore.membership.cluster import Cluster
 from kvstore.membership.identity import (
+    EARLIER_CLAIMS,
     NO_DATA,
     UNNAMED,
     Claim,
@@ -27,8 +29,10 @@ from kvstore.membership.identity import (
     encode,
 )
 from kvstore.mvcc.compaction import META_SCHEDULED, NEVER, load_meta
+from kvstore.node.claim_entries import claims_in
 from kvstore.storage.backend.contract import ALARMS, AUTH, LEASES, REVISIONS, Readable
 from kvstore.storage.durable import replace_durably, sync_data, write_all
+from raft import Entry
 
 log = logging.getLogger("server")
 
@@ -91,13 +95,13 @@ def for_start(
     *,
     directory: int,
     seed: str | None,
-    has_entries: bool,
+    entries: Sequence[Entry],
 ) -> Identity:
     """Return the identity with which a member starts, once it is durable.
 
     Args:
         directory, seed: from the header of the log.
-        has_entries: whether the log has any.
+        entries: those of the log.
 
     Raises:
         DataDirError, OSError
@@ -121,9 +125,9 @@ def for_start(
             f" disk of one of them not mounted? {_REMEDY}"
         )
     identity = stored or Identity(directory, Claim(1, draw()), None, seed, urls=urls)
-    if identity.history is None and (not directory or has_entries or cluster.decided):
+    if identity.history is None and (not directory or entries or cluster.decided):
         identity = replace(identity, history=UNNAMED)  # an earlier release has run here
-    identity = _next_start(identity, recorded, urls)
+    identity = _next_start(identity, recorded, [c for c, _ in claims_in(entries, member_id)], urls)
     try:
         if identity != stored:
             save(snap_dir, identity)
@@ -132,13 +136,16 @@ def for_start(
             raise
         # A member must start on a full disk, so that its operator can make room.
         log.warning("cannot note this start in %s: %s", path, error.strerror)
-        return replace(identity, claim=stored.claim)
+        return replace(identity, claim=stored.claim, earlier=stored.earlier)
     return identity
 
 
-def _next_start(last: Identity, recorded: Claim | None, urls: tuple[str, ...]) -> Identity:
+def _next_start(
+    last: Identity, recorded: Claim | None, logged: Sequence[Claim], urls: tuple[str, ...]
+) -> Identity:
     known, elsewhere = last.claim == recorded, urls != last.urls
-    # A copy must not share a claim that may be recorded by now, unknown to this database.
-    if known or (elsewhere and not last.moved and last.history is not None):
-        last = replace(last, claim=Claim(last.claim.number + 1, draw()))
+    # A copy must not share a claim that may be recorded by now, unknown to this directory.
+    if known or last.claim in logged or (elsewhere and not last.moved and last.history is not None):
+        earlier = (last.claim.token, *last.earlier)[:EARLIER_CLAIMS]
+        last = replace(last, claim=Claim(last.claim.number + 1, draw()), earlier=earlier)
     return replace(last, urls=urls, moved=elsewhere or (last.moved and not known))

@@ -32,8 +32,9 @@ from kvstore.client import (
 )
 from kvstore.config.config import Config
 from kvstore.config.urls import same_address
+from kvstore.membership import refusals
 from kvstore.membership.cluster import Cluster, MemberInfo
-from kvstore.membership.identity import Claim
+from kvstore.membership.identity import Claim, Identity
 from kvstore.membership.ids import compute_cluster_id, compute_member_id
 from kvstore.membership.joining import Add, Refuse, Replace, Start, next_step
 from kvstore.pb import rpc_pb2
@@ -130,7 +131,7 @@ def _step(config: Config, client: Client, claim: Claim | None) -> tuple[int, Rem
     step = next_step(members, config.name, has_own_url, claim)
     if isinstance(step, Refuse):
         raise JoinError(f"--join: {step.reason}")
-    if isinstance(step, Add):
+    if isinstance(step, Add) and config.join is not None and config.join.replace:
         _require_same_cluster(config, members, cluster_id)
     if isinstance(step, Replace):
         _require_lost(config, step.old, members, cluster_id)
@@ -145,9 +146,8 @@ def _step(config: Config, client: Client, claim: Claim | None) -> tuple[int, Rem
             return member_id, replace(remote, members={each.id: each for each in members})
         case Replace(old):
             client.remove_member(old.id)
-            log.info(
-                "removed the member that this one replaces", extra={"member_id": f"{old.id:x}"}
-            )
+            fields = {"member_id": f"{old.id:x}", "peer-urls": old.peer_urls}
+            log.warning("removed the member that this one replaces", extra=fields)
         case Add():
             _add(config, client, members)
     return None
@@ -242,14 +242,11 @@ def _require_same_cluster(config: Config, others: Sequence[MemberInfo], cluster_
         )
 
 
-def check_own_cluster(config: Config, cluster: Cluster, member_id: int, history: int) -> None:
-    """Raise JoinError if ``--join`` answers for another cluster than that of this member's data.
-
-    Args:
-        history: the id of this member's history, 0 if it has none.
-    """
+def check_own_cluster(config: Config, cluster: Cluster, member_id: int, own: Identity) -> None:
+    """Raise JoinError if ``--join`` answers for another cluster than that of this member's data, or
+    knows this member by another directory."""
     assert config.join is not None
-    strangers = []
+    strangers, history = [], own.history.id if own.history else 0
     for endpoint in config.join.endpoints:
         try:
             with _connect(config, (endpoint,), timeout_s=ANSWER_S) as client:
@@ -261,13 +258,19 @@ def check_own_cluster(config: Config, cluster: Cluster, member_id: int, history:
         if listed.header.cluster_id != cluster.cluster_id:
             strangers.append(f"{endpoint} is of cluster {listed.header.cluster_id:x}")
             continue
-        # A peer that was founded again without this member must not stop those that have the data.
-        if answerer not in members or (answerer in cluster.members and member_id not in members):
-            continue
-        remote = next(_views(config, [members[answerer]], cluster.cluster_id), None)
-        if remote is None or not history or remote.history in (0, history):
+        asked = [members[answerer]] if answerer in members else []
+        remote = next(_views(config, asked, cluster.cluster_id), None)
+        if remote is None or not history or not remote.history:
             return
-        strangers.append(f"{endpoint} is of history {remote.history:016x}")
+        if remote.history == history:
+            if member_id in remote.members and own.is_superseded_by(
+                remote.members[member_id].claim
+            ):
+                raise JoinError(refusals.superseded(member_id, config.data_dir))
+            return
+        # A peer that has begun again on an empty disk must not stop those that have the data.
+        if remote.seed or answerer not in cluster.members or member_id in members:
+            strangers.append(f"{endpoint} is of history {remote.history:016x}")
     if strangers:
         raise JoinError(
             f"--join: {strangers[0]}, but the data in {config.data_dir} is of another cluster"

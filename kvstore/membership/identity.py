@@ -20,13 +20,15 @@ NO_DATA: Final = ""
 """The seed of a cluster that begins empty."""
 FORCED: Final = "forced"
 """The seed of a history that ``--force-new-cluster`` began. No founder has it."""
+EARLIER_CLAIMS: Final = 64
+"""How many of its claims a directory remembers, besides the latest."""
 
 
 class Claim(NamedTuple):
     """One start of a data directory. The log records the latest of each member.
 
-    A directory takes the next number only once the last one is recorded. So of two copies, only one
-    can get a number, and the other one is recognised from then on.
+    A directory takes the next number only once the last one is in its log. So of two copies, only
+    one can get a number, and the other one is recognised from then on.
     """
 
     number: int
@@ -71,6 +73,8 @@ class Identity:
         pledge: (member id, token) of the founder that it waits for; see `membership.founding`.
         urls: the peer URLs that it advertises.
         moved: they have changed since its last recorded start, as those of a copy do.
+        earlier: the tokens of its previous claims, the latest first. A copy that is the only voter
+            in its own list can record claims by itself, and so overtake the original's number.
     """
 
     directory: int
@@ -80,6 +84,14 @@ class Identity:
     pledge: tuple[int, int] | None = None
     urls: tuple[str, ...] = ()
     moved: bool = False
+    earlier: tuple[int, ...] = ()
+
+    def is_superseded_by(self, recorded: Claim | None) -> bool:
+        """Return whether a recorded claim is that of another directory."""
+        back = self.claim.number - recorded.number if recorded else 0
+        if recorded is not None and 0 < back <= len(self.earlier):
+            return self.earlier[back - 1] != recorded.token
+        return self.claim.is_superseded_by(recorded)
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +142,7 @@ def is_taken(claimant: Identity, recorded: Claim | None, *, started: bool) -> bo
     """Return whether a member id, as a member list has it, belongs to another directory."""
     if recorded is None:
         return started and claimant.history is None
-    return claimant.claim.is_superseded_by(recorded)
+    return claimant.is_superseded_by(recorded)
 
 
 def encode(value: Identity | Introduction) -> bytes:
@@ -176,6 +188,7 @@ def _identity(found: Any) -> Identity:
         None if pledge is None else _pair(pledge),
         tuple(map(str, found["urls"])),
         bool(found["moved"]),
+        tuple(map(_number, found["earlier"])),
     )
 
 

@@ -214,6 +214,8 @@ def _of_member(member: MemberState, state: ClusterState) -> Iterator[Problem]:
     name = member.name
     if member.error == OTHER_HISTORY:
         return
+    if any(member.id == id_ for other in state.members for id_, _ in other.refused_peers):
+        return  # that is the cause, and it may be the member with the right data
     if not member.endpoint:
         text = f"Member {name} was added but has not started. Start it, or remove it."
         yield Problem("unstarted", text, f"kvstore member remove {member.id}")

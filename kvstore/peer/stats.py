@@ -13,7 +13,7 @@ ROUND_TRIP_S = exponential(0.0001, 2, 16)
 SNAPSHOT_S = exponential(0.1, 2, 10)
 """Buckets of etcd_network_peer_round_trip_time_… and etcd_network_snapshot_…_duration, seconds."""
 
-REFUSED_S = 5.0
+REFUSED_S = 2.0
 """How long a refusal is reported. A refused member that still runs tries again much sooner."""
 MAX_REFUSED = 64
 """Most refusals that are remembered: the ids are those that strangers give."""

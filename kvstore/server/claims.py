@@ -13,14 +13,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Container
-from contextlib import suppress
 from dataclasses import dataclass
 
 from kvstore.formats import CLAIMS_LEVEL
-from kvstore.membership.changes import decode_claim, encode_claim
+from kvstore.membership.changes import encode_claim
 from kvstore.membership.founding import SEEN_S
 from kvstore.membership.identity import Claim, Identity, is_taken
-from kvstore.node.request import HEADER_SIZE, Kind
+from kvstore.node.claim_entries import claims_in
+from kvstore.node.request import Kind
 from kvstore.rpc.core import Core
 from raft import CONF_CHANGE, Entry, Role
 
@@ -64,12 +64,9 @@ class Claims:
             return None
         found = info.claim
         needs_quorum = self._core.member.raft.role in (Role.CANDIDATE, Role.LEADER)
-        for _, kind, data in self._unapplied() if needs_quorum else ():
-            if kind != CONF_CHANGE and data and data[0] == Kind.CLAIM:
-                with suppress(ValueError, KeyError, TypeError):
-                    claimed, claim, new = decode_claim(data[HEADER_SIZE:])
-                    void = (new and info.started) or claim.is_superseded_by(found)
-                    found = claim if claimed == member_id and not void else found
+        for claim, new in claims_in(self._unapplied(), member_id) if needs_quorum else ():
+            if not (new and info.started) and not claim.is_superseded_by(found):
+                found = claim
         return found
 
     def decide(self) -> None:

@@ -59,6 +59,7 @@ class Identities:
     Attributes:
         own: as it is stored.
         admitted: set once this directory has a history.
+        recorded: set once the member list has this start's claim.
         refusal: why this member must not run; empty while it may.
         stop: called when it gets such a reason.
         on_founded: called when this member has drawn a new history.
@@ -68,6 +69,7 @@ class Identities:
         assert state.identity is not None
         self.own = state.identity
         self.admitted = asyncio.Event()
+        self.recorded = asyncio.Event()
         self.refusal = ""
         self.stop: Callable[[], None] = lambda: None
         self.on_founded: Callable[[], None] = lambda: None
@@ -88,6 +90,7 @@ class Identities:
         self._grants: dict[int, tuple[int, int]] = {}
         """Member that has granted this one's id -> its history and its number of voters."""
         self._alone_since = core.loop.time()
+        self._last_index_at_start = core.member.raft.last_index
         self._claiming = False
         self._asking: asyncio.Future[None] | None = None
         if self.own.history is not None:
@@ -122,7 +125,7 @@ class Identities:
         if peer in self._cluster.members and self._processes.see(peer, theirs.process, listed):
             self._core.loop.call_soon(self._transport.dial_now)
         conflict = conflict_between(self.own, theirs.identity)
-        self._hear_of_own_id(peer, theirs, conflict, listed=listed)
+        self._hear_of_own_id(peer, theirs, conflict)
         if self.own.history is None and not self.refusal:
             self._seek_admission(peer, theirs, conflict)
         if self.refusal:
@@ -145,7 +148,7 @@ class Identities:
             if info is not None and self._processes.is_preferred(peer, theirs.process):
                 self._claims.add(peer, identity)
             return "the cluster has yet to give its id to this directory"
-        if identity.claim.is_superseded_by(self._claims.in_force(peer)):
+        if identity.is_superseded_by(self._claims.in_force(peer)):
             return "the cluster is giving its id to another directory"
         if self._processes.accept(peer, theirs.process):
             self._transport.hang_up(peer)
@@ -182,19 +185,15 @@ class Identities:
 
     # This directory's own admission.
 
-    def _hear_of_own_id(
-        self, peer: int, theirs: Introduction, conflict: Conflict | None, *, listed: bool
-    ) -> None:
+    def _hear_of_own_id(self, peer: int, theirs: Introduction, conflict: Conflict | None) -> None:
         """Stop if another member shows that this one's id belongs to another directory."""
         own, now = self.own, self._core.loop.time()
         if theirs.identity.history is None:
             return
         if own.history is not None and conflict is None:
-            if not listed:
-                return  # data is not given up on the word of whoever dials in
-            if own.claim.is_superseded_by(theirs.recorded):
+            if own.is_superseded_by(theirs.recorded):
                 self._give_up(refusals.superseded(self._id, self._config.data_dir))
-            elif theirs.connected in (0, self._process):
+            elif theirs.connected in (0, self._process) or peer not in self._cluster.members:
                 self._second_since.pop(peer, None)
             elif now > self._second_since.setdefault(peer, now) + SECOND_PROCESS_S:
                 self._give_up(refusals.runs_twice(self._id, self._config.data_dir))
@@ -212,7 +211,7 @@ class Identities:
         return (
             history.seed == NO_DATA
             and not history.inherited
-            and core.member.applied_index == core.member.raft.last_index
+            and core.member.applied_index >= self._last_index_at_start
             and core.store.revision == FIRST_REVISION
             and not len(core.lessor)
             and not core.callers.on
@@ -306,6 +305,11 @@ class Identities:
     # The log.
 
     @property
+    def seed(self) -> str:
+        """A digest of the data with which this member's history began."""
+        return self.own.history.seed if self.own.history else NO_DATA
+
+    @property
     def history(self) -> int:
         """The id of this member's history, 0 while it has none."""
         return self.own.history.id if self.own.history else 0
@@ -313,10 +317,13 @@ class Identities:
     def changed(self) -> None:
         """Act on the claims in a changed member list."""
         cluster = self._cluster
-        if self.own.claim.is_superseded_by(self._recorded(self._id)):
+        if self.own.is_superseded_by(self._recorded(self._id)):
             self._give_up(refusals.superseded(self._id, self._config.data_dir))
         elif self.own.history == UNNAMED and cluster.first_token:
             self._become(replace(self.own, history=History(cluster.first_token, inherited=True)))
+        if self._recorded(self._id) == self.own.claim:
+            self.recorded.set()
+        self.claim()
         self.drop_superseded()
         if self._claims:
             self._transport.dial_now()
@@ -325,7 +332,7 @@ class Identities:
     def drop_superseded(self) -> None:
         """Hang up on directories that have lost their id. Call this at each change of role too."""
         for peer, identity in list(self._met.items()):
-            if identity.claim.is_superseded_by(self._claims.in_force(peer)):
+            if identity.is_superseded_by(self._claims.in_force(peer)):
                 self._refuse(peer, Conflict.DIRECTORY, refusals.OTHER_DIRECTORY)
                 del self._met[peer]
                 self._transport.hang_up(peer)

@@ -89,7 +89,9 @@ def test_the_first_start_of_a_founder_waits_for_a_quorum_without_it(hosts):
 def test_a_member_that_was_added_starts_even_if_the_quorum_depends_on_it(hosts):
     [m1] = hosts.cluster(1, "--strict-reconfig-check=false")
     m1.client.put("k", "v")
-    m2 = add_voter(hosts, "m2", [m1]).start().serves()
+    m2 = add_voter(hosts, "m2", [m1])
+    assert "--initial-cluster-state=existing" in m2.start("--initial-cluster-state=new").refusal()
+    m2.start().serves()
     m3 = add_voter(hosts, "m3", [m1, m2]).start().serves()
     m3.kill()
     m4 = add_voter(hosts, "m4", [m1, m2, m3]).start().serves()
@@ -195,3 +197,20 @@ def test_members_may_restart_together_without_their_initial_flags(hosts):
             host.flags = ["--initial-advertise-peer-urls=http://localhost:2380"]
         assert start_all(*members)[0].client.put("k", "v")
         assert not any("refused member" in host.log() for host in members)
+
+
+@pytest.mark.long
+def test_a_copy_from_before_the_cluster_grew_does_not_serve_beside_it(hosts):
+    [m1] = hosts.cluster(1)
+    m1.client.put("k", "v")
+    m1.kill()
+    elsewhere, copy = copy_of(hosts, m1), copy_of(hosts, m1)
+    m1.start().serves()
+    m2, _ = (hosts.new(name).join(m1).logs(VOTES) for name in ("m2", "m3"))
+    assert SUPERSEDED in elsewhere.join(m2).refusal()
+    m1.unmount()
+    copy.data_dir.rename(m1.data_dir)
+    for _ in range(3):
+        assert SUPERSEDED in m1.start().refusal()
+    m1.mount()
+    assert m1.start().serves().client.value("k") == "v"

@@ -161,11 +161,13 @@ def test_a_founder_with_other_data_is_refused(hosts, tmp_path, third):
 def test_the_members_that_a_forced_cluster_has_left_behind_cannot_come_back(hosts):
     m1, m2, m3 = hosts.cluster(3)
     before = m1.history()
-    for host in (m1, m2, m3):
-        host.kill()
+    m1.kill()
+    assert "have a quorum with this one" in m1.start("--force-new-cluster").refusal()
+    m2.kill(), m3.kill()
     m1.start("--force-new-cluster").serves().client.put("k", "forced")
     assert m1.history() not in (0, before)
 
+    assert "is of history" in m2.start(f"--join={m1.endpoint}").refusal()
     start_all(m2, m3)
 
     m1.logs(OTHER_HISTORY), m2.logs(OTHER_HISTORY)
@@ -173,6 +175,15 @@ def test_the_members_that_a_forced_cluster_has_left_behind_cannot_come_back(host
     m1.kill(), m2.wipe(), m3.kill()
     m1.start().serves()
     assert m2.join(m1).serves().client.value("k") == "forced"
+
+
+def test_a_member_that_was_restored_without_the_cluster_flags_does_not_serve_alone(hosts, tmp_path):
+    [old], (m1, *_) = hosts.cluster(1), hosts.founders(3)
+    old.client.put("k", "v")
+    snapshot = save(old, tmp_path / "saved.db")
+    assert main(["snapshot", "restore", str(snapshot), f"--data-dir={m1.data_dir}"]) == 0
+    assert "was restored as a cluster of one" in m1.start().refusal()
+    assert m1.start(f"--initial-cluster=m1={m1.peer_url}").serves().client.value("k") == "v"
 
 
 def test_a_log_is_not_used_with_the_database_of_another_founding(hosts, tmp_path):
@@ -194,7 +205,6 @@ def test_data_without_its_identity_starts_only_as_a_new_cluster(hosts, content):
     [host] = hosts.cluster(1)
     host.client.put("k", "v")
     path = host.data_dir / "member/snap" / identity_file.NAME
-    wait_until(lambda: "claim" in str((path.parent / "db").read_bytes()), WAIT_S, "it is recorded")
     host.stop()
     path.unlink() if content is None else path.write_bytes(content)
     assert f"{path} is " in host.start().refusal()

@@ -7,10 +7,13 @@ import pytest
 
 from kvstore.bootstrap import identity_file
 from kvstore.config.config import Config
+from kvstore.membership.changes import encode_claim
 from kvstore.membership.cluster import Cluster, MemberInfo
 from kvstore.membership.identity import NO_DATA, UNNAMED, History
+from kvstore.node.request import Kind, encode
 from kvstore.storage.backend.contract import LEASES
 from kvstore.storage.backend.memory import MemoryBackend
+from raft import NORMAL
 
 
 @pytest.fixture
@@ -18,10 +21,10 @@ def cluster():
     return Cluster.write(MemoryBackend(), 1, [MemberInfo(1, "m", ("http://a:1",))])
 
 
-def start(folder, cluster, url="http://a:1", *, directory=5, has_entries=False):
+def start(folder, cluster, url="http://a:1", *, directory=5, entries=()):
     config = Config(initial_advertise_peer_urls=(url,))
     return identity_file.for_start(
-        config, folder, cluster, 1, directory=directory, seed=NO_DATA, has_entries=has_entries
+        config, folder, cluster, 1, directory=directory, seed=NO_DATA, entries=entries
     )
 
 
@@ -32,11 +35,14 @@ def admitted(folder, cluster):
     return identity
 
 
-def test_a_start_takes_the_next_number_only_after_the_last_one_was_recorded(tmp_path, cluster):
+def test_a_start_takes_the_next_number_only_once_the_last_one_is_in_its_log(tmp_path, cluster):
     first = admitted(tmp_path, cluster)
     second = start(tmp_path, cluster)
     assert second.claim.number == first.claim.number + 1
     assert start(tmp_path, cluster) == second
+    logged = (2, NORMAL, encode(Kind.CLAIM, encode_claim(1, second.claim, new=False)))
+    third = start(tmp_path, cluster, entries=[logged])
+    assert (third.claim.number, third.earlier) == (3, (second.claim.token, first.claim.token))
 
 
 def test_a_directory_counts_as_moved_until_a_start_at_the_new_urls_is_recorded(tmp_path, cluster):
@@ -48,7 +54,7 @@ def test_a_directory_counts_as_moved_until_a_start_at_the_new_urls_is_recorded(t
     assert not start(tmp_path, cluster, "http://c:1").moved
 
 
-@pytest.mark.parametrize("evidence", [{"directory": 0}, {"has_entries": True}])
+@pytest.mark.parametrize("evidence", [{"directory": 0}, {"entries": [(2, NORMAL, b"")]}])
 def test_data_of_an_earlier_release_is_not_taken_for_a_founder(tmp_path, cluster, evidence):
     assert start(tmp_path, cluster, **evidence).history == UNNAMED
 

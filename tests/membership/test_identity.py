@@ -66,6 +66,12 @@ def test_an_id_is_taken_by_a_later_or_rival_claim_and_by_a_start_without_one():
     assert not is_taken(EMPTY, None, started=False) and not is_taken(EARLIER, None, started=True)
 
 
+def test_a_directory_that_has_overtaken_the_recorded_number_is_known_by_its_earlier_tokens():
+    third = replace(FOUNDED, claim=Claim(3, 30), earlier=(20, 10))
+    assert not any(third.is_superseded_by(Claim(n, 10 * n)) for n in (1, 2, 3))
+    assert all(third.is_superseded_by(Claim(n, 99)) for n in (1, 2, 3, 4))
+
+
 def test_the_first_claim_of_each_number_wins_and_is_stored():
     backend = MemoryBackend()
     cluster = Cluster.bootstrap(backend, {"a": ("http://a:1",), "b": ("http://b:1",)}, "t")
@@ -83,7 +89,7 @@ def test_the_first_claim_of_each_number_wins_and_is_stored():
 
 def test_identities_and_introductions_come_back_and_nothing_else_is_read():
     history = History(2**64 - 1, seed="s", founders=((1, 2), (3, 4)))
-    identity = Identity(5, Claim(6, 7), history, None, (8, 9), ("http://a:1",), moved=True)
+    identity = Identity(5, Claim(6, 7), history, None, (8, 9), ("http://a:1",), True, (1, 2))
     introduction = Introduction(identity, 1, Claim(2, 3), 4, 5, True, True, 6)
     assert decode_identity(encode(identity)) == identity
     assert decode_introduction(encode(introduction)) == introduction

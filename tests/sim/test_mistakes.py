@@ -56,7 +56,7 @@ def test_the_ledger_is_refused_for_runs_with_mistakes(tmp_path, capsys) -> None:
     assert "--ledger does not count" in capsys.readouterr().err
 
 
-def test_a_join_adds_no_member_to_a_cluster_that_its_initial_cluster_contradicts() -> None:
+def test_replacing_adds_no_member_to_a_cluster_that_its_initial_cluster_contradicts() -> None:
     assert run(4, "wrong-endpoint")["refused: contradicting --initial-cluster"]
 
 

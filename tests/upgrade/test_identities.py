@@ -40,7 +40,7 @@ def test_an_upgraded_cluster_has_one_history_and_refuses_an_empty_disk(hosts, un
     wait_until(lambda: all(map(Host.history, members)), WAIT_S, "all have a history")
 
     assert len(set(map(Host.history, members))) == 1
-    m1.kill(), m2.kill(), m3.wipe()
+    m1.stop(), m2.kill(), m3.wipe()
     m3.start().logs("serving peer traffic")
     m1.start()
     assert "has already been bootstrapped" in m3.refusal()
@@ -65,11 +65,12 @@ def test_members_of_two_releases_found_and_join_a_cluster_together(hosts, unpack
     wait_until(lambda: all(map(Host.history, members)), WAIT_S, "all have a history")
 
 
-def test_an_empty_disk_is_refused_by_members_of_the_last_release_that_start_later(hosts, unpacked):
+def test_an_empty_disk_is_refused_by_an_old_member_that_starts_later(hosts, unpacked):
     members = m1, m2, m3 = hosts.founders(3)
     run(unpacked(LAST_RELEASE), *members)
-    m1.kill(), m2.kill(), m3.wipe()
+    m3.client.put("k", "v")
+    m1.answers().stop(), m2.kill(), m3.wipe()  # a killed member may forget that m3 has started
     PRESENT.give_to(m3.member)
     m3.start().logs("serving peer traffic")
-    m1.start(), m2.start()
+    m1.start()
     assert "has already been bootstrapped" in m3.refusal()

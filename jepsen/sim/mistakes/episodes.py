@@ -30,12 +30,12 @@ def _others(site: Site, *some: Host) -> list[Host]:
     return [host for host in site.members if host not in some]
 
 
-async def _grow_to(site: Site, size: int) -> None:
+async def grow_to(site: Site, size: int) -> None:
     while len(site.members) < size:
         await upkeep.join(site)
 
 
-def _begin_anew(site: Site, size: int) -> None:
+def begin_anew(site: Site, size: int) -> None:
     for old in site.members:
         old.kill()
     upkeep.plan_founding(site, [site.new_host() for _ in range(size)])
@@ -91,7 +91,7 @@ async def empty_disks(site: Site) -> None:
 
 async def lost_disk(site: Site) -> None:
     """A member loses its disk for good, and is replaced as its message says."""
-    await _grow_to(site, 3)
+    await grow_to(site, 3)
     host = site.random.choice(site.members)
     set_flags(host, join=site.random.choice((host.command.join, site.join_flag(host))))
     await _start_on(site, {host: site.truth.new_directory()})
@@ -109,7 +109,7 @@ async def lost_disk(site: Site) -> None:
 
 async def early_empty_disks(site: Site) -> None:
     """Founders of a new cluster start without their disks before all know that they have run."""
-    _begin_anew(site, max(len(site.members), site.random.choice((3, 3, 6))))
+    begin_anew(site, max(len(site.members), site.random.choice((3, 3, 6))))
     hosts = _followers(site)
     behind = _followers(site, *hosts)
     for host in site.members:
@@ -141,7 +141,7 @@ async def command_twice(site: Site) -> None:
 
 async def founder_twice(site: Site) -> None:
     """The command of a founder of a new cluster runs on a second host as well."""
-    _begin_anew(site, site.random.randint(2, 5))
+    begin_anew(site, site.random.randint(2, 5))
     host, twin = site.random.choice(site.members), site.new_host()
     twin.command = host.command
     for each in site.shuffled((*site.members, twin)):
@@ -189,7 +189,7 @@ async def small_quota(site: Site) -> None:
 
 async def wrong_endpoint(site: Site) -> None:
     """``--join`` names a second cluster, in which a member of the same name may be down."""
-    await _grow_to(site, 3)
+    await grow_to(site, 3)
     host = site.random.choice(site.members)
     other = Site(site.loop, site.hosts, site.truth, "second", site.random)
     names = (site.random.choice((host.command.name, host.command.name, "")), "", "")
@@ -199,7 +199,7 @@ async def wrong_endpoint(site: Site) -> None:
     command, right = host.command, host.directory
     for directory in site.shuffled((right, site.truth.new_directory())):
         host.mount(directory)
-        join = other.join_flag(host, replaces=site.chance(0.75))
+        join = other.join_flag(host, replaces=directory is not right or site.chance())
         set_flags(host, join=join, initial_cluster=initial_cluster(site.members))
         await site.start_with_kills(host)
         await site.until(lambda: not host.runs, ACT_S)
@@ -211,7 +211,7 @@ async def wrong_endpoint(site: Site) -> None:
 
 async def living_name(site: Site) -> None:
     """``--join-replace`` names a member that runs, perhaps out of the new host's reach."""
-    await _grow_to(site, 3)
+    await grow_to(site, 3)
     living = site.random.choice(site.members)
     host = site.new_host(living.command.name)
     set_flags(host, join=site.join_flag(host, replaces=True))
@@ -227,7 +227,7 @@ async def living_name(site: Site) -> None:
 
 async def _stale_copy(site: Site) -> tuple[Host, Directory]:
     """Return a member, and a copy of its directory that lacks a write."""
-    await _grow_to(site, 2)  # only another member can recognise a copy
+    await grow_to(site, 2)  # only another member can recognise a copy
     host = site.random.choice(site.members)
     await asyncio.sleep(1.0)  # until its database has its last start
     copy = site.copy(host.directory)
@@ -251,7 +251,7 @@ async def copy_elsewhere(site: Site) -> None:
 
 async def original_returns(site: Site) -> None:
     """A copy gets the id, and the original returns to members that have not heard the outcome."""
-    await _grow_to(site, 3)
+    await grow_to(site, 3)
     host, copy = await _stale_copy(site)
     twin = site.new_host(host.command.name)
     twin.mount(copy)
@@ -326,7 +326,7 @@ async def partial_restore(site: Site) -> None:
 
 async def forced_cluster(site: Site) -> None:
     """One member is forced to be a new cluster, and the others return. They keep their history."""
-    await _grow_to(site, 3)
+    await grow_to(site, 3)
     host = site.random.choice(site.members)
     if len(site.members) < upkeep.MAX_MEMBERS and site.chance():  # it will not know one member
         stale = site.copy(host.directory)
@@ -341,6 +341,8 @@ async def forced_cluster(site: Site) -> None:
     set_flags(host, force_new_cluster=False)
     await site.disturb(ACT_S)
     await site.settle([host])
+    for each in old:
+        set_flags(each, join=None)  # with it, they refuse to start
     await site.settle(old)
     for each in old:
         each.mount(site.truth.new_directory())

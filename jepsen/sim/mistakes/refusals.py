@@ -19,6 +19,7 @@ REFUSALS: Final = {
     "contradicting --initial-cluster": "--initial-cluster describes another",
     "quota at a join": "this member's quota",
     "data of another cluster": "is of another cluster",
+    "forced beside a quorum": "have a quorum with this one",
     "learner not reached": "does not reach the learner",
     "learner without room": "does not fit the learner's quota",
 }

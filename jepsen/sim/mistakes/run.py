@@ -8,7 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
-from jepsen.sim.mistakes import episodes, upkeep
+from jepsen.sim.mistakes import alone, episodes, upkeep
 from jepsen.sim.mistakes.network import Hosts
 from jepsen.sim.mistakes.site import Site
 from jepsen.sim.mistakes.start import simulated_starts
@@ -33,6 +33,7 @@ EPISODES: Final[dict[str, Callable[[Site], Awaitable[None]]]] = {
             episodes.rollback,
         ),
         *(episodes.partial_restore, episodes.forced_cluster),
+        *(alone.first_member_alone, alone.forced_needlessly),
     )
 }
 EPISODES_IN_A_RUN: Final = 3

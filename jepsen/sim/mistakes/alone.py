@@ -1,0 +1,65 @@
+"""Episodes in which a member takes itself for the whole cluster, and so needs nobody to serve."""
+
+from __future__ import annotations
+
+import asyncio
+
+from jepsen.sim.mistakes import upkeep
+from jepsen.sim.mistakes.episodes import ACT_S, begin_anew, grow_to
+from jepsen.sim.mistakes.host import Host
+from jepsen.sim.mistakes.site import Site, set_flags
+from jepsen.sim.mistakes.truth import History
+from kvstore.sim.loop import Violation
+from kvstore.sockets import PEER_TIMEOUT_S
+
+
+async def _expect_refusal(site: Site, host: Host) -> None:
+    """Start a host within reach of the other members, which run."""
+    host.kill()
+    await asyncio.sleep(PEER_TIMEOUT_S + 1.0)  # until they have noticed, and dial it
+    host.start()
+    await site.until(lambda: host.serves or not host.runs, ACT_S)
+    if host.serves:
+        raise Violation(f"{host.name} serves alone, although its cluster is within reach")
+    host.kill()
+
+
+async def first_member_alone(site: Site) -> None:
+    """The founder of a grown cluster starts on an empty disk, or on a copy from before it grew."""
+    begin_anew(site, 1)
+    await upkeep.found(site)
+    [host] = site.members
+    host.kill()
+    copy, right = site.copy(host.directory), host.directory
+    copy.history = History("a copy that has gone its own way", right.history.committed)
+    await site.settle()
+    await grow_to(site, 3)
+    await site.settle()
+    await asyncio.sleep(1.0)  # until all databases have the claims
+    way = site.random.choice(("empty", "copy", "overtaking copy", "copy elsewhere"))
+    wrong = site.new_host(host.command.name) if way == "copy elsewhere" else host
+    wrong.mount(site.truth.new_directory() if way == "empty" else copy)
+    if way == "copy elsewhere":
+        set_flags(wrong, join=site.join_flag(wrong))
+    if way == "overtaking copy":  # out of reach, it cannot know better
+        site.isolate([host])
+        for _ in range(3):
+            host.kill()
+            await site.settle([host])
+        host.kill()
+        site.hosts.links.heal()
+    await _expect_refusal(site, wrong)
+    host.mount(right)
+    await site.settle()
+
+
+async def forced_needlessly(site: Site) -> None:
+    """A member restarts with ``--force-new-cluster`` while the others run."""
+    await grow_to(site, 2)
+    await site.settle()
+    host = site.random.choice(site.members)
+    await asyncio.sleep(1.0)  # until its database has the members and its last start
+    set_flags(host, force_new_cluster=True)
+    await _expect_refusal(site, host)
+    set_flags(host, force_new_cluster=False)
+    await site.settle()
