@@ -227,7 +227,7 @@ class Host:
             return
         members = self.parts.core.cluster.members
         for info in members.values():
-            if info.id in history.learners and not info.is_learner:
+            if info.id in history.learners and not info.is_learner and info.id in history.holders:
                 self._check_promotion(history.holders[info.id], info.peer_urls)
             if self.parts.applier.alarms.has(info.id, rpc_pb2.NOSPACE):
                 raise Violation(f"{info.name} has raised NOSPACE in a cluster that has room")
