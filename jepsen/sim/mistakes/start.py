@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from unittest.mock import patch
 
 from jepsen.sim.mistakes.join_client import JoinClient
-from kvstore.bootstrap import datadir, flags, identity_file, peer_pages, self_join
+from kvstore.bootstrap import datadir, first_start, flags, identity_file, peer_pages, self_join
 from kvstore.config import urls
 from kvstore.sim.files import MAP_BYTES, SEGMENT_BYTES
 from kvstore.storage.backend.lmdb import LmdbBackend
@@ -31,7 +31,8 @@ T = TypeVar("T")
 STEP_S: Final = 0.002
 """Mean time of a durable step."""
 _DURABLE_STEPS: Final = (
-    *((datadir, "sync_directory"), (datadir, "remove_log"), (identity_file, "replace_durably")),
+    *((first_start, "sync_directory"), (first_start, "remove_log")),
+    (identity_file, "replace_durably"),
     *((LmdbBackend, "commit"), (Wal, "create"), (Wal, "append")),
 )
 
