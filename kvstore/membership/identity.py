@@ -1,4 +1,4 @@
-"""Who a data directory is: the history that its data belongs to, and its claim to a member id.
+"""The identity of a data directory: the history of its data, and its claim to a member id.
 
 Raft's proof assumes that a member is one log, and that all logs continue one history. Ids cannot
 vouch for that, because the same flags give the same ids on an empty disk. So two members introduce
@@ -64,7 +64,7 @@ UNNAMED: Final = History(0, inherited=True)
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """What a data directory knows about itself.
+    """A data directory's record of itself.
 
     Attributes:
         directory: random, and also in the log's header; 0 if an earlier release created the log.
@@ -96,7 +96,7 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class Introduction:
-    """What a member tells another when they connect: who it is, and how it knows the other's id.
+    """The first message between two members: the sender's identity, and its view of the other id.
 
     Attributes:
         process: random, drawn at the sender's start.
