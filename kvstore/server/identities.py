@@ -268,9 +268,7 @@ class Identities:
     async def _ask_earlier_release(self, peer: int) -> None:
         """Join a cluster without identities, unless its member list has this member as started."""
         urls, tls = self._cluster.members[peer].peer_urls, self._config.peer_tls
-        remote = await self._core.loop.run_in_executor(
-            None, fetch, urls, 2 * BOOTSTRAP_TIMEOUT_S, tls
-        )
+        remote = await self._core.loop.run_in_executor(None, fetch, urls, BOOTSTRAP_TIMEOUT_S, tls)
         if remote is None or remote.history or self.own.history is not None:
             return
         if self._id in remote.members and remote.members[self._id].started:

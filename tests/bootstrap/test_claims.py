@@ -6,7 +6,9 @@ from contextlib import contextmanager
 
 import pytest
 
+from kvstore.bootstrap.join import BOOTSTRAP_TIMEOUT_S
 from kvstore.client import ClientError
+from kvstore.server.membership import FRESH_S
 from kvstore.testing import wait_until
 from tests.harness.hosts import READY, VOTES, WAIT_S, start_all
 
@@ -86,12 +88,19 @@ def test_the_first_start_of_a_founder_waits_for_a_quorum_without_it(hosts):
     assert m3.serves().client.put("k", "v")
 
 
+def test_a_member_that_was_added_does_not_found_another_cluster(hosts):
+    assert BOOTSTRAP_TIMEOUT_S > FRESH_S, "a leader that has lost its quorum would answer too late"
+    [m1] = hosts.cluster(1)
+    m2 = hosts.new("m2")
+    m1.client.add_member(m2.peer_url, learner=True)
+    m2.start(f"--initial-cluster=m1={m1.peer_url},m2={m2.peer_url}")
+    assert "--initial-cluster-state=existing" in m2.refusal()
+
+
 def test_a_member_that_was_added_starts_even_if_the_quorum_depends_on_it(hosts):
     [m1] = hosts.cluster(1, "--strict-reconfig-check=false")
     m1.client.put("k", "v")
-    m2 = add_voter(hosts, "m2", [m1])
-    assert "--initial-cluster-state=existing" in m2.start("--initial-cluster-state=new").refusal()
-    m2.start().serves()
+    m2 = add_voter(hosts, "m2", [m1]).start().serves()
     m3 = add_voter(hosts, "m3", [m1, m2]).start().serves()
     m3.kill()
     m4 = add_voter(hosts, "m4", [m1, m2, m3]).start().serves()
