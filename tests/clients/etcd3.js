@@ -171,6 +171,8 @@ const steps = {
     process.stdout.write(JSON.stringify({ step: name, ...result }) + '\n');
   }
   client.close();
+  // The library can keep the event loop alive after close, as seen after a revoked lease.
+  process.stdout.write('', () => process.exit(0));
 })().catch(error => {
   console.error(error);
   process.exit(1);
