@@ -1,4 +1,4 @@
-"""What an operator reads when identities keep members apart: the cause, then the remedy."""
+"""The messages for members that their identities keep apart: the cause, then the remedy."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Final
 
 from kvstore.peer.stats import Stats
@@ -71,3 +71,11 @@ class Processes:
                 del self._heard[peer]
             elif stats.received[peer] != received:
                 self._heard[peer] = stats.received[peer], now
+
+    def forget_all_but(self, members: Container[int]) -> None:
+        """Drop silent processes of ids that are neither listed nor connected."""
+        stats, now = self._stats, self._clock()
+        for peer, (_, at) in list(self._heard.items()):
+            if peer not in members and peer not in stats.connected and now >= at + SILENT_S:
+                for table in (self._heard, self._listed, self._unlisted, stats.processes):
+                    table.pop(peer, None)

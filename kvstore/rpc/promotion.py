@@ -1,4 +1,4 @@
-"""What a learner needs in order to vote, besides the log: a working peer URL, and room.
+"""Checks that a learner has a working peer URL and room for the data before it may vote.
 
 A learner that only dials the others catches up like any other. But two such members cannot reach
 each other, so the loss of a third one would cost the quorum. The leader asks the voters that it is

@@ -342,6 +342,7 @@ class Identities:
     def tick(self, now: float) -> None:
         """Go on with claims, this start's own included, and say what this member waits for."""
         self._processes.tick()
+        self._processes.forget_all_but(self._cluster.members)
         self._claims.decide()
         self.claim()
         self._met = {i: each for i, each in self._met.items() if i in self._cluster.members}

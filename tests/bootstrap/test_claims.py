@@ -223,3 +223,12 @@ def test_a_copy_from_before_the_cluster_grew_does_not_serve_beside_it(hosts):
         assert SUPERSEDED in m1.start().refusal()
     m1.mount()
     assert m1.start().serves().client.value("k") == "v"
+
+
+@pytest.mark.long
+def test_a_founder_that_was_removed_before_its_first_start_exits_like_any_removed_member(hosts):
+    m1, m2, m3 = hosts.founders(3)
+    start_all(m1, m2)
+    m1.client.remove_member(next(member.ID for member in m1.client.members() if not member.name))
+    assert m3.start().member.wait_exit(WAIT_S) == 0
+    assert "permanently removed" in m3.log()

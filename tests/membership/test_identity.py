@@ -170,6 +170,17 @@ def test_a_connected_process_keeps_others_out_until_it_falls_silent():
     assert processes.living(1) == 0
 
 
+def test_the_process_of_a_stranger_that_has_gone_is_forgotten():
+    now, stats = [0.0], Stats()
+    processes = Processes(stats, lambda: now[0])
+    for peer in (1, 2, 3):
+        processes.accept(peer, 10 + peer)
+    stats.connect(2, 0.0)
+    now[0] = SILENT_S
+    processes.forget_all_but({1})
+    assert stats.processes == {1: 11, 2: 12}
+
+
 def test_refusals_are_reported_for_a_while_and_only_so_many():
     stats = Stats()
     for peer in range(MAX_REFUSED + 1):
