@@ -6,12 +6,14 @@ put into the client's table once, and then each answer is one `struct.pack` arou
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from functools import partial
 from struct import Struct
 from typing import Final
 
-from kvstore.errors import Status
+from kvstore.errors import CONTEXT_DEADLINE_EXCEEDED, EtcdError, Status
+from kvstore.front.calls import parse_timeout
 from kvstore.front.messages import PREFIX_BYTES, status_fields
 from kvstore.http2.connection import SHARE_BYTES, UNLIMITED, Connection
 from kvstore.http2.frames import DATA, END_HEADERS, END_STREAM, FRAME_BYTES, head
@@ -19,6 +21,7 @@ from kvstore.http2.head import Heads
 from kvstore.http2.hpack import indexed, literal
 from kvstore.http2.sending import Stream, nothing
 from kvstore.http2.unfinished import Unfinished
+from kvstore.http2.uploads import Section, Upload
 
 STATUS_200: Final = b"\x88"
 """``:status: 200``, entry 8 of the static table."""
@@ -49,6 +52,12 @@ FEW_ANSWERS: Final = 2
 """Unread answers to unary calls of one connection after which further reads wait, and after which
 all requests do, if there are more than a few. So small calls need not wait for a single long
 answer. Streams do not count: each stops by itself."""
+
+SILENCE_S: Final = 60.0
+"""Time after which an upload is given up if its client could send more and does not, seconds."""
+
+_MOST_MS: Final = 99_999_999
+"""Longest grpc-timeout in milliseconds."""
 
 SMALL_TABLE: Final = 4096
 """A client whose table is smaller gets literals."""
@@ -106,6 +115,28 @@ class GrpcConnection(Connection):
             notify()
         else:
             self._due[notify] = None
+
+    def expire(self, now: float) -> None:
+        """Refuse the uploads whose deadline has passed, and those that are silent too long.
+
+        Some clients send one request after the other, so an older upload's bytes count too.
+        """
+        self._now, heard_at = now, 0.0
+        for upload in self.uploads(now):
+            heard_at = max(heard_at, upload.heard_at)
+            upload.excused_at = max(upload.excused_at, heard_at) if upload.queue is None else now
+            silent = now - upload.excused_at > SILENCE_S
+            if silent or now - upload.began_at > _timeout_s(upload):
+                self.give_up(upload)
+                self.refuse(upload.number, CONTEXT_DEADLINE_EXCEEDED)
+
+    def aged(self, upload: Upload) -> Section:
+        """Deduct the time of the upload from the call's timeout."""
+        taken_s = self._now - upload.began_at
+        left_ms = 1000 * (_timeout_s(upload) - taken_s) if taken_s >= 0.001 else math.inf
+        if left_ms > _MOST_MS:
+            return upload.section
+        return upload.section[0], b"%dm" % max(0, math.ceil(left_ms))
 
     @property
     def backed_up(self) -> bool:
@@ -193,3 +224,13 @@ class GrpcConnection(Connection):
             self._known = False
             self._literal = True
             self._lead = b"\x20"  # the new size is 0 (RFC 7541, section 4.2)
+
+
+def _timeout_s(upload: Upload) -> float:
+    """Return the timeout of a call. A malformed one is reported once the call is complete."""
+    head, timeout = upload.section
+    timeout = timeout or (head.plan and head.plan.timeout)
+    try:
+        return parse_timeout(timeout) if timeout else math.inf
+    except EtcdError:
+        return math.inf

@@ -147,7 +147,9 @@ class GrpcRouter:
         self.deadlines = Deadlines()
         self.broken_rules: Counter[str] = Counter()
         self.unread_connections = 0
-        self.unfinished = Unfinished(max(UNFINISHED_BYTES, 4 * max_recv_bytes), _later)
+        # A longer message can exceed each of the three budgets for uploads.
+        longer = max(0, max_recv_bytes - MAX_RECV_BYTES)
+        self.unfinished = Unfinished(UNFINISHED_BYTES + 4 * longer, _later)
         self._streams: dict[Call, None] = {}
         self._waiting: dict[Call, None] = {}
         self._stopped = False

@@ -14,14 +14,14 @@ from itertools import islice
 from typing import Any, Final
 
 from kvstore.errors import Code, EtcdError, Status
-from kvstore.front.calls import Call, Plan, parse_timeout
+from kvstore.front.calls import Call, Plan
 from kvstore.front.connection import START, GrpcConnection
 from kvstore.front.exchange import Exchange, HttpApp, error, respond
 from kvstore.front.messages import PREFIX_BYTES, only_message, read_prefix, status_fields
 from kvstore.front.pipelined import Pipeline
 from kvstore.front.router import GrpcRouter
 from kvstore.front.streams import Http2Exchange, RpcDuplex, RpcStream
-from kvstore.http2.connection import UNLIMITED, Body, Section
+from kvstore.http2.connection import UNLIMITED
 from kvstore.http2.frames import ConnectionFailure
 from kvstore.http2.head import Head, Heads
 from kvstore.http2.hpack import literal
@@ -31,10 +31,6 @@ from kvstore.scheduling.scheduler import Scheduler
 
 _GRPC: Final = b"application/grpc"
 _NOT_POST: Final = Status(Code.INTERNAL, "gRPC requests must use the POST method")
-
-UNFINISHED_S: Final = 60.0
-"""Time after which a request without a complete body is given up, seconds. The wait for its
-admission does not count."""
 
 END_S: Final = 1.0
 """Time for cancelled tasks to end, seconds."""
@@ -147,15 +143,6 @@ class Site:
         )
         if self._router is not None:
             self._router.unread_connections += 1
-
-    def patience_s(self, request: Section | Body) -> float:
-        """Return how long a unary request may lack the end of its body, seconds."""
-        head, timeout = request.section if isinstance(request, Body) else request
-        timeout = timeout or head.plan.timeout
-        try:
-            return min(UNFINISHED_S, parse_timeout(timeout)) if timeout else UNFINISHED_S
-        except EtcdError:
-            return 0.0
 
     def serve(
         self, connection: GrpcConnection, scheduler: Scheduler | None = None, *, secure: bool

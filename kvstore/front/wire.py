@@ -7,7 +7,6 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvstore.errors import CONTEXT_DEADLINE_EXCEEDED
 from kvstore.front.connection import GrpcConnection
 from kvstore.front.site import Site
 from kvstore.front.turn import Turn
@@ -135,8 +134,6 @@ class Http2Wire(asyncio.Protocol):
         self._silence: asyncio.TimerHandle | None = None
         self._draining = self._failed = self._over = self._asked = self._waits = False
         self._push = Wakeup(turn.scheduler, Work.READS, self._send_more)
-        self._since: dict[int, float] = {}
-        """Since when the body of a request is incomplete."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -280,15 +277,7 @@ class Http2Wire(asyncio.Protocol):
         """Look for a client that has vanished, and for requests that are never completed."""
         self._keep_alive(now)
         self.connection.adjust_first_window()
-        incomplete = self.connection.incomplete
-        if incomplete or self._since:
-            self._since = {number: self._since.get(number, now) for number in incomplete}
-            for number, since in self._since.items():
-                if self._site.unfinished.waits(self.connection, number):
-                    self._since[number] = now
-                elif now - since > self._site.patience_s(incomplete[number]):
-                    self.connection.give_up(number)
-                    self.connection.refuse(number, CONTEXT_DEADLINE_EXCEEDED)
+        self.connection.expire(now)
 
     def _keep_alive(self, now: float) -> None:
         """Ping a silent client, or give it up. What is due before the next tick gets a timer."""

@@ -4,7 +4,7 @@ Most calls of a gRPC client are two frames: a header section that was seen befor
 piece. `Connection.receive` handles these in its loop and calls nothing else for them. All other
 frames go to a method of their kind.
 
-A stream is in one of four places. Its body is incomplete (`_waiting`), it is complete but not taken
+A stream is in one of four places. Its body is incomplete or held back (`_waiting`), it is not taken
 by the application yet (`requests`), it is being served (`streams`), or it is over. Nothing is kept
 of those that are over, except for streams that this side has ended early: their client may not know
 yet and still send (`_ignored`).
@@ -12,7 +12,6 @@ yet and still send (`_ignored`).
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any, Final
 
 from kvstore.http2 import frames
@@ -37,10 +36,11 @@ from kvstore.http2.frames import (
     read_head,
     read_uint32,
 )
-from kvstore.http2.head import MAX_LIST_BYTES, Head, Heads, Malformed, TooLarge, check_trailers
+from kvstore.http2.head import MAX_LIST_BYTES, Heads, Malformed, TooLarge, check_trailers
 from kvstore.http2.hpack import BadBlock, Decoder, Field
 from kvstore.http2.sending import CONNECTION_WINDOW, NARROW_WINDOW, STREAM_WINDOW, Sender, Stream
 from kvstore.http2.unfinished import Unfinished
+from kvstore.http2.uploads import Section, Upload
 
 UNLIMITED: Final = 2**32 - 1
 """Streams of a connection, if there is no limit."""
@@ -63,25 +63,6 @@ BODY_BYTES: Final = 512
 
 _TOO_LONG: Final = (FRAME_BYTES + 1) << 8
 _DRAIN_PING: Final = b"draining"
-
-Section = tuple[Head, bytes]
-"""A header section, and the value of the field that varies (see `hpack.Decoder`)."""
-
-
-class Body:
-    """A request's body that arrives in several frames."""
-
-    __slots__ = ("asked", "counted", "credit", "data", "section")
-
-    def __init__(self, section: Section) -> None:
-        self.section = section
-        self.data = bytearray()
-        self.credit = STREAM_WINDOW
-        """Bytes that the client may still send. It may not have heard of a narrow window yet."""
-        self.counted = 0
-        """Bytes of it that `Unfinished` knows of."""
-        self.asked = 0
-        """Its whole size, once it has asked to be admitted."""
 
 
 class Connection(Sender):
@@ -151,7 +132,7 @@ class Connection(Sender):
         self._max_streams = max_streams
         self._greeted = self._draining = self._narrow = False
         self._now = 0.0
-        self._waiting: dict[int, Section | Body] = {}
+        self._waiting: dict[int, Section | Upload] = {}
         self._cut: set[int] = set()
         """Requests handed over although their client is still sending."""
         self._ignored: dict[int, None] = {}
@@ -184,22 +165,18 @@ class Connection(Sender):
         """Whether no request is under way."""
         return not (self.streams or self.requests or self._waiting)
 
-    @property
-    def incomplete(self) -> Mapping[int, Section | Body]:
-        """The requests whose body has not arrived completely, unless they have a `Stream`."""
-        return self._waiting
+    def uploads(self, now: float) -> list[Upload]:
+        """Return the requests that are not handed over yet, oldest first."""
+        for number, waiting in list(self._waiting.items()):
+            if type(waiting) is tuple:  # no byte of its body has come
+                upload = self._waiting[number] = Upload(self, number, waiting, now, now)
+                self._unfinished.add(upload, BODY_BYTES)
+        return [upload for upload in self._waiting.values() if type(upload) is Upload]
 
-    def give_up(self, number: int) -> None:
-        """Wait no longer for the rest of a request. It is to be answered as it is."""
-        if self._stop_waiting(number):
-            self._cut.add(number)
-
-    def admit(self, number: int) -> None:
-        """Let the client send the rest of a request."""
-        body = self._waiting[number]
-        assert isinstance(body, Body)
-        body.credit += body.asked
-        self.emit(frames.window_update(number, body.asked))
+    def give_up(self, upload: Upload) -> None:
+        """Wait no longer for an upload. The caller must answer it."""
+        if self._stop_waiting(upload.number) and not upload.complete:
+            self._cut.add(upload.number)
 
     def adjust_first_window(self) -> None:
         """Narrow the first window of all streams while memory is crowded, and widen it after."""
@@ -209,21 +186,40 @@ class Connection(Sender):
             self._narrow = not self._narrow
             window = NARROW_WINDOW if self._narrow else STREAM_WINDOW
             self.emit(frames.settings({frames.INITIAL_WINDOW_SIZE: window}))
+            for upload in self._waiting.values():
+                if type(upload) is Upload:
+                    self._ask_for_window(upload)
 
-    def refuse_newest(self) -> None:
-        """Give up the newest request that has begun to arrive. Its client may send it again."""
-        for number in reversed(self._waiting):
-            body = self._waiting[number]
-            if isinstance(body, Body) and body.counted:
-                self.reset(number, Error.REFUSED_STREAM)
-                return
+    # For `Unfinished`.
+
+    def widen(self, upload: Upload, size: int) -> None:
+        """Let the client send so many more bytes of an upload."""
+        upload.credit += size
+        self.emit(frames.window_update(upload.number, size))
+
+    def hand_over(self, upload: Upload) -> None:
+        """Pass an upload to the application."""
+        self._stop_waiting(upload.number)
+        self.requests[upload.number] = (self.aged(upload), bytes(upload.data))
+        if upload.granted:
+            self.on_output()  # it may have waited, and then no input follows
+
+    def aged(self, upload: Upload) -> Section:
+        """Return the header section of an upload as it applies now."""
+        return upload.section
+
+    def newest(self) -> Upload:
+        """Return the newest upload, of at least one."""
+        return next(each for each in reversed(self._waiting.values()) if type(each) is Upload)
 
     def _stop_waiting(self, number: int) -> bool:
         """Drop an incomplete request. Returns whether there was one."""
         waited = self._waiting.pop(number, None)
-        if isinstance(waited, Body) and waited.counted:
-            self._unfinished.release(self, number, waited.counted, waited.asked)
+        if type(waited) is Upload:
+            self._unfinished.release(waited)
         return waited is not None
+
+    # The end of streams, and of the connection.
 
     def announce_drain(self) -> None:
         """Ask the client to open no more streams, and `drain` one round trip later.
@@ -285,8 +281,9 @@ class Connection(Sender):
         """Tell everybody that the connection has ended."""
         self.over = True
         self.requests.clear()
+        uploads = [each for each in self._waiting.values() if type(each) is Upload]
         self._waiting.clear()
-        self._unfinished.drop(self)
+        self._unfinished.release(*uploads)
         streams, self.streams = self.streams, {}
         for party in streams.values():
             party.leave()
@@ -458,46 +455,56 @@ class Connection(Sender):
         if type(party) is Stream and not party.ended:
             party.arrived(payload, size, ended=ended)
             return
-        if type(party) is tuple:
-            party = self._waiting[stream] = Body(party)
-        if type(party) is Body:
-            self._part(stream, party, payload, size, ended=ended)
+        if type(party) is tuple or (type(party) is Upload and not party.complete):
+            self._part(stream, payload, size, ended=ended)
         elif stream in self._cut:
             if ended:
                 self._cut.discard(stream)
         else:
             self._late(stream, "data")
 
-    def _part(self, stream: int, body: Body, data: bytes, size: int, *, ended: bool) -> None:
+    def _part(self, stream: int, data: bytes, size: int, *, ended: bool) -> None:
         """Add to a body that the application wants as a whole."""
-        body.data += data
-        body.credit -= size
-        head, length = body.section[0], len(body.data)
-        if body.credit < 0:
+        upload = self._waiting[stream]
+        if isinstance(upload, tuple):
+            upload = self._waiting[stream] = Upload(self, stream, upload, self._now, self._now)
+        upload.data += data
+        upload.credit -= size
+        upload.complete = ended
+        if data:
+            upload.heard_at = self._now
+        head, length = upload.section[0], len(upload.data)
+        if upload.credit < 0:
             self.reset(stream, Error.FLOW_CONTROL_ERROR)
         elif head.length is not None and (length > head.length or (ended and length < head.length)):
             self.reset(stream, Error.PROTOCOL_ERROR)
-        elif ended or head.enough(body.data):
-            self._stop_waiting(stream)
-            self.requests[stream] = (body.section, bytes(body.data))
-            if not ended:
-                self._cut.add(stream)
+        elif ended and not upload.granted:
+            self.hand_over(upload)
+        elif not ended and head.enough(upload.data):
+            self.hand_over(upload)
+            self._cut.add(stream)
         else:
-            if padding := size - len(data):
-                self.emit(frames.window_update(stream, padding))
-                body.credit += padding
-            self._hold(stream, body, len(data))
+            self._hold(upload, len(data), size - len(data))
 
-    def _hold(self, stream: int, body: Body, size: int) -> None:
-        """Count new bytes of an incomplete body, and ask for room for the rest."""
-        size += 0 if body.counted else BODY_BYTES
-        body.counted += size
-        self._unfinished.add(self, size)
-        if not body.asked and stream in self._waiting:  # else it has just been refused
-            expected = body.section[0].expected(body.data)
-            if expected > NARROW_WINDOW:
-                body.asked = expected
-                self._unfinished.ask(self, stream, expected)
+    def _hold(self, upload: Upload, size: int, padding: int) -> None:
+        """Count new bytes of an upload, and ask for what it needs next."""
+        self._unfinished.add(upload, size + (0 if upload.held else BODY_BYTES))
+        if upload.number not in self._waiting:  # it has just been refused
+            return
+        if upload.complete:
+            self._unfinished.completed(upload)
+            return
+        if padding:
+            self.widen(upload, padding)
+        upload.size = upload.size or upload.section[0].expected(upload.data)
+        self._ask_for_window(upload)
+
+    def _ask_for_window(self, upload: Upload) -> None:
+        """Ask for more if an upload's window is too small for it, and nearly used up."""
+        first = NARROW_WINDOW if self._narrow else STREAM_WINDOW
+        used_up = len(upload.data) >= upload.granted + first // 2
+        if used_up and upload.granted + first < upload.size and upload.queue is None:
+            self._unfinished.ask(upload)
 
     def _count(self, size: int) -> None:
         self._credit -= size
@@ -510,7 +517,7 @@ class Connection(Sender):
             raise ConnectionFailure(Error.PROTOCOL_ERROR, f"{what} on stream {stream}, not open")
         if stream in self._ignored or self._draining:
             return
-        if stream in self.streams or stream in self.requests:  # half-closed (section 5.1)
+        if stream in self.streams or self._is_open(stream):  # half-closed (section 5.1)
             self.reset(stream, Error.STREAM_CLOSED)
         elif what == "data":
             self.emit(frames.rst_stream(stream, Error.STREAM_CLOSED))
@@ -602,7 +609,11 @@ class Connection(Sender):
     def _trailers(self, stream: int, fields: list[Field], *, ended: bool) -> None:
         """Handle the header section behind a body, which says nothing to this server."""
         party: Any = self._waiting.get(stream) or self.streams.get(stream)
-        is_open = type(party) in (tuple, Body) or (type(party) is Stream and not party.ended)
+        is_open = (
+            type(party) is tuple
+            or (type(party) is Upload and not party.complete)
+            or (type(party) is Stream and not party.ended)
+        )
         if not is_open and stream not in self._cut:
             self._late(stream, "a header section")
             return
@@ -617,9 +628,7 @@ class Connection(Sender):
         elif party is None:
             self._cut.discard(stream)
         else:
-            body = party if type(party) is Body else Body(party)
-            self._waiting[stream] = body
-            self._part(stream, body, b"", 0, ended=True)
+            self._part(stream, b"", 0, ended=True)
 
     def _skip(self, stream: int) -> None:
         if len(self._skipped) < SKIPPED:

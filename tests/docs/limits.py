@@ -10,7 +10,7 @@ from kvstore import descriptors, errors
 from kvstore.apply import checks, operations
 from kvstore.auth import passwords, records, tokens
 from kvstore.config.config import Config
-from kvstore.front import connection, http1, listener, secure, site, websocket, wire
+from kvstore.front import connection, http1, listener, secure, websocket, wire
 from kvstore.gateway import app, convert, json_in, json_stream
 from kvstore.http2 import calm, head, sending, unfinished
 from kvstore.lease import lessor
@@ -147,16 +147,16 @@ _CONNECTIONS: list[Row] = [
 
 _HTTP2: list[Row] = [
     ("Streams of a connection", "unlimited", "--max-concurrent-streams", _WAITS),
-    ("Bytes of a request before it is admitted, and unread bytes of a stream",
-     f"{size(sending.STREAM_WINDOW + 1)}; {size(sending.NARROW_WINDOW)} while"
-     f" {size(unfinished.CROWDED_BYTES)} of requests wait", "", _WAITS),
-    ("Admitted requests that are incomplete or wait for the log",
-     f"{size(unfinished.ADMITTED_BYTES)}; {size(unfinished.ADMITTED_BYTES_OF_A_CONNECTION)}"
-     " incomplete per connection", "", "The call waits; connections take turns"),
+    ("First window of a request, and unread bytes of a stream",
+     f"{size(sending.STREAM_WINDOW + 1)}; {size(sending.NARROW_WINDOW)} while first windows hold"
+     f" {size(unfinished.CROWDED_BYTES)}", "", _WAITS),
+    ("Windows of uploads",
+     f"{size(unfinished.STEP_BYTES)}, then {size(unfinished.LANE_BYTES)} each for quick and slow"
+     " ones; half of that per connection", "", "The call waits; connections take turns"),
+    ("Long requests that wait for the log", size(unfinished.BACKLOG_BYTES), "", _WAITS),
     ("Incomplete requests of all connections", size(unfinished.UNFINISHED_BYTES), "",
-     "`REFUSED_STREAM` on the connection with the most; safe to retry"),
-    ("Time for an admitted request to arrive", time(site.UNFINISHED_S), "",
-     errors.CONTEXT_DEADLINE_EXCEEDED),
+     "`REFUSED_STREAM`, for stalled uploads first; safe to retry"),
+    ("Pause of an upload", time(connection.SILENCE_S), "", errors.CONTEXT_DEADLINE_EXCEEDED),
     ("Unread unary responses of a connection",
      f"{size(connection.READS_WAIT_BYTES)} in more than {connection.FEW_ANSWERS} responses", "",
      f"New reads wait; from {size(connection.WAITING_BYTES)} all calls do; GOAWAY above"

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from functools import partial
 from select import select
 from typing import cast
 from urllib.request import urlopen
@@ -18,11 +17,9 @@ from h2.settings import SettingCodes
 from kvstore.front.calls import Call, Deadlines
 from kvstore.front.http1 import IGNORED_BYTES, UNREAD_BYTES
 from kvstore.front.router import SendMessages
-from kvstore.front.site import UNFINISHED_S
 from kvstore.front.turn import Turn
 from kvstore.front.wire import Http2Wire
 from kvstore.http2.sending import CONNECTION_WINDOW
-from kvstore.http2.unfinished import ADMITTED_BYTES
 from kvstore.mvcc import fields
 from kvstore.mvcc.fields import Fields
 from tests.front.service import SERVICE, WAIT_S, Put, RawClient, Running, frame, put
@@ -367,18 +364,3 @@ def test_requests_that_wait_in_streams_have_a_bound(method: str) -> None:
             while client.read():
                 pass
         assert server.router.unread_connections == 1
-
-
-def test_the_wait_for_admission_is_not_held_against_a_request() -> None:
-    with Running() as server, RawClient(server.port) as client:
-        server.router.unfinished.backlog = lambda: ADMITTED_BYTES
-        stream, body = client.open("echo"), frame(put(bytes(90_000)))
-        client.data(stream, body[:1000])
-        client.call("echo", frame(put(b"all before this has arrived")))
-        (wire,) = server.listener.wires
-        for later_s in (0, 2 * UNFINISHED_S):
-            server.on_loop(partial(wire.tick, server.loop.time() + later_s))
-        client.call("echo", frame(put(b"the ticks are over")))
-        server.router.unfinished.backlog = lambda: 0
-        client.data(stream, body[1000:], end=True)
-        assert client.answer(stream).messages == [bytes(90_000)]

@@ -14,7 +14,7 @@ import pytest
 from kvstore.errors import Code
 from kvstore.gateway.app import CALLS_OF_A_CONNECTION, JSON_PER_BYTE
 from kvstore.gateway.convert import THREAD_BYTES
-from kvstore.http2.unfinished import ADMITTED_BYTES
+from kvstore.http2.unfinished import BACKLOG_BYTES
 from tests.front.service import RawClient
 from tests.gateway.server import MAX_RECV_BYTES, WAIT_S, Running, raw
 
@@ -287,7 +287,7 @@ def test_a_long_request_waits_for_the_backlog(
         if len(calls_at_looks) == 3:
             return 0
         calls_at_looks.append(len(server.service.calls))
-        return ADMITTED_BYTES
+        return BACKLOG_BYTES
 
     monkeypatch.setattr(server.router.unfinished, "backlog", backlog)
     assert ask(server, "/v3/kv/put", {"key": "aw==", "value": b64(bytes(5000))})[0] == 200

@@ -251,7 +251,7 @@ def test_requests_that_never_end_share_a_budget() -> None:
     other.h2.clear_outbound_data_buffer()
     other.h2.send_headers(1, fields())
     modest.receive(other.h2.data_to_send() + frame(DATA, 0, 1, bytes(15_000)), 0.0)
-    assert (len(greedy.incomplete), len(modest.incomplete)) == (5, 1)
+    assert (len(greedy.uploads(0.0)), len(modest.uploads(0.0))) == (5, 1)
     modest.receive(frame(DATA, END_STREAM, 1, b"end"), 0.0)
     greedy.receive(frame(DATA, END_STREAM, 1, b"end"), 0.0)
     assert len(modest.take_requests()[1][1]) == len(greedy.take_requests()[1][1]) == 15_003

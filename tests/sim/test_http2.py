@@ -20,7 +20,7 @@ def test_a_bulk_load_waits_for_a_slow_log(monkeypatch: pytest.MonkeyPatch) -> No
     """Through a follower, with three times as much as may wait for the log."""
     monkeypatch.setattr("kvstore.node.proposals.MAX_WAITING_BYTES", 1_000_000)
     monkeypatch.setattr("kvstore.node.proposals.RECOUNT_BYTES", 1)
-    monkeypatch.setattr("kvstore.http2.unfinished.ADMITTED_BYTES", 300_000)
+    monkeypatch.setattr("kvstore.http2.unfinished.BACKLOG_BYTES", 300_000)
     story = Story(0, around=HTTP2)
     nodes = story.simulation.nodes
     for node in nodes:
