@@ -15,13 +15,14 @@ from functools import cached_property
 from typing import Any, Final
 
 from kvstore.cli import output
-from kvstore.cli.connection import add_flags, connect, explain, settings_of
-from kvstore.cli.parser import Parser
+from kvstore.cli.connection import check_transport, connect, explain, settings_of
+from kvstore.cli.flag_parser import FlagParser
+from kvstore.cli.global_flags import add_flags
 from kvstore.client import Client, ClientError, InvalidSetting, parse_endpoints
 from kvstore.client.channels import uses_tls
 from kvstore.client.endpoints import split_endpoints
+from kvstore.client.settings import Settings
 from kvstore.errors import AUTH_FAILED
-from kvstore.go_syntax import ValueSyntaxError, parse_bool
 
 EXIT_ERROR: Final = 1
 EXIT_BAD_CONNECTION: Final = 2
@@ -57,11 +58,15 @@ class Invocation(contextlib.ExitStack):
         self.words: list[str] = getattr(options, "words", [])
 
     @cached_property
+    def settings(self) -> Settings:
+        return settings_of(self.options)
+
+    @cached_property
     def client(self) -> Client:
         return self.client_of(self.options.endpoints)
 
     def client_of(self, endpoints: str) -> Client:
-        return self.enter_context(connect(self.options, endpoints))
+        return self.enter_context(connect(self.settings, endpoints))
 
     def endpoints(self, *, all_members: bool) -> list[str]:
         """Return the given endpoints, or those that the members advertise."""
@@ -69,11 +74,13 @@ class Invocation(contextlib.ExitStack):
             parse_endpoints(self.options.endpoints)  # for its errors
             return list(split_endpoints(self.options.endpoints))
         urls = [url for member in self.client.members() for url in member.clientURLs]
-        given = settings_of(self.options)
+        given = self.settings
         if given.user and any(uses_tls(e, given.tls) for e in parse_endpoints(given.endpoints)):
             for url in [url for url in urls if url.startswith("http://")]:
                 sys.stderr.write(f"Left out {url!r}: the password would travel without TLS\n")
                 urls.remove(url)
+        for url in urls:
+            check_transport(self.options, url)
         return urls
 
     def show(self, text: str | bytes, record: object, table: output.Table | None = None) -> None:
@@ -133,11 +140,11 @@ def number(text: str, what: str, *, base: int = 10, signed: bool = True) -> int:
 
 def parser_of(
     command: str, actions: Mapping[str, Action], environment: Mapping[str, str]
-) -> Parser:
+) -> FlagParser:
     """Return the parser of a command, with subparsers if it has several actions."""
     if command in actions:
-        return _define(Parser(allow_abbrev=False), command, actions[command], environment)
-    parser = Parser(prog=f"kvstore {command}", allow_abbrev=False)
+        return _define(FlagParser(allow_abbrev=False), command, actions[command], environment)
+    parser = FlagParser(prog=f"kvstore {command}", allow_abbrev=False)
     subparsers = parser.add_subparsers(required=True, metavar="COMMAND", title="commands")
     for name, action in actions.items():
         first, _, second = name.partition(" ")
@@ -148,9 +155,10 @@ def parser_of(
     return parser
 
 
-def _define(parser: Parser, name: str, action: Action, environment: Mapping[str, str]) -> Parser:
+def _define(parser: FlagParser, name: str, action: Action, environment: Mapping[str, str]) -> FlagParser:
     parser.prog, parser.description = f"kvstore {name}", action.description
     parser.usage = f"%(prog)s [options] {action.operands}".rstrip()
+    parser.set_defaults(action_name=name)
     parser.add_argument("words", nargs="*", help=argparse.SUPPRESS)
     for add in action.flags:
         add(parser)
@@ -159,7 +167,8 @@ def _define(parser: Parser, name: str, action: Action, environment: Mapping[str,
     if action.formats:
         out, formats = environment.get("ETCDCTL_WRITE_OUT") or "simple", ("simple", "json", "table")
         shared.add_argument("-w", "-o", "--write-out", choices=formats, default=out, help="format")
-        shared.add_argument("--hex", action="store_true", help="print keys and values in hex")
+        in_hex, text = environment.get("ETCDCTL_HEX") or False, "print keys and values in hex"
+        shared.add_argument("--hex", action="store_true", default=in_hex, help=text)
     return parser
 
 
@@ -167,40 +176,14 @@ def main(
     command: str, actions: Mapping[str, Action], words: Sequence[str], variables: Mapping[str, str]
 ) -> int:
     """Run a command with the words after it, and return the exit code."""
-    parser, name = parser_of(command, actions, variables), command
-    if command not in actions:
-        if not words or (name := f"{command} {words[0]}") not in actions:
-            parser.parse_args(words[:1] or ["--help"])  # exits with the help, or a suggestion
-        parser, words = parser.commands()[words[0]], words[1:]
-    options = parse(parser, words)
+    options = parser_of(command, actions, variables).read(words)
+    name = options.action_name
 
     def checked(call: Invocation) -> None:
         actions[name].check(name, call.words)
         actions[name].run(call)
 
     return run(checked, options)
-
-
-def parse(parser: Parser, words: Sequence[str]) -> argparse.Namespace:
-    """Parse flags and operands in any order. As in Go, a switch may be ``--name=false``."""
-    end = words.index("--") if "--" in words else len(words)
-    switches = {
-        flag: a.dest for a in parser._actions if a.const is True for flag in a.option_strings
-    }
-    rest, set_to = [], {}
-    for word in words[:end]:
-        flag, equals, value = word.partition("=")
-        if not (equals and flag in switches):
-            rest.append(word)
-            continue
-        try:
-            set_to[switches[flag]] = parse_bool(value)
-        except ValueSyntaxError:
-            parser.error(f"argument {flag}: {value!r} is neither true nor false")
-    options = parser.parse_intermixed_args(rest)
-    options.words += words[end + 1 :]
-    vars(options).update(set_to)
-    return options
 
 
 def run(command: Callable[[Invocation], None], options: argparse.Namespace) -> int:

@@ -1,7 +1,7 @@
 """The table of commands. Dispatch, help, suggestions, completion and the reference all read it.
 
-A command's module has either `ACTIONS` (see `actions`), or ``main(words)`` and ``parser()``. It is
-imported only when it is needed.
+A command's module has either `ACTIONS` (see `actions`), or ``main(words)`` and ``parser()``. If the
+command connects, ``main`` also gets the environment. A module is imported only when it is needed.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ class Command:
 
     Attributes:
         module: in this package; "" for a command that `main` runs itself.
-        connects: it takes the flags of `connection`, which may also come before it.
+        connects: it takes the `global_flags`, which may also come before it.
         synonyms: what other programs call it. These are suggested, not accepted.
     """
 
@@ -89,6 +89,12 @@ NOT_HERE: Final = {
 }
 """Subcommands of etcd that this program does not have, with the reasons."""
 ONLY_IN_ETCDCTL: Final = ("check", "make-mirror")
+IN_ETCDCTL: Final = (
+    *("alarm", "auth", "compaction", "completion", "defrag", "del", "elect", "endpoint", "get"),
+    *("help", "lease", "lock", "member", "move-leader", "put", "role", "snapshot", "txn", "user"),
+    *("version", "watch", *ONLY_IN_ETCDCTL),
+)
+"""etcdctl's commands. They may be shortened, and ours must not change what a prefix means."""
 
 
 def usage() -> str:

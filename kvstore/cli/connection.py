@@ -1,11 +1,12 @@
-"""The flags by which commands reach a cluster: etcdctl's, with its variables ``ETCDCTL_...``."""
+"""Turns the `global_flags` into a client, and refuses those that it cannot honour."""
 
 from __future__ import annotations
 
 import argparse
 import getpass
+import logging
 import os
-from collections.abc import Mapping
+import sys
 from typing import Final
 
 # gRPC prints each refused handshake. What is wrong is in the error, too.
@@ -13,56 +14,102 @@ os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 import grpc
 
-from kvstore.client import Client, InvalidSetting, OutcomeUnknown, Tls, never_sent
+from kvstore.cli.global_flags import FLAGS
+from kvstore.client import Client, InvalidSetting, OutcomeUnknown, Tls, never_sent, parse_endpoints
+from kvstore.client.channels import Options, uses_tls
 from kvstore.client.settings import Settings
-from kvstore.go_syntax import ValueSyntaxError, parse_duration_ns
 from kvstore.monitor.silence import explain_silence
 
-FLAGS: Final[Mapping[str, tuple[str, str]]] = {
-    "endpoints": ("127.0.0.1:2379", "members to connect to, separated by commas"),
-    "cacert": ("", "CA file that verifies the servers' certificates"),
-    "cert": ("", "client certificate file"),
-    "key": ("", "client key file"),
-    "user": ("", "NAME or NAME:PASSWORD"),
-    "password": ("", "password, if --user has none"),
-    "dial-timeout": ("2s", "time allowed to connect"),
-    "command-timeout": ("5s", "time allowed for a request"),
-}
-"""Flags of every command: name → default, help. ``--dial-timeout`` is also ETCDCTL_DIAL_TIMEOUT."""
-PATIENT: Final = "10m"
-"""The ``--command-timeout`` of commands whose time grows with the database."""
-
-
-def add_flags(
-    parser: argparse._ActionsContainer, environment: Mapping[str, str], *, patient: bool = False
-) -> None:
-    """Add the flags. Each has a variable, such as ``ETCDCTL_DIAL_TIMEOUT``."""
-    for name, (usual, text) in FLAGS.items():
-        default = PATIENT if patient and name == "command-timeout" else usual
-        value = environment.get(f"ETCDCTL_{name.upper().replace('-', '_')}") or default
-        kind = _seconds if name.endswith("-timeout") else str
-        shown = f"{text} ({default})" if default else text
-        parser.add_argument(f"--{name}", type=kind, default=value, help=shown)
+MIN_KEEPALIVE_S: Final = 10
+"""As in Go's gRPC: servers close a connection that pings too often."""
+_MAX_OPTION: Final = 2**31 - 1
+_ALWAYS_VERIFIED: Final = "gRPC for Python always verifies a server; pass its CA as --cacert"
 
 
 def settings_of(options: argparse.Namespace) -> Settings:
-    """Return a client's settings. It asks for a password if there is a user without one."""
-    user, colon, password = options.user.partition(":")
-    if user and not colon:
-        try:
-            password = options.password = options.password or getpass.getpass()
-        except EOFError:
-            raise InvalidSetting("there is no password: pass --user NAME:PASSWORD") from None
-    files = (options.cacert, options.cert, options.key)
-    tls = Tls(*files) if any(files) else None
+    """Return a client's settings. It asks for a password if there is a user without one.
+
+    Raises:
+        InvalidSetting: a flag cannot be honoured.
+    """
+    if options.debug:
+        _start_debugging(options)
+    if options.discovery_srv:
+        raise InvalidSetting("--discovery-srv is refused: SRV is not supported; use --endpoints")
+    if options.auth_jwt_token:
+        raise InvalidSetting("--auth-jwt-token is refused: the client logs in itself; use --user")
+    check_transport(options, options.endpoints)
+    if options.insecure_skip_tls_verify and _has_tls(options, options.endpoints):
+        variable = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY"  # other programs may need it, so it may stay
+        sys.stderr.write(f"Warning: {variable} is ignored: {_ALWAYS_VERIFIED}\n")
     return Settings(
-        options.endpoints, tls, user, password, options.command_timeout, options.dial_timeout
+        options.endpoints,
+        _tls(options),
+        *_login(options),
+        options.command_timeout,
+        options.dial_timeout,
+        _channel_options(options) if "keepalive_time" in options else (),
     )
 
 
-def connect(options: argparse.Namespace, endpoints: str | None = None) -> Client:
-    """Return a client with `settings_of`, perhaps for other endpoints."""
-    settings = settings_of(options)
+def check_transport(options: argparse.Namespace, endpoints: str) -> None:
+    """Raise InvalidSetting if a flag about TLS would not apply to these endpoints."""
+    if not options.insecure_transport:
+        for plain in (each for each in parse_endpoints(endpoints) if each.secure is False):
+            raise InvalidSetting(
+                f"--insecure-transport=false demands TLS, but http://{plain.target} has none"
+            )
+    skips = options.insecure_skip_tls_verify and "insecure_skip_tls_verify" in options.given
+    if skips and _has_tls(options, endpoints):
+        raise InvalidSetting(f"--insecure-skip-tls-verify is refused: {_ALWAYS_VERIFIED}")
+
+
+def _has_tls(options: argparse.Namespace, endpoints: str) -> bool:
+    return any(uses_tls(each, _tls(options)) for each in parse_endpoints(endpoints))
+
+
+def _tls(options: argparse.Namespace) -> Tls | None:
+    files = {name: getattr(options, name) for name in ("cacert", "cert", "key")}
+    for name, path in files.items():
+        if name in options.given and not path:  # an unset shell variable must not turn TLS off
+            raise InvalidSetting(f"empty string is passed to --{name} option")
+    return Tls(**files) if any(files.values()) or not options.insecure_transport else None
+
+
+def _login(options: argparse.Namespace) -> tuple[str, str]:
+    user, colon, password = options.user.partition(":")
+    overrides_variable = colon and options.given & {"user", "password"} == {"user"}
+    if options.user and options.password and not overrides_variable:
+        return options.user, options.password
+    try:
+        return user, getpass.getpass() if user and not colon else password
+    except EOFError:
+        raise InvalidSetting("there is no password: pass --user NAME:PASSWORD") from None
+
+
+def _channel_options(options: argparse.Namespace) -> Options:
+    pings = options.keepalive_time > 0
+    period_ms = max(options.keepalive_time, MIN_KEEPALIVE_S) * 1000 if pings else _MAX_OPTION
+    values = {
+        "grpc.keepalive_time_ms": period_ms,
+        "grpc.keepalive_timeout_ms": options.keepalive_timeout * 1000,
+        "grpc.max_send_message_length": options.max_request_bytes,
+        "grpc.max_receive_message_length": options.max_recv_bytes,
+    }
+    return [(name, min(int(value), _MAX_OPTION)) for name, value in values.items() if value >= 1]
+
+
+def _start_debugging(options: argparse.Namespace) -> None:
+    shown = vars(options) | {"user": options.user.partition(":")[0]}
+    for name in (name.replace("-", "_") for name in FLAGS):
+        if name in shown and name not in ("password", "auth_jwt_token"):
+            sys.stderr.write(f"{name}: {shown[name]}\n")
+    logging.basicConfig(format="%(levelname)s: %(message)s")
+    logging.getLogger("kvstore.client").setLevel(logging.DEBUG)
+
+
+def connect(settings: Settings, endpoints: str | None = None) -> Client:
+    """Return a client with these settings, perhaps for other endpoints."""
     return Client(
         settings.endpoints if endpoints is None else endpoints,
         tls=settings.tls,
@@ -70,6 +117,7 @@ def connect(options: argparse.Namespace, endpoints: str | None = None) -> Client
         password=settings.password,
         timeout_s=settings.timeout_s,
         dial_timeout_s=settings.dial_timeout_s,
+        options=settings.options,
     )
 
 
@@ -84,10 +132,3 @@ def explain(error: grpc.RpcError, endpoints: str) -> str:
     if isinstance(error, OutcomeUnknown):
         details += "\nThe write may have taken effect all the same: check before you repeat it."
     return details
-
-
-def _seconds(text: str) -> float:
-    try:
-        return parse_duration_ns(text) / 1e9
-    except ValueSyntaxError as error:
-        raise argparse.ArgumentTypeError(f"{text!r}: {error}") from None

@@ -10,7 +10,6 @@ from dataclasses import asdict, fields
 from typing import Final
 
 from kvstore.cli.actions import Action, BadArguments, Invocation, option
-from kvstore.cli.connection import settings_of
 from kvstore.cli.meter import human_bytes, progress_on
 from kvstore.client import AsyncClient
 from kvstore.client.history import REPLAY_OPTIONS
@@ -23,14 +22,14 @@ from kvstore.text.table import table
 
 async def _measure(settings: Settings, prefix: bytes, rows: int, progress: Progress) -> Usage:
     given = {field.name: getattr(settings, field.name) for field in fields(settings)}
-    async with AsyncClient(**given | {"options": REPLAY_OPTIONS}) as client:
+    async with AsyncClient(**given | {"options": (*settings.options, *REPLAY_OPTIONS)}) as client:
         return await measure(client, prefix, rows, progress)
 
 
 def _du(call: Invocation) -> None:
     if call.options.limit < 1:
         raise BadArguments("--limit must be 1 or more")
-    settings, prefix = settings_of(call.options), os.fsencode("".join(call.words))
+    settings, prefix = call.settings, os.fsencode("".join(call.words))
     with progress_on(sys.stderr, "versions") as progress:
         usage = asyncio.run(_measure(settings, prefix, call.options.limit, progress))
     call.show("\n\n".join(_parts(usage)), asdict(usage))

@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 
 from kvstore.cli.actions import Action, Failed, Invocation, option, switch
 from kvstore.cli.connection import explain
+from kvstore.cli.global_flags import integer
 from kvstore.cli.meter import human_bytes
 from kvstore.cli.output import Table, as_lines, boolean, duration
 from kvstore.client import Client, ClientError, PermissionDenied
@@ -122,7 +123,7 @@ ACTIONS: Final = {
         _hash_kv,
         "",
         "Print a hash of each endpoint's keys and history. At one revision, all must be equal.",
-        (CLUSTER, option("--rev", type=int, default=0, text="hash up to this revision")),
+        (CLUSTER, option("--rev", type=integer, default=0, text="hash up to this revision")),
         patient=True,
     ),
 }

@@ -11,10 +11,10 @@ from functools import partial
 from typing import Final
 
 from kvstore.cli.actions import EXIT_ERROR, Invocation, failing_as, run
-from kvstore.cli.connection import add_flags
+from kvstore.cli.flag_parser import FlagParser
+from kvstore.cli.global_flags import add_flags
 from kvstore.cli.history_output import Change, History, as_json, text_lines
 from kvstore.cli.key_output import SHOW_SECRETS
-from kvstore.cli.parser import Parser
 from kvstore.client import Client, Compacted
 
 REPLAY_S: Final = 30.0
@@ -23,7 +23,7 @@ REPLAY_S: Final = 30.0
 
 def main(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) -> int:
     """Run ``kvstore history`` with ``arguments``; return the exit code."""
-    options = parser(environment).parse_args(arguments)
+    options = parser(environment).read(arguments)
     plain = environment.get("NO_COLOR") or environment.get("TERM") == "dumb"
     options.colour = sys.stdout.isatty() and not plain
     return run(_print_history, options)
@@ -83,8 +83,8 @@ def _is_readable(client: Client, key: bytes, revision: int) -> bool:
     return True
 
 
-def parser(environment: Mapping[str, str] = os.environ) -> Parser:
-    parser = Parser(
+def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
+    parser = FlagParser(
         prog="kvstore history",
         usage="%(prog)s [options] KEY",
         description="Show how a key has changed, newest first, back to the last compaction.",
@@ -103,7 +103,7 @@ def parser(environment: Mapping[str, str] = os.environ) -> Parser:
         "-w",
         "--write-out",
         choices=("simple", "json"),
-        default=environment.get("ETCDCTL_WRITE_OUT", "simple"),
+        default="json" if environment.get("ETCDCTL_WRITE_OUT") == "json" else "simple",
         help="json has whole values in base64, and no diffs",
     )
     return parser

@@ -16,6 +16,7 @@ from kvstore.cli.actions import (
     option,
     switch,
 )
+from kvstore.cli.global_flags import integer
 from kvstore.cli.key_output import DECODE_FLAGS, as_text, check_decoding, watch_record
 from kvstore.client import prefix_end
 
@@ -139,14 +140,14 @@ ACTIONS: Final = {
         "Read a key, or all keys up to RANGE_END.",
         (
             *RANGE_FLAGS,
-            option("--limit", type=int, default=0, text="print at most this many keys"),
+            option("--limit", type=integer, default=0, text="print at most this many keys"),
             CONSISTENCY,
             option("--sort-by", type=str.upper, choices=tuple(_SORT), default="KEY", text="field"),
             option("--order", type=str.upper, choices=tuple(_ORDER), default="", text="direction"),
             switch("--keys-only", text="do not print values"),
             switch("--count-only", text="print only the number of keys"),
             switch("--print-value-only", text="do not print keys"),
-            option("--rev", type=int, default=0, text="revision to read"),
+            option("--rev", type=integer, default=0, text="revision to read"),
             *DECODE_FLAGS,
         ),
         f"get {_RANGE_NEEDS}",
@@ -165,7 +166,7 @@ ACTIONS: Final = {
         (
             *RANGE_FLAGS,
             _PREV_KV,
-            option("--rev", type=int, default=0, text="revision to watch from"),
+            option("--rev", type=integer, default=0, text="revision to watch from"),
             switch("--progress-notify", text="print the revision from time to time"),
             *DECODE_FLAGS,
         ),

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from kvstore.cli.actions import Action, BadArguments, Failed, Flag, Invocation, option, switch
+from kvstore.cli.global_flags import integer
 from kvstore.cli.key_output import as_text
 from kvstore.cli.output import ignore_unstarted_calls
 from kvstore.client import Lock
@@ -113,9 +114,9 @@ def _elect(call: Invocation) -> None:
 
 
 def _seconds(text: str) -> int:
-    if not (text.isascii() and text.isdigit() and 0 < int(text) < 2**63):
+    if (seconds := integer(text)) <= 0:
         raise argparse.ArgumentTypeError(f"{text!r} is not a whole number of seconds above 0")
-    return int(text)
+    return seconds
 
 
 def _ttl(default: int) -> Flag:

@@ -11,10 +11,9 @@ import gc
 import os
 import sys
 from collections.abc import Mapping, Sequence
-from itertools import pairwise
 from typing import Final
 
-from kvstore.cli.commands import COMMANDS, NOT_HERE, ONLY_IN_ETCDCTL, SYNONYMS, usage
+from kvstore.cli.commands import COMMANDS, IN_ETCDCTL, NOT_HERE, ONLY_IN_ETCDCTL, SYNONYMS, usage
 from kvstore.text.spelling import did_you_mean, meant
 from kvstore.version import version_lines
 
@@ -40,27 +39,25 @@ def _is_server_flag(word: str) -> bool:
     return name in BY_NAME or name in REMOVED_BY_NAME
 
 
-def _operands(words: Sequence[str]) -> list[int]:
-    """Return the positions of the words that are neither flags nor values of connection flags."""
-    from kvstore.cli.connection import FLAGS
+def _takes_value_in_server(word: str) -> bool:
+    from kvstore.flags.table import BY_NAME, Kind
 
-    take_values = {"-w", "-o", "--write-out", *(f"--{name}" for name in FLAGS)}
-    return [
-        at
-        for at, (before, word) in enumerate(pairwise(["", *words]))
-        if not word.startswith("-") and before not in take_values
-    ]
+    flag = BY_NAME.get(word.lstrip("-"))
+    return flag is not None and flag.kind is not Kind.BOOL
 
 
 def _command_first(words: list[str]) -> list[str]:
-    """Move flags that precede a command: etcdctl's documentation writes ``--endpoints=... get``."""
-    if not words or not words[0].startswith("-") or len(words) == 1:
+    """Find the command: etcdctl's documentation writes ``--endpoints=... compact``."""
+    if not words or words[0] in COMMANDS:
         return words
-    for at in _operands(words):
-        if words[at] in ONLY_IN_ETCDCTL or (words[at] in COMMANDS and COMMANDS[words[at]].connects):
-            end = at + (2 if words[at] == "snapshot" else 1)
-            return [*words[at:end], *words[:at], *words[end:]]
-    return words
+    from kvstore.cli.flag_parser import command_first, operand_positions
+
+    # Launchers made for etcd give no subcommand. But --data-dir may also precede snapshot restore.
+    as_server = ["server", *words] if _is_server_flag(words[0]) else []
+    if as_server and not [*operand_positions(words, _takes_value_in_server)]:
+        return as_server
+    ours = [name for name, command in COMMANDS.items() if command.connects]
+    return command_first(words, IN_ETCDCTL, ours) or as_server or words
 
 
 def _command_meant(word: str) -> str:
@@ -74,25 +71,27 @@ def _unknown_command(words: Sequence[str]) -> str:
         return "no command given"
     if not words[0].startswith("-"):
         return f'unknown command "{words[0]}"{did_you_mean(_command_meant(words[0]))}'
+    from kvstore.cli.flag_parser import operand_positions
     from kvstore.flags.table import BY_NAME
 
     if flag := meant(words[0].partition("=")[0], [*BY_NAME, "help", "version"]):
         return f'unknown command "{words[0]}"{did_you_mean(f"--{flag}")}'
-    for word in (words[at] for at in _operands(words)):
+    for word in (words[at] for at in operand_positions(words)):
         if word not in COMMANDS and (similar := _command_meant(word)):
             return f'unknown command "{word}"{did_you_mean(similar)}'
     return f'expected a command before "{words[0]}"'
 
 
 def _run(name: str, words: list[str], environment: Mapping[str, str]) -> int:
-    module = COMMANDS[name].load()
+    command, api = COMMANDS[name], environment.get("ETCDCTL_API") or "3"
+    if api != "3" and command.connects and name in IN_ETCDCTL:
+        sys.stderr.write(f"kvstore: ETCDCTL_API={api} is refused: only version 3 is supported\n")
+        return EXIT_USAGE
+    module = command.load()
     if not hasattr(module, "ACTIONS"):
-        return int(module.main(words))
+        return int(module.main(words, environment) if command.connects else module.main(words))
     from kvstore.cli import actions
 
-    if name not in module.ACTIONS:  # flags may also come before the second word
-        for at in _operands(words)[:1]:
-            words = [words[at], *words[:at], *words[at + 1 :]]
     return actions.main(name, module.ACTIONS, words, environment)
 
 
@@ -104,11 +103,9 @@ def main(
         collect_rarely()
     words = list(sys.argv[1:] if arguments is None else arguments)
     as_etcd = arguments is None and os.path.basename(sys.argv[0]) == "etcd"
-    if as_etcd or (words and _is_server_flag(words[0])):
-        words.insert(0, "server")  # launchers made for etcd take a program and no subcommand
+    words = ["server", *words] if as_etcd else _command_first(words)
     if words[:1] == ["help"] and words[1:2] not in ([], ["help"]):
-        words = [*words[1:], "--help"]
-    words = _command_first(words)
+        words = _command_first([*words[1:], "--help"])
     command, rest = (words[0], words[1:]) if words else ("", [])
     if command == "server" and rest and rest[0] in NOT_HERE:
         command = rest[0]

@@ -24,12 +24,6 @@ class Parser(argparse.ArgumentParser):
         """Parse as argparse does."""
         return super().parse_known_args(self._remember(args), namespace)
 
-    def parse_known_intermixed_args(
-        self, args: Iterable[str] | None = None, namespace: Any = None
-    ) -> Any:
-        """Parse as argparse does."""
-        return super().parse_known_intermixed_args(self._remember(args), namespace)
-
     def error(self, message: str) -> NoReturn:
         """Print the usage and ``message``, suggest a flag for each unknown one, and exit with 2.
 

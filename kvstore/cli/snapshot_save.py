@@ -14,7 +14,7 @@ from typing import BinaryIO
 
 import grpc
 
-from kvstore.cli.connection import connect
+from kvstore.cli.connection import connect, settings_of
 from kvstore.client import never_sent
 from kvstore.monitor.silence import explain_silence
 from kvstore.snapshot.errors import SnapshotError
@@ -29,7 +29,7 @@ def save(options: argparse.Namespace, progress: Progress = unreported) -> str:
     """Save a snapshot of one member; return its storage version, empty before etcd 3.6.
 
     Args:
-        options: the flags of `connection`, with one endpoint, and ``filename``.
+        options: the flags of `global_flags`, with one endpoint, and ``filename``.
 
     Raises:
         SnapshotError: the server cannot be reached or stops early, or its data is damaged.
@@ -64,7 +64,7 @@ def _check_replaceable(target: Path) -> None:
 def _fetch(options: argparse.Namespace, file: BinaryIO, progress: Progress) -> str:
     endpoint = options.endpoints
     digest, last, size, version = hashlib.sha256(), b"", 0, ""
-    with connect(options) as client:
+    with connect(settings_of(options)) as client:
         progress("Waiting for the snapshot", 0, 0)
         try:
             for response in client.snapshot():

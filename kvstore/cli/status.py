@@ -7,12 +7,13 @@ import json
 import os
 import sys
 import textwrap
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from typing import Final
 
-from kvstore.cli.connection import add_flags, settings_of
-from kvstore.cli.parser import Parser
+from kvstore.cli.connection import settings_of
+from kvstore.cli.flag_parser import FlagParser
+from kvstore.cli.global_flags import add_flags
 from kvstore.client import InvalidSetting
 from kvstore.client.settings import Settings
 from kvstore.monitor.cluster import FRESH_S, ClusterMonitor
@@ -27,22 +28,22 @@ EXIT_CTRL_C: Final = 130
 _WIDTH: Final = 100
 
 
-def parser() -> Parser:
-    parser = Parser(
+def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
+    parser = FlagParser(
         prog="kvstore status",
         description="Say whether an etcd cluster is healthy, and what helps if it is not.",
         epilog="Exit code: 0 healthy, 1 something needs attention, 2 bad arguments.",
         allow_abbrev=False,
     )
-    add_flags(parser, os.environ)
-    out = "json" if os.environ.get("ETCDCTL_WRITE_OUT") == "json" else "simple"
+    add_flags(parser, environment, channel=False)
+    out = "json" if environment.get("ETCDCTL_WRITE_OUT") == "json" else "simple"
     parser.add_argument("-w", "--write-out", choices=("simple", "table", "json"), default=out)
     return parser
 
 
-def main(arguments: Sequence[str]) -> int:
+def main(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) -> int:
     """Run ``kvstore status`` with ``arguments``; return the exit code."""
-    options = parser().parse_args(arguments)
+    options = parser(environment).read(arguments)
     try:
         settings = settings_of(options)
         state, endpoints = asyncio.run(_observe(settings))

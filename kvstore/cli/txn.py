@@ -11,8 +11,8 @@ from typing import Final, NoReturn, TypeVar
 
 from kvstore.cli import actions, keys, output
 from kvstore.cli.actions import EXIT_INVALID_INPUT, Action, BadArguments, Failed, Invocation
+from kvstore.cli.flag_parser import FlagParser, completed
 from kvstore.cli.key_output import as_text
-from kvstore.cli.parser import Parser
 from kvstore.pb.rpc_pb2 import Compare, RequestOp, TxnRequest
 
 T = TypeVar("T")
@@ -72,9 +72,9 @@ def _refuse(message: str) -> NoReturn:
 
 
 @functools.cache
-def _parser(verb: str) -> Parser:
+def _parser(verb: str) -> FlagParser:
     """Return a parser that raises ValueError, and has only the request's own flags."""
-    parser = Parser(add_help=False, allow_abbrev=False)
+    parser = FlagParser(add_help=False, allow_abbrev=False)
     parser.add_argument("words", nargs="*")
     for add in keys.ACTIONS[verb].flags:
         add(parser)
@@ -86,9 +86,9 @@ def _request(line: str) -> RequestOp:
     if _WORD.sub("", line):
         raise ValueError("a quote is not closed")
     verb, *words = (os.fsdecode(_unquoted(word)) for word in _WORD.findall(line))
-    if verb not in _REQUESTS:
+    if (verb := completed(verb, _REQUESTS)) not in _REQUESTS:
         raise ValueError("expected put, get or del")
-    options, (name, fields) = actions.parse(_parser(verb), words), _REQUESTS[verb]
+    options, (name, fields) = _parser(verb).read(words), _REQUESTS[verb]
     if verb == "put" and len(options.words) == 1 and not options.ignore_value:
         raise ValueError("put needs a key and a value")
     keys.ACTIONS[verb].check(verb, options.words)

@@ -10,13 +10,14 @@ import secrets
 import signal
 import socket
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from kvstore.cli.connection import add_flags, settings_of
-from kvstore.cli.parser import Parser
+from kvstore.cli.connection import settings_of
+from kvstore.cli.flag_parser import FlagParser
+from kvstore.cli.global_flags import add_flags
 from kvstore.client import InvalidSetting, Tls
 from kvstore.client.settings import Settings
 from kvstore.local import fault_socket
@@ -29,8 +30,8 @@ MAX_PORT: Final = 65_535
 EXIT_CTRL_C: Final = 130
 
 
-def parser() -> Parser:
-    parser = Parser(
+def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
+    parser = FlagParser(
         prog="kvstore ui",
         description="Serve a dashboard for any etcd cluster, on 127.0.0.1, until Ctrl-C.",
         epilog="Anyone with the printed address can act with your credentials.",
@@ -45,12 +46,12 @@ def parser() -> Parser:
         help="data directory of a running kvstore local, to inject faults (needs --write)",
     )
     parser.add_argument("--inherit", type=int, help=argparse.SUPPRESS)  # see `local.dashboard`
-    add_flags(parser, os.environ)
+    add_flags(parser, environment, channel=False)
     return parser
 
 
-def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
-    options = (used := parser()).parse_args(arguments)
+def _arguments(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.Namespace:
+    options = (used := parser(environment)).read(arguments)
     if not 0 <= options.port <= MAX_PORT:
         used.error(f"--port must be 0 to {MAX_PORT} (set to {options.port})")
     if options.data_dir and not options.write:
@@ -111,9 +112,9 @@ async def _run(options: argparse.Namespace, settings: Settings) -> None:
             loop.remove_reader(sys.stdin)
 
 
-def main(arguments: Sequence[str]) -> int:
+def main(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) -> int:
     """Run ``kvstore ui`` with ``arguments``; return the exit code."""
-    options = _arguments(arguments)
+    options = _arguments(arguments, environment)
     try:
         asyncio.run(_run(options, settings_of(options)))
     except (InvalidSetting, OSError) as error:

@@ -56,7 +56,7 @@ def refusal(words: str, capsys: pytest.CaptureFixture[str]) -> str:
         ("history a --limt 1", "--limit"),
         ("snapshot svae file", "save"),
         ("snapshot restore file --bump-revison 1", "--bump-revision"),
-        ("snapshot --name=a restore file", "--name after restore"),
+        ("snapshot --nmae=a restore file", "--name"),
         ("defrag --datadir x", "--data-dir"),
         ("certs --host-s a", "--hosts"),
         ("local --szie 3", "--size"),
@@ -149,17 +149,20 @@ def test_the_real_programs_suggest(words: str, meant: str) -> None:
 
 ON_ANY_PYTHON = """
 from contextlib import suppress
+from kvstore.cli.flag_parser import FlagParser
 from kvstore.cli.parser import Parser
 
 top = Parser()
 save = top.add_subparsers(required=True, dest="command").add_parser("save")
 save.add_argument("--data-dir", required=True)
 save.add_argument("--size")
+flags = FlagParser()
+flags.add_argument("--size")
 for parse, words in [
     (top.parse_args, "svae"),
     (top.parse_args, "save --datadir x"),
     (top.parse_args, "save --data x --szie 1"),
-    (save.parse_intermixed_args, "--data x --szie 1"),
+    (flags.read, "a -x --szie=1"),
 ]:
     with suppress(SystemExit):
         parse(words.split())
