@@ -9,12 +9,14 @@ from __future__ import annotations
 import argparse
 import contextlib
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final
 
-from kvstore.cli import output
+from google.protobuf.message import Message
+
+from kvstore.cli import field_output, output
 from kvstore.cli.connection import check_transport, connect, explain, settings_of
 from kvstore.cli.flag_parser import FlagParser
 from kvstore.cli.global_flags import add_flags
@@ -27,9 +29,12 @@ from kvstore.errors import AUTH_FAILED
 EXIT_ERROR: Final = 1
 EXIT_BAD_CONNECTION: Final = 2
 EXIT_INVALID_INPUT: Final = 3
+EXIT_BAD_FEATURE: Final = 4
 EXIT_INTERRUPTED: Final = 5
 EXIT_BAD_ARGUMENTS: Final = 128
 EXIT_CTRL_C: Final = 130
+
+FORMATS: Final = ("simple", "json", "table", "fields")
 
 Flag = Callable[[argparse.ArgumentParser], object]
 
@@ -83,13 +88,33 @@ class Invocation(contextlib.ExitStack):
             check_transport(self.options, url)
         return urls
 
-    def show(self, text: str | bytes, record: object, table: output.Table | None = None) -> None:
-        """Print a result in the format that was asked for. Without a table, that is the text."""
+    def show(
+        self,
+        text: str | bytes,
+        record: object,
+        table: output.Table | None = None,
+        *,
+        fields: Iterable[str] | None = None,
+    ) -> None:
+        """Print a result in the format that was asked for, or the text if it lacks that format.
+
+        Args:
+            record: for JSON. If it is a response, it also supplies the `fields`.
+        """
+        if fields is None and isinstance(record, Message):
+            fields = field_output.of_response(record)
         if self.options.write_out == "json":
             text = output.as_json(record)
         elif self.options.write_out == "table" and table is not None:
             text = output.as_table(table)
+        elif self.options.write_out == "fields" and fields is not None:
+            text = "\n".join(fields)
         output.write(text)
+
+    def refuse_fields(self) -> None:
+        """Refuse ``-w fields`` as etcdctl does for some commands, but before they take effect."""
+        if self.options.write_out == "fields":
+            raise Failed("fields not supported as output format", EXIT_BAD_FEATURE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,8 +190,8 @@ def _define(parser: FlagParser, name: str, action: Action, environment: Mapping[
     shared = parser.add_argument_group("shared options")
     add_flags(shared, environment, patient=action.patient)
     if action.formats:
-        out, formats = environment.get("ETCDCTL_WRITE_OUT") or "simple", ("simple", "json", "table")
-        shared.add_argument("-w", "-o", "--write-out", choices=formats, default=out, help="format")
+        out = environment.get("ETCDCTL_WRITE_OUT") or "simple"
+        shared.add_argument("-w", "-o", "--write-out", choices=FORMATS, default=out, help="format")
         in_hex, text = environment.get("ETCDCTL_HEX") or False, "print keys and values in hex"
         shared.add_argument("--hex", action="store_true", default=in_hex, help=text)
     return parser

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
+from kvstore.cli import field_output
 from kvstore.cli.actions import Action, Failed, Invocation, option, switch
 from kvstore.cli.connection import explain
 from kvstore.cli.global_flags import integer
@@ -25,7 +26,7 @@ _STATUS_HEADER: Final = (
 )
 
 
-def _ask_each(call: Invocation, ask: Callable[[Client], T]) -> dict[str, T | ClientError]:
+def _ask_each(call: Invocation, ask: Callable[[Client], T]) -> list[tuple[str, T | ClientError]]:
     def attempt(client: Client) -> T | ClientError:
         try:
             return ask(client)
@@ -35,22 +36,22 @@ def _ask_each(call: Invocation, ask: Callable[[Client], T]) -> dict[str, T | Cli
     endpoints = call.endpoints(all_members=call.options.cluster)
     threads = ThreadPoolExecutor(max(len(endpoints), 1))
     call.callback(threads.shutdown)  # after the clients have closed, which ends their calls
-    return dict(zip(endpoints, threads.map(attempt, map(call.client_of, endpoints)), strict=True))
+    return list(zip(endpoints, threads.map(attempt, map(call.client_of, endpoints)), strict=True))
 
 
 def _reason(error: ClientError, endpoint: str) -> str:
     return explain(error, endpoint).partition("\n")[0]
 
 
-def _answers(call: Invocation, what: str, ask: Callable[[Client], T]) -> tuple[dict[str, T], bool]:
+def _answers(call: Invocation, what: str, ask: Callable[[Client], T]) -> tuple[list[tuple[str, T]], bool]:
     """Report each failure. Return the answers, and whether all endpoints gave one."""
-    results, answers = _ask_each(call, ask), {}
-    for endpoint, result in results.items():
+    results, answers = _ask_each(call, ask), []
+    for endpoint, result in results:
         if isinstance(result, ClientError):
             why = _reason(result, endpoint)
             sys.stderr.write(f"Failed to get the {what} of endpoint {endpoint} ({why})\n")
         else:
-            answers[endpoint] = result
+            answers.append((endpoint, result))
     return answers, len(answers) == len(results)
 
 
@@ -62,18 +63,22 @@ def _status(call: Invocation) -> None:
             *(boolean(s.leader == s.header.member_id), boolean(s.isLearner)),
             *(str(s.raftTerm), str(s.raftIndex), str(s.raftAppliedIndex), ", ".join(s.errors)),
         )
-        for endpoint, s in answers.items()
+        for endpoint, s in answers
     ]
     table = Table(_STATUS_HEADER, rows)
-    call.show(as_lines(table), [{"Endpoint": e, "Status": s} for e, s in answers.items()], table)
+    records = [{"Endpoint": e, "Status": s} for e, s in answers]
+    fields = (line for answer in answers for line in field_output.of_status(*answer))
+    call.show(as_lines(table), records, table, fields=fields)
     if not complete:
         raise Failed("")
 
 
 def _hash_kv(call: Invocation) -> None:
     answers, complete = _answers(call, "hash", lambda client: client.hash_kv(call.options.rev))
-    table = Table(("endpoint", "hash"), [(e, str(found.hash)) for e, found in answers.items()])
-    call.show(as_lines(table), [{"Endpoint": e, "HashKV": h} for e, h in answers.items()], table)
+    table = Table(("endpoint", "hash"), [(e, str(found.hash)) for e, found in answers])
+    records = [{"Endpoint": e, "HashKV": h} for e, h in answers]
+    fields = (line for answer in answers for line in field_output.of_hash(*answer))
+    call.show(as_lines(table), records, table, fields=fields)
     if not complete:
         raise Failed("")
 
@@ -93,7 +98,8 @@ def _probe(client: Client) -> tuple[float, str]:
 
 def _health(call: Invocation) -> None:
     began, records, rows, lines = time.monotonic(), [], [], []
-    for endpoint, result in _ask_each(call, _probe).items():
+    fields: list[str] = []
+    for endpoint, result in _ask_each(call, _probe):
         if isinstance(result, ClientError):
             took, error = duration(time.monotonic() - began), _reason(result, endpoint)
         else:
@@ -101,11 +107,13 @@ def _health(call: Invocation) -> None:
         record = {"endpoint": endpoint, "health": not error, "took": took}
         records.append(record | ({"error": error} if error else {}))
         rows.append((endpoint, boolean(not error), took, error))
+        fields += field_output.of_health(endpoint, took, error)
         if not error:
             lines.append(f"{endpoint} is healthy: successfully committed proposal: took = {took}")
         elif call.options.write_out == "simple":
             sys.stderr.write(f"{endpoint} is unhealthy: failed to commit proposal: {error}\n")
-    call.show("\n".join(lines), records, Table(("endpoint", "health", "took", "error"), rows))
+    table = Table(("endpoint", "health", "took", "error"), rows)
+    call.show("\n".join(lines), records, table, fields=fields)
     if len(lines) < len(rows):
         raise Failed("unhealthy cluster")
 

@@ -16,6 +16,7 @@ from kvstore.cli.actions import (
     option,
     switch,
 )
+from kvstore.cli.field_output import of_response
 from kvstore.cli.global_flags import integer
 from kvstore.cli.key_output import DECODE_FLAGS, as_text, check_decoding, watch_record
 from kvstore.client import prefix_end
@@ -104,7 +105,7 @@ def _watch(call: Invocation) -> None:
         progress_notify=options.progress_notify,
     ):
         if not response.created or response.canceled:
-            call.show(as_text(response, options), watch_record(response))
+            call.show(as_text(response, options), watch_record(response), fields=of_response(response))
         if response.canceled:
             sys.stderr.write(f"watch was canceled ({response.cancel_reason or _COMPACTED})\n")
             raise Failed("watch is canceled by the server", EXIT_INTERRUPTED)

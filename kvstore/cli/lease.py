@@ -17,6 +17,7 @@ from kvstore.cli.actions import (
     number,
     switch,
 )
+from kvstore.cli.field_output import of_response
 from kvstore.cli.output import fields_of
 from kvstore.client import Unavailable
 from kvstore.errors import LEASE_NOT_FOUND
@@ -35,7 +36,8 @@ def _grant(call: Invocation) -> None:
     with failing_as(EXIT_ERROR, call.options.endpoints, "failed to grant lease ({})"):
         lease = call.client.grant_lease(ttl)
     record = fields_of(lease.header) | {"ID": lease.ID, "TTL": lease.TTL, "Error": lease.error}
-    call.show(f"lease {lease.ID:016x} granted with TTL({lease.TTL}s)", record)
+    text = f"lease {lease.ID:016x} granted with TTL({lease.TTL}s)"
+    call.show(text, record, fields=of_response(lease))
 
 
 def _revoke(call: Invocation) -> None:
@@ -55,8 +57,8 @@ def _time_to_live(call: Invocation) -> None:
     if not lease.grantedTTL and lease.TTL == -1:
         text = "already expired"
     record = {"id": lease.ID, "ttl": lease.TTL, "granted-ttl": lease.grantedTTL}
-    keys = {"keys": list(lease.keys) or None}
-    call.show(f"lease {lease.ID:016x} {text}", fields_of(lease.header) | record | keys)
+    whole = fields_of(lease.header) | record | {"keys": list(lease.keys) or None}
+    call.show(f"lease {lease.ID:016x} {text}", whole, fields=of_response(lease))
 
 
 def _list(call: Invocation) -> None:
@@ -64,7 +66,8 @@ def _list(call: Invocation) -> None:
         response = call.client.list_leases()
     ids = [lease.ID for lease in response.leases]
     record = fields_of(response.header) | {"leases": [{"id": each} for each in ids]}
-    call.show("\n".join([f"found {len(ids)} leases", *(f"{each:016x}" for each in ids)]), record)
+    lines = [f"found {len(ids)} leases", *(f"{each:016x}" for each in ids)]
+    call.show("\n".join(lines), record, fields=of_response(response))
 
 
 def _keep_alive(call: Invocation) -> None:
@@ -73,14 +76,15 @@ def _keep_alive(call: Invocation) -> None:
         lease = call.client.renew_lease(lease_id)
         while lease.TTL > 0:
             record = fields_of(lease.header) | {"ID": lease.ID, "TTL": lease.TTL}
-            call.show(f"lease {lease.ID:016x} keepalived with TTL({lease.TTL})", record)
+            text = f"lease {lease.ID:016x} keepalived with TTL({lease.TTL})"
+            call.show(text, record, fields=of_response(lease))
             if call.options.once:
                 return
             time.sleep(min(RENEW_AFTER * lease.TTL, 3600))
             lease = _renew_after_outage(call, lease_id)
     if call.options.once:
         raise Failed(LEASE_NOT_FOUND.message, EXIT_BAD_CONNECTION)
-    if call.options.write_out != "json":
+    if call.options.write_out not in ("json", "fields"):
         output.write(f"lease {lease_id:016x} expired or revoked.")
 
 

@@ -6,10 +6,10 @@ import contextlib
 from typing import Final
 
 from kvstore.cli.actions import Action, BadArguments, Invocation, number, option, switch
+from kvstore.cli.field_output import of_response
 from kvstore.cli.keys import CONSISTENCY
-from kvstore.cli.output import Table, as_lines, boolean, fields_of
+from kvstore.cli.output import Table, as_lines, boolean, fields_of, quoted
 from kvstore.client import Unavailable
-from kvstore.monitor.commands import go_string
 from kvstore.pb import rpc_pb2
 
 
@@ -39,10 +39,11 @@ def _list(call: Invocation) -> None:
         ids = {name: f"{getattr(response.header, name):x}" for name in ("cluster_id", "member_id")}
         record["header"] = fields_of(response.header) | ids
         record["members"] = [fields_of(each) | {"ID": f"{each.ID:x}"} for each in response.members]
-    call.show(as_lines(table), record, table)
+    call.show(as_lines(table), record, table, fields=of_response(response))
 
 
 def _add(call: Invocation) -> None:
+    call.refuse_fields()
     [name], urls = call.words, _peer_urls(call)
     response = call.client.add_member(urls, learner=call.options.learner)
     cluster = ",".join(
@@ -57,7 +58,7 @@ def _add(call: Invocation) -> None:
         "INITIAL_CLUSTER_STATE": "existing",
     }
     lines = [_changed(response.member.ID, "added to", response.header), ""]
-    lines += [f"ETCD_{variable}={go_string(value)}" for variable, value in variables.items()]
+    lines += [f"ETCD_{variable}={quoted(value)}" for variable, value in variables.items()]
     call.show("\n".join(lines), response)
 
 
@@ -66,18 +67,21 @@ def _changed(member_id: int, how: str, header: rpc_pb2.ResponseHeader) -> str:
 
 
 def _promote(call: Invocation) -> None:
+    call.refuse_fields()
     member_id = _id(call)
     response = call.client.promote_member(member_id)
     call.show(_changed(member_id, "promoted in", response.header), response)
 
 
 def _update(call: Invocation) -> None:
+    call.refuse_fields()
     member_id, urls = _id(call), _peer_urls(call)
     response = call.client.update_member(member_id, urls)
     call.show(_changed(member_id, "updated in", response.header), response)
 
 
 def _remove(call: Invocation) -> None:
+    call.refuse_fields()
     member_id = _id(call)
     response = call.client.remove_member(member_id)
     call.show(_changed(member_id, "removed from", response.header), response)
@@ -85,6 +89,7 @@ def _remove(call: Invocation) -> None:
 
 def _move_leader(call: Invocation) -> None:
     """Only the leader can do it. If no given endpoint leads, look among the advertised ones."""
+    call.refuse_fields()
     target = _id(call)
     for all_members in (False, True):
         for client in map(call.client_of, call.endpoints(all_members=all_members)):

@@ -8,12 +8,14 @@ import os
 import sys
 import warnings
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from google.protobuf.message import Message
 
 from kvstore.pb import rpc_pb2
 from kvstore.pb.fields import is_repeated
+
+_ESCAPES: Final = dict(zip('\a\b\f\n\r\t\v\\"', 'abfnrtv\\"', strict=True))
 
 
 class Table(NamedTuple):
@@ -78,6 +80,24 @@ def as_table(table: Table) -> str:
 
 def boolean(value: bool) -> str:
     return str(value).lower()
+
+
+def quoted(text: str | bytes) -> str:
+    """Return a string literal as Go's ``%q`` writes it."""
+    if isinstance(text, bytes):
+        text = text.decode(errors="surrogateescape")
+    return f'"{"".join(map(_escaped, text))}"'
+
+
+def _escaped(character: str) -> str:
+    if character in _ESCAPES:
+        return f"\\{_ESCAPES[character]}"
+    if character.isprintable():
+        return character
+    code = ord(character)
+    if code < 0x80 or 0xDC80 <= code <= 0xDCFF:  # the latter stand for bytes that are not UTF-8
+        return f"\\x{code & 0xFF:02x}"
+    return f"\\u{code:04x}" if code <= 0xFFFF else f"\\U{code:08x}"
 
 
 def duration(seconds: float) -> str:

@@ -65,6 +65,7 @@ def _get_user(call: Invocation) -> None:
     [name] = call.words
     response = call.client.get_user(name)
     if not call.options.detail:
+        call.refuse_fields()
         return call.show(f"User: {name}\n{' '.join(['Roles:', *response.roles])}", response)
     output.write(f"User: {name}")
     for role in response.roles:
@@ -74,6 +75,7 @@ def _get_user(call: Invocation) -> None:
 
 
 def _list_users(call: Invocation) -> None:
+    call.refuse_fields()
     response = call.client.list_users()
     call.show("\n".join(response.users), response)
 
@@ -138,6 +140,7 @@ def _switching(method: Callable[[Client], object], text: str) -> Callable[[Invoc
 
 
 def _auth_status(call: Invocation) -> None:
+    call.refuse_fields()
     response = call.client.auth_status()
     enabled, revision = output.boolean(response.enabled), response.authRevision
     call.show(f"Authentication Status: {enabled}\nAuthRevision: {revision}", response)
