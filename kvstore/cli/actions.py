@@ -57,9 +57,9 @@ class BadArguments(Failed):
 class Invocation(contextlib.ExitStack):
     """One run of a command: its options, its operands, and its clients, which it closes."""
 
-    def __init__(self, options: argparse.Namespace) -> None:
+    def __init__(self, options: argparse.Namespace, variables: Mapping[str, str]) -> None:
         super().__init__()
-        self.options = options
+        self.options, self.variables = options, variables
         self.words: list[str] = getattr(options, "words", [])
 
     @cached_property
@@ -208,13 +208,13 @@ def main(
         actions[name].check(name, call.words)
         actions[name].run(call)
 
-    return run(checked, options)
+    return run(checked, options, variables)
 
 
-def run(command: Callable[[Invocation], None], options: argparse.Namespace) -> int:
+def run(command: Callable[[Invocation], None], options: argparse.Namespace, variables: Mapping[str, str]) -> int:
     """Run a command; report its errors as etcdctl does, and return the exit code."""
     try:
-        with Invocation(options) as call:
+        with Invocation(options, variables) as call:
             command(call)
     except Failed as error:
         return _fail(str(error), error.code)

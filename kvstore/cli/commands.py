@@ -42,7 +42,7 @@ GROUPS: Final[Mapping[str, Mapping[str, Command]]] = {
         "put": Command("keys", "write a key", synonyms=("set",)),
         "get": Command("keys", "read keys", synonyms=("ls",)),
         "del": Command("keys", "delete keys", synonyms=("delete", "rm")),
-        "watch": Command("keys", "print changes as they happen"),
+        "watch": Command("watch", "print changes as they happen"),
         "txn": Command("txn", "run a transaction from standard input"),
         "history": Command("history", "show how a key has changed, with diffs", synonyms=("log",)),
         "lease": Command("lease", "grant, renew, list and revoke leases"),

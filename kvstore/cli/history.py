@@ -26,7 +26,7 @@ def main(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) 
     options = parser(environment).read(arguments)
     plain = environment.get("NO_COLOR") or environment.get("TERM") == "dumb"
     options.colour = sys.stdout.isatty() and not plain
-    return run(_print_history, options)
+    return run(_print_history, options, environment)
 
 
 def _print_history(call: Invocation) -> None:

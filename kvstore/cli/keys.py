@@ -1,4 +1,4 @@
-"""``kvstore put | get | del | watch``: etcdctl's commands for keys."""
+"""``kvstore put | get | del``: etcdctl's commands for keys."""
 
 from __future__ import annotations
 
@@ -7,27 +7,17 @@ import os
 import sys
 from typing import Any, Final
 
-from kvstore.cli.actions import (
-    EXIT_INTERRUPTED,
-    Action,
-    BadArguments,
-    Failed,
-    Invocation,
-    option,
-    switch,
-)
-from kvstore.cli.field_output import of_response
+from kvstore.cli.actions import Action, BadArguments, Invocation, option, switch
 from kvstore.cli.global_flags import integer
-from kvstore.cli.key_output import DECODE_FLAGS, as_text, check_decoding, watch_record
+from kvstore.cli.key_output import DECODE_FLAGS, as_text, check_decoding
 from kvstore.client import prefix_end
 
 _SORT: Final = {"KEY": 0, "VERSION": 1, "CREATE": 2, "MODIFY": 3, "VALUE": 4}
 _ORDER: Final = {"": 0, "ASCEND": 1, "DESCEND": 2}
-_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
 FROM_KEY: Final = b"\0"
 """As a key: the first one. As range_end: all keys from the key on."""
 _PUT_NEEDS: Final = "put command needs 1 argument and input from stdin or 2 arguments"
-_RANGE_NEEDS: Final = "command needs one argument as key and an optional argument as range_end"
+RANGE_NEEDS: Final = "command needs one argument as key and an optional argument as range_end"
 
 
 def put_fields(options: argparse.Namespace) -> dict[str, Any]:
@@ -95,22 +85,6 @@ def _delete(call: Invocation) -> None:
     call.show(as_text(response, call.options), response)
 
 
-def _watch(call: Invocation) -> None:
-    options, keys = call.options, key_range(call.options, call.words)
-    check_decoding(options)
-    for response in call.client.watch(
-        **keys,
-        start_revision=options.rev,
-        prev_kv=options.prev_kv or options.decode,
-        progress_notify=options.progress_notify,
-    ):
-        if not response.created or response.canceled:
-            call.show(as_text(response, options), watch_record(response), fields=of_response(response))
-        if response.canceled:
-            sys.stderr.write(f"watch was canceled ({response.cancel_reason or _COMPACTED})\n")
-            raise Failed("watch is canceled by the server", EXIT_INTERRUPTED)
-
-
 def _hexadecimal(text: str) -> int:
     return int(text, 16)
 
@@ -120,7 +94,7 @@ RANGE_FLAGS: Final = (
     switch("--from-key", text="all keys from KEY on"),
 )
 CONSISTENCY: Final = option("--consistency", choices=("l", "s"), default="l", text="s: maybe stale")
-_PREV_KV: Final = switch("--prev-kv", text="also print the previous key and value")
+PREV_KV: Final = switch("--prev-kv", text="also print the previous key and value")
 
 ACTIONS: Final = {
     "put": Action(
@@ -131,7 +105,7 @@ ACTIONS: Final = {
             option("--lease", type=_hexadecimal, default=0, text="lease id, hexadecimal"),
             switch("--ignore-value", text="keep the key's current value"),
             switch("--ignore-lease", text="keep the key's current lease"),
-            _PREV_KV,
+            PREV_KV,
         ),
         _PUT_NEEDS,
     ),
@@ -151,26 +125,13 @@ ACTIONS: Final = {
             option("--rev", type=integer, default=0, text="revision to read"),
             *DECODE_FLAGS,
         ),
-        f"get {_RANGE_NEEDS}",
+        f"get {RANGE_NEEDS}",
     ),
     "del": Action(
         _delete,
         "KEY [RANGE_END]",
         "Delete a key, or all keys up to RANGE_END.",
-        (*RANGE_FLAGS, _PREV_KV),
-        f"del {_RANGE_NEEDS}",
-    ),
-    "watch": Action(
-        _watch,
-        "KEY [RANGE_END]",
-        "Print all changes of a key or range until Ctrl-C.",
-        (
-            *RANGE_FLAGS,
-            _PREV_KV,
-            option("--rev", type=integer, default=0, text="revision to watch from"),
-            switch("--progress-notify", text="print the revision from time to time"),
-            *DECODE_FLAGS,
-        ),
-        f"watch {_RANGE_NEEDS}",
+        (*RANGE_FLAGS, PREV_KV),
+        f"del {RANGE_NEEDS}",
     ),
 }

@@ -8,29 +8,15 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final
 
+from kvstore.cli import child
 from kvstore.cli.actions import Action, BadArguments, Failed, Flag, Invocation, option, switch
 from kvstore.cli.global_flags import integer
 from kvstore.cli.key_output import as_text
 from kvstore.cli.output import ignore_unstarted_calls
 from kvstore.client import Lock
-
-_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
-_CHECK_S: Final = 0.2
-_EXIT_BY_SIGNAL: Final = 128
-"""Plus the signal's number, as shells report it."""
-
-
-@contextlib.contextmanager
-def _on_signals(handler: Callable[[int], None]) -> Iterator[None]:
-    before = [signal.signal(each, lambda number, _: handler(number)) for each in _SIGNALS]
-    try:
-        yield
-    finally:
-        for number, old in zip(_SIGNALS, before, strict=True):
-            signal.signal(number, old)
 
 
 def _interrupt(_: int) -> None:
@@ -45,7 +31,7 @@ def _name(call: Invocation) -> bytes:
 
 
 def _acquire(call: Invocation, wait: Callable[[], Lock]) -> Lock:
-    call.enter_context(_on_signals(_interrupt))
+    call.enter_context(child.on_signals(_interrupt))
     try:
         return call.enter_context(wait())
     except KeyboardInterrupt:
@@ -65,33 +51,30 @@ def _lock(call: Invocation) -> None:
     lock = _acquire(call, lambda: call.client.lock(name, ttl=call.options.ttl))
     if not command:
         return _hold(call, lock)
-    variables = {"ETCD_LOCK_KEY": os.fsdecode(lock.key), "ETCD_LOCK_REV": str(lock.revision)}
-    code = _run(command, os.environ | variables, lock)
-    if code < 0:
-        raise Failed(f"signal: {signal.strsignal(-code)}", _EXIT_BY_SIGNAL - code)
-    if code:
-        raise Failed(f"exit status {code}", code)
+    variables = {"ETCD_LOCK_KEY": os.fsencode(lock.key), "ETCD_LOCK_REV": b"%d" % lock.revision}
+    if code := _run(command, variables, lock):
+        raise Failed(child.failure(code), code if code > 0 else child.EXIT_BY_SIGNAL - code)
     if lock.lost:
         raise Failed(f"the lock was lost while the command ran: {lock.lost.reason}")
     return None
 
 
-def _run(command: list[str], environment: dict[str, str], lock: Lock) -> int:
+def _run(command: list[str], variables: dict[str, bytes], lock: Lock) -> int:
     """Run a command to its end, and return its exit code. Warn if it goes on without the lock."""
     signals: list[int] = []
     warned = False
     # The handlers come first: a signal during the start must not release the lock.
-    with _on_signals(signals.append):
-        child = subprocess.Popen(command, stdin=subprocess.DEVNULL, env=environment)
+    with child.on_signals(signals.append):
+        process = child.start(command, variables)
         while True:
             while signals:
                 if signals.pop() == signal.SIGTERM:  # Ctrl-C reaches the command by itself
-                    child.terminate()
+                    process.terminate()
             if lock.lost and not warned:
                 warned, why = True, lock.lost.reason
                 sys.stderr.write(f"Warning: the lock is lost, but the command still runs: {why}\n")
             with contextlib.suppress(subprocess.TimeoutExpired):
-                return child.wait(_CHECK_S)
+                return process.wait(child.CHECK_S)
 
 
 def _elect(call: Invocation) -> None:
@@ -102,7 +85,7 @@ def _elect(call: Invocation) -> None:
     if proposal:
         return _hold(call, _acquire(call, lambda: election.campaign(os.fsencode(proposal[0]))))
     shown = None
-    with _on_signals(_interrupt), contextlib.suppress(KeyboardInterrupt):
+    with child.on_signals(_interrupt), contextlib.suppress(KeyboardInterrupt):
         for _ in election.observe():
             first = call.client.get(
                 name + b"/", prefix=True, sort_target="CREATE", sort_order="ASCEND", limit=1

@@ -1,0 +1,37 @@
+"""What ``lock`` and ``watch`` share for running a user's command. No shell is involved."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+CHECK_S: Final = 0.2
+"""Time between two looks for signals while a command runs."""
+EXIT_BY_SIGNAL: Final = 128
+"""Plus the signal's number, as shells report it."""
+
+
+@contextlib.contextmanager
+def on_signals(handler: Callable[[int], None], numbers: Iterable[int] = SIGNALS) -> Iterator[None]:
+    before = {each: signal.signal(each, lambda number, _: handler(number)) for each in numbers}
+    try:
+        yield
+    finally:
+        for number, old in before.items():
+            signal.signal(number, old)
+
+
+def start(command: Sequence[str], variables: Mapping[str, bytes]) -> subprocess.Popen[bytes]:
+    """Start a command with further variables, and without standard input. Raises OSError."""
+    decoded = {name: os.fsdecode(value) for name, value in variables.items()}
+    return subprocess.Popen(command, stdin=subprocess.DEVNULL, env=os.environ | decoded)
+
+
+def failure(code: int) -> str:
+    """Describe a return code other than 0."""
+    return f"signal: {signal.strsignal(-code)}" if code < 0 else f"exit status {code}"
