@@ -7,7 +7,7 @@ import os
 import sys
 from typing import Any, Final
 
-from kvstore.cli.actions import Action, BadArguments, Invocation, option, switch
+from kvstore.cli.actions import Action, BadArguments, Flag, Invocation, number, option, switch
 from kvstore.cli.global_flags import integer
 from kvstore.cli.key_output import DECODE_FLAGS, as_text, check_decoding
 from kvstore.client import prefix_end
@@ -31,15 +31,25 @@ def put_fields(options: argparse.Namespace) -> dict[str, Any]:
 
 def get_fields(options: argparse.Namespace) -> dict[str, Any]:
     """Return the fields of a read."""
-    return key_range(options, options.words) | {
-        "revision": options.rev,
-        "limit": options.limit,
-        "keys_only": options.keys_only,
-        "count_only": options.count_only,
-        "serializable": options.consistency == "s",
-        "sort_target": _SORT[options.sort_by],
-        "sort_order": _ORDER[options.order],
-    }
+    bounds: dict[str, int] = {}
+    for kind in ("create", "mod"):
+        least, most = (max(getattr(options, f"{end}_{kind}_rev"), 0) for end in ("min", "max"))
+        if 0 < most < least:
+            raise BadArguments(f"--min-{kind}-rev is above --max-{kind}-rev")
+        bounds |= {f"min_{kind}_revision": least, f"max_{kind}_revision": most}
+    return (
+        key_range(options, options.words)
+        | bounds
+        | {
+            "revision": options.rev,
+            "limit": options.limit,
+            "keys_only": options.keys_only,
+            "count_only": options.count_only,
+            "serializable": options.consistency == "s",
+            "sort_target": _SORT[options.sort_by],
+            "sort_order": _ORDER[options.order],
+        }
+    )
 
 
 def delete_fields(options: argparse.Namespace) -> dict[str, Any]:
@@ -74,6 +84,8 @@ def _put(call: Invocation) -> None:
 
 def _get(call: Invocation) -> None:
     check_decoding(call.options)
+    if call.options.print_value_only and call.options.write_out in ("json", "fields"):
+        raise BadArguments("print-value-only is only for `--write-out=simple`")
     fields = get_fields(call.options)
     response = call.client.get(**fields)
     call.show(as_text(response, call.options), response)
@@ -85,8 +97,19 @@ def _delete(call: Invocation) -> None:
     call.show(as_text(response, call.options), response)
 
 
-def _hexadecimal(text: str) -> int:
-    return int(text, 16)
+def _lease_id(text: str) -> int:
+    try:
+        return number(text, "the lease's ID", base=16)
+    except BadArguments as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _sort_target(text: str) -> str:
+    return text.upper() or "KEY"
+
+
+def _bound(name: str, text: str) -> Flag:
+    return option(name, type=integer, default=0, metavar="REV", text=text)
 
 
 RANGE_FLAGS: Final = (
@@ -102,7 +125,7 @@ ACTIONS: Final = {
         "KEY [VALUE]",
         "Write a key. Without VALUE, it is read from standard input.",
         (
-            option("--lease", type=_hexadecimal, default=0, text="lease id, hexadecimal"),
+            option("--lease", type=_lease_id, default=0, text="lease id, hexadecimal"),
             switch("--ignore-value", text="keep the key's current value"),
             switch("--ignore-lease", text="keep the key's current lease"),
             PREV_KV,
@@ -117,12 +140,19 @@ ACTIONS: Final = {
             *RANGE_FLAGS,
             option("--limit", type=integer, default=0, text="print at most this many keys"),
             CONSISTENCY,
-            option("--sort-by", type=str.upper, choices=tuple(_SORT), default="KEY", text="field"),
+            option(
+                "--sort-by", type=_sort_target, choices=tuple(_SORT), default="KEY", text="field"
+            ),
             option("--order", type=str.upper, choices=tuple(_ORDER), default="", text="direction"),
             switch("--keys-only", text="do not print values"),
             switch("--count-only", text="print only the number of keys"),
             switch("--print-value-only", text="do not print keys"),
             option("--rev", type=integer, default=0, text="revision to read"),
+            _bound("--min-create-rev", "only keys created at or after this revision"),
+            _bound("--max-create-rev", "only keys created at or before this revision"),
+            _bound("--min-mod-rev", "only keys last changed at or after this revision"),
+            _bound("--max-mod-rev", "only keys last changed at or before this revision"),
+            switch("--stream", text="no effect: the same keys come in one response"),
             *DECODE_FLAGS,
         ),
         f"get {RANGE_NEEDS}",
@@ -131,7 +161,7 @@ ACTIONS: Final = {
         _delete,
         "KEY [RANGE_END]",
         "Delete a key, or all keys up to RANGE_END.",
-        (*RANGE_FLAGS, PREV_KV),
+        (*RANGE_FLAGS, PREV_KV, switch("--range", text="no effect: a range is deleted at once")),
         f"del {RANGE_NEEDS}",
     ),
 }

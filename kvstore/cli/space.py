@@ -11,6 +11,7 @@ from kvstore.cli.actions import Action, BadArguments, Failed, Invocation, number
 from kvstore.cli.connection import explain
 from kvstore.cli.endpoint import CLUSTER
 from kvstore.client import ClientError
+from kvstore.errors import NOT_SUPPORTED_FOR_LEARNER
 from kvstore.pb import rpc_pb2
 
 
@@ -39,14 +40,17 @@ def _compact(call: Invocation) -> None:
 
 
 def _defragment(call: Invocation) -> None:
-    if call.options.data_dir is not None:
-        return _defragment_stopped(call.options.data_dir)
+    if call.options.data_dir:
+        return _defragment_stopped(Path(call.options.data_dir))
     failed = False
     for endpoint in call.endpoints(all_members=call.options.cluster):
         client = call.client_of(endpoint)
         try:
             client.defragment(timeout_s=call.options.command_timeout)
         except ClientError as error:
+            if call.options.cluster and error.details() == NOT_SUPPORTED_FOR_LEARNER.message:
+                sys.stderr.write(f"Left out etcd member[{endpoint}]: a learner cannot do it\n")
+                continue
             why, failed = explain(error, endpoint).partition("\n")[0], True
             sys.stderr.write(f"Failed to defragment etcd member[{endpoint}] ({why})\n")
         else:
@@ -89,7 +93,7 @@ ACTIONS: Final = {
         _defragment,
         "",
         "Shrink the databases of the endpoints, one after the other, or that of a stopped member.",
-        (CLUSTER, option("--data-dir", type=Path, metavar="DIR", text="of a stopped member")),
+        (CLUSTER, option("--data-dir", metavar="DIR", text="of a stopped member")),
         patient=True,
     ),
 }

@@ -18,9 +18,13 @@ from kvstore.pb.rpc_pb2 import Compare, RequestOp, TxnRequest
 T = TypeVar("T")
 
 _STRING: Final = r'"(?:[^"\\]|\\.)*"'
-_WORD: Final = re.compile(rf"""\s*({_STRING}|'[^']*'|[^'"\s]\S*)""")
+_WORD: Final = re.compile(rf"""\s*({_STRING}|'[^']*'|[^'"\s]\S*)""", re.ASCII)
 _COMPARE: Final = re.compile(rf"(\w+)\(\s*({_STRING})\s*\)\s*(=|!=|<|>)\s*({_STRING})")
 _ESCAPE: Final = re.compile(rb"\\(x[\da-fA-F]{2}|[0-3][0-7]{2}|u[\da-fA-F]{4}|U[\da-fA-F]{8}|.)")
+_SPACES: Final = "\t\n\v\f\r \x85\xa0\u1680\u2028\u2029\u202f\u205f\u3000" + "".join(
+    map(chr, range(0x2000, 0x200B))
+)
+"""What Go strips from a line. Between words, only ASCII's spaces count."""
 _LETTERS: Final = dict(zip(b'abfnrtv\\"', b'\a\b\f\n\r\t\v\\"', strict=True))
 _RESULTS: Final = {"=": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER"}
 _TARGETS: Final = {
@@ -100,7 +104,7 @@ def _section(call: Invocation, title: str, parse: Callable[[str], T]) -> Iterato
     if call.options.interactive:
         output.write(f"{title}:")
     while (data := sys.stdin.buffer.readline()).endswith(b"\n"):
-        if not (line := os.fsdecode(data.removeprefix(b"\xef\xbb\xbf").strip())):
+        if not (line := os.fsdecode(data.removeprefix(b"\xef\xbb\xbf")).strip(_SPACES)):
             return
         try:
             yield parse(line)

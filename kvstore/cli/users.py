@@ -107,6 +107,8 @@ def _keys(key: bytes, range_end: bytes) -> str:
 
 
 def _permitted(call: Invocation, operands: list[str]) -> dict[str, Any]:
+    if not operands[0] and any(operands[1:]):  # etcdctl drops the end, and so means only one key
+        raise BadArguments("an empty key cannot start a range: use --prefix for all keys")
     keys = key_range(call.options, operands)
     return keys | {"key": keys["key"] or FROM_KEY}
 
