@@ -160,3 +160,9 @@ def test_a_link_named_etcd_is_the_server(tmp_path: Path) -> None:
 def test_a_server_flag_needs_no_subcommand(tmp_path: Path) -> None:
     done = kvstore("--name", "get", "--heartbeat-interval=0", cwd=tmp_path)
     assert json.loads(done.stderr)["error"] == "--heartbeat-interval must be >0 (set to 0ms)"
+
+
+def test_a_flag_of_both_programs_starts_the_server_if_no_command_follows(tmp_path: Path) -> None:
+    flags = ("--max-request-bytes", "9", "--pre-vote", "-name", "get", "--heartbeat-interval=0")
+    done = kvstore(*flags, cwd=tmp_path)
+    assert json.loads(done.stderr)["error"] == "--heartbeat-interval must be >0 (set to 0ms)"

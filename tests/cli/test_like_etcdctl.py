@@ -16,7 +16,8 @@ from tests.harness.etcdctl import run_etcdctl
 VARYING = {
     r" *\b[0-9a-f]{12,20}\b": " ID",
     r"127\.0\.0\.1:\d+": "ENDPOINT",
-    r"took = \S+": "took",
+    r"(took =|Took\" :) \S+": "took",
+    r'("TTL" : )5\d\d': r"\g<1>600",
     r"remaining\(\d+s\)": "remaining",
     r"\d+ [kM]B": "SIZE",
     r"(new=[^,]+),(m0=[^,\"]+)": r"\2,\1",  # members are listed by their ids
@@ -114,6 +115,7 @@ def test_leases(twins):
     script(twins, """
         lease timetolive {} -w json; put leased 1 --lease {}; lease timetolive {} --keys
         lease timetolive --keys {} -w json; lease list; lease list -w json
+        lease timetolive {} --keys -w fields; lease keep {} --once -w fields; lease l -w fields
         lease keep-alive --once {}; lease keep-alive {} --once -w json; lease revoke {}
         lease revoke {}; lease timetolive {}; lease keep-alive --once {}; lease keep-alive {}
         lease list -w json; lease grant 600 -w json; lease grant x; lease grant; lease revoke xyz
@@ -121,7 +123,7 @@ def test_leases(twins):
     """, ids=ids)  # fmt: skip
 
 
-@pytest.mark.parametrize("form", ["simple", "json"])
+@pytest.mark.parametrize("form", ["simple", "json", "fields"])
 @pytest.mark.parametrize(
     "text",
     [
@@ -134,6 +136,7 @@ def test_leases(twins):
         'size("t/a") = "1"\n\n\n\n',
         'mod("t/a") = "x"\n\n\n\n',
         "\nwatch t/a\n\n\n",
+        "\np t/a\u00a0b c\u00a0\ng t/a\u00a0b --rev=-0x1\n\n\n",
     ],
 )
 def test_transactions(twins, text, form):
@@ -148,7 +151,8 @@ def test_alarms_compaction_and_defragmentation(twins):
             client.put("k", "v")
             client.call("Maintenance/Alarm", request)
     script(twins, """
-        alarm list; alarm list -w json; alarm list x; endpoint health; endpoint health -w json
+        alarm list -w fields; endpoint health -w fields; alarm list; alarm list -w json
+        alarm list x; endpoint health; endpoint health -w json
         compaction 2 --physical; compaction 2; compaction 9999; compaction x; compaction
         defrag; defrag --cluster; alarm disarm; alarm disarm -w json; endpoint health --cluster
     """)  # fmt: skip
@@ -170,7 +174,7 @@ def test_members(twins):
     """, ids=ids)  # fmt: skip
 
 
-@pytest.mark.parametrize("form", ["simple", "table", "json"])
+@pytest.mark.parametrize("form", ["simple", "table", "json", "fields"])
 @pytest.mark.parametrize("line", ["member list", "endpoint status", "endpoint hashkv --cluster"])
 def test_on_one_cluster_even_the_ids_and_the_frames_are_equal(twins, line, form):
     def equal():  # the size and the log may just be changing
@@ -181,6 +185,66 @@ def test_on_one_cluster_even_the_ids_and_the_frames_are_equal(twins, line, form)
 
     seen = []
     assert any(equal() for _ in range(20)), seen[-1]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        # Flags and operands
+        """put f/a 1; put f/ab 2; put f/b --prev-kv -- -3; put -- f/c --; put - -; put f/a 4 --hex
+        get f/a -wjson; get f/a -w=json; get f/a -w json --write-out simple; get -- --prefix
+        get f/a --prefix --prefix=false; get f/a --prefix=0 --prefix; get f/a --prefix true
+        get f/a --rev 02; get f/ --prefix --limit 0x2 --sort-by= --order=descend; get f/a --rev -1
+        get '' --from-key --limit=1_0 --keys-only; get ''; get f/a '' --help=false
+        put f/a --ignore-value --lease=0; put f/a 5 --ignore-lease; del f/ --prefix=T --prev-kv""",
+        # Shortened commands, and flags before them
+        """p s/a 1; g s/a; --limit 1 --prefix=true get s/; -wjson ge s/a; --hex get s/a; mem l
+        endpoint --cluster heal; compact 99999; lease g 0; role --debug=false l; del s/a""",
+        # Global flags
+        """put g 1 --insecure-transport --insecure-discovery=false --discovery-srv-name x
+        get g --keepalive-time 1s --keepalive-timeout=0.5m; get g --keepalive-time=0
+        --insecure-skip-tls-verify get g; get g --cacert=; get g --key ''; get g --password -x
+        get g --print-value-only -w json; defrag --data-dir=""",
+        # -w fields
+        """put w 'a"\\\t\u00e9\u200b\udcff' -w fields; put w 2 --prev-kv -w fields
+        get w -w fields --hex; get w --count-only -w fields; del w --prev-kv -w fields
+        role add w -w fields; role grant w read w --prefix -w fields; role get w -w fields
+        role list -w fields; user add w --new-user-password -x -w fields; user grant w w -w fields
+        user get w --detail -w fields; user get w -w fields; user list -w fields
+        user del w -w fields; role del w -w fields; auth status -w fields""",
+    ],
+    ids=["syntax", "commands", "global", "fields"],
+)
+def test_a_line_has_the_same_output_and_effect(twins, text):
+    def contents(cluster):
+        with cluster.client(timeout_s=60) as client:
+            return [(kv.key, kv.value, kv.mod_revision) for kv in client.get("", prefix=True).kvs]
+
+    script(twins, text)
+    assert contents(twins[0]) == contents(twins[1])
+
+
+@pytest.mark.parametrize("flags", ["", "--prefix --prev-kv --progress-notify -w fields"])
+def test_a_watch_runs_its_command_until_it_fails(twins, flags):
+    for cluster in twins:
+        with cluster.client(timeout_s=60) as client:
+            first = client.put("watched", "1").header.revision
+            client.delete("watched")
+    script(twins, f"""
+        watch watched --rev {first} {flags} -- false --flag; watch watched --rev {first} -- ./none
+        watch watched --; watch
+    """)  # fmt: skip
+
+
+@pytest.mark.long
+def test_a_password_flag_makes_the_colon_part_of_the_name(twins):
+    script(twins, """
+        user delete root; role delete root
+        user add root:1; user add x:y --new-user-password z; auth enable
+        --user x:y --password z user get x:y; --user root:1 --password 1 user list
+    """)  # fmt: skip
+    assert kvstore(twins[0], "user list --user root:1", ETCDCTL_PASSWORD="other").returncode == 0
+    script(twins, "auth disable --user root:1; user delete root; role delete root")
 
 
 def test_locks_run_commands(twins):
