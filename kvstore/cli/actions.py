@@ -180,7 +180,9 @@ def parser_of(
     return parser
 
 
-def _define(parser: FlagParser, name: str, action: Action, environment: Mapping[str, str]) -> FlagParser:
+def _define(
+    parser: FlagParser, name: str, action: Action, environment: Mapping[str, str]
+) -> FlagParser:
     parser.prog, parser.description = f"kvstore {name}", action.description
     parser.usage = f"%(prog)s [options] {action.operands}".rstrip()
     parser.set_defaults(action_name=name)
@@ -211,7 +213,9 @@ def main(
     return run(checked, options, variables)
 
 
-def run(command: Callable[[Invocation], None], options: argparse.Namespace, variables: Mapping[str, str]) -> int:
+def run(
+    command: Callable[[Invocation], None], options: argparse.Namespace, variables: Mapping[str, str]
+) -> int:
     """Run a command; report its errors as etcdctl does, and return the exit code."""
     try:
         with Invocation(options, variables) as call:

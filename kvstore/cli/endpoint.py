@@ -43,7 +43,9 @@ def _reason(error: ClientError, endpoint: str) -> str:
     return explain(error, endpoint).partition("\n")[0]
 
 
-def _answers(call: Invocation, what: str, ask: Callable[[Client], T]) -> tuple[list[tuple[str, T]], bool]:
+def _answers(
+    call: Invocation, what: str, ask: Callable[[Client], T]
+) -> tuple[list[tuple[str, T]], bool]:
     """Report each failure. Return the answers, and whether all endpoints gave one."""
     results, answers = _ask_each(call, ask), []
     for endpoint, result in results:

@@ -10,13 +10,13 @@ import argparse
 import re
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import islice
 from typing import Final, NoReturn, cast
 
 from kvstore.cli.global_flags import SWITCHES, TAKE_VALUES, boolean
 from kvstore.cli.parser import Parser
 
-_NOT_A_FLAG: Final = re.compile(r"(?s)|-|[^-].*|-\d*\.?\d+|-[^=]* .*")
-"""Unlike etcdctl, this includes negative numbers and text with spaces, which name no flag."""
+_NEGATIVE_NUMBER: Final = re.compile(r"-\d*\.?\d+")
 
 
 def completed(word: str, names: Collection[str]) -> str:
@@ -53,8 +53,9 @@ def command_first(
     Only `names` may be shortened. It is not known yet whether a command's own flag takes a value,
     so both readings are tried: ``--rev 5 get`` and ``--prefix get``.
     """
-    found = {at: completed(words[at], names) for at in [*operand_positions(words, _may_take_value)][:1]}
-    found = {at: words[at] for at in [*operand_positions(words)][:1]} | found
+    found = {at: words[at] for at in islice(operand_positions(words), 1)}
+    for at in islice(operand_positions(words, _may_take_value), 1):
+        found[at] = completed(words[at], names)
     match [(at, name) for at, name in found.items() if name in names or name in exact]:
         case [(at, name)]:
             return [name, *words[:at], *words[at + 1 :]]
@@ -78,7 +79,7 @@ class FlagParser(Parser):
         operands: list[str] = []
         while rest_of_line:
             word = rest_of_line.popleft()
-            if options.separator is not None or _NOT_A_FLAG.fullmatch(word):
+            if options.separator is not None or self._is_operand(word):
                 operands.append(word)
             elif word == "--":
                 options.separator = len(operands)
@@ -101,6 +102,12 @@ class FlagParser(Parser):
         if operands and operands[0] not in self.commands():
             self.parse_args(operands[:1])
         self.error(f"expected a command before {words[0]!r}")
+
+    def _is_operand(self, word: str) -> bool:
+        """Also accept negative numbers and text with spaces, which etcdctl refuses as flags."""
+        if word == "-" or not word.startswith("-") or _NEGATIVE_NUMBER.fullmatch(word):
+            return True
+        return " " in word and word.partition("=")[0] not in self._option_string_actions
 
     def _flags_in(self, word: str, rest: deque[str]) -> Iterator[tuple[argparse.Action, str]]:
         """Yield a long flag, or each of a group of short ones, with its value."""
