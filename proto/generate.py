@@ -6,7 +6,8 @@ written and the exit code says whether the committed code is up to date (a test 
 The generated code registers its messages in a descriptor pool of our own, not in protobuf's
 process-wide default one: other etcd clients (aetcd, etcd3) register the same message names there,
 and protobuf refuses the second of two equal names. With a pool of our own, an application can
-import this package and any other etcd client.
+import this package and any other etcd client. For the same reason ``_pool.define`` makes the
+classes: in pure Python, protobuf's builder adds each of them to the default pool.
 
 protoc's check of the runtime version is removed. It refuses every protobuf older than protoc, and
 with an older protoc some newer ones warn. The rest of a module only passes a serialized proto3
@@ -26,8 +27,11 @@ SOURCES = Path(__file__).resolve().parent
 TARGET = SOURCES.parent / "kvstore" / "pb"
 
 _EDITS = {
-    r"from google.protobuf import descriptor_pool .*": "from kvstore.pb._pool import POOL as _POOL",
-    r"_descriptor_pool\.Default\(\)": "_POOL",
+    r"from google.protobuf import descriptor_pool .*": "from kvstore.pb import _pool",
+    r"_descriptor_pool\.Default\(\)": "_pool.POOL",
+    r"_builder\.BuildTopDescriptorsAndMessages": "_pool.define",
+    r"from google.protobuf import symbol_database .*\n": "",
+    r"_sym_db = .*\n": "",
     r"from google.protobuf import runtime_version .*\n": "",
     r"_runtime_version\.ValidateProtobufRuntimeVersion\([^)]*\)\n": "",
 }

@@ -32,6 +32,8 @@ EVENTLET = FOLDER / "eventlet"
 """Apart from the other packages, because etcd3gw imports it if it can."""
 KUBERNETES = FOLDER / "kubernetes"
 """The official client, which is too large for the set-up of `make test`."""
+PYTHON_ETCD3 = FOLDER / "python-etcd3"
+"""Without its other dependencies, so that it uses our protobuf and grpcio."""
 TIME_LIMIT_S = 300
 
 
@@ -105,6 +107,11 @@ def main() -> int:
             "kubernetes from PyPI",
             KUBERNETES,
             partial(_pip, KUBERNETES, "--no-compile", "kubernetes"),
+        ),
+        (
+            "etcd3 from PyPI",
+            PYTHON_ETCD3,
+            partial(_pip, PYTHON_ETCD3, "--no-deps", "etcd3==0.12.0", "six", "tenacity"),
         ),
     ]
     if shutil.which("nft") is None:
