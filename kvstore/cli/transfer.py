@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import sys
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from kvstore.cli import output
@@ -12,25 +14,36 @@ from kvstore.cli.actions import EXIT_INVALID_INPUT, Action, Failed, Invocation, 
 from kvstore.cli.meter import progress_on
 from kvstore.client import Compacted, NoSpace
 from kvstore.report.words import count
+from kvstore.transfer.export_file import write_lines
 from kvstore.transfer.importer import Conflict, Importer
 from kvstore.transfer.records import BadFile, line_of, read_records
 
+_EXIT_CLOSED_PIPE: Final = 128 + signal.SIGPIPE
+"""As shells report a program whose reader has gone."""
+
 
 def _export(call: Invocation) -> None:
-    prefix, client, revision = os.fsencode("".join(call.words)), call.client, call.options.rev
-    revision = max(revision, 0)  # as for get, 0 or less is the newest
-    counted = client.get(prefix, prefix=True, count_only=True, revision=revision)
-    revision, out = revision or counted.header.revision, sys.stdout.buffer
-    with progress_on(None if sys.stdout.isatty() else sys.stderr, "keys") as progress:
+    prefix, total = os.fsencode("".join(call.words)), 0
+    revision = max(call.options.rev, 0)  # as for get, 0 or less is the newest
+
+    def lines(progress: Callable[[str, int, int], None]) -> Iterator[bytes]:
+        nonlocal revision, total
+        counted = call.client.get(prefix, prefix=True, count_only=True, revision=revision)
+        revision, total = revision or counted.header.revision, counted.count
         try:
-            for done, entry in enumerate(client.scan(prefix, revision=revision), 1):
-                out.write(line_of(entry))
-                progress("Exporting", done, counted.count)
+            for done, entry in enumerate(call.client.scan(prefix, revision=revision), 1):
+                yield line_of(entry)
+                progress("Exporting", done, total)
         except Compacted:
             text = f"revision {revision} was compacted during the export, so that is incomplete"
             raise Failed(text) from None
-    out.flush()
-    sys.stderr.write(f"Exported {count(counted.count, 'key')} at revision {revision}.\n")
+
+    with progress_on(None if sys.stdout.isatty() else sys.stderr, "keys") as progress:
+        try:
+            write_lines(lines(progress), sys.stdout.buffer)
+        except BrokenPipeError:
+            raise Failed("", _EXIT_CLOSED_PIPE) from None
+    sys.stderr.write(f"Exported {count(total, 'key')} at revision {revision}.\n")
 
 
 def _import(call: Invocation) -> None:
@@ -40,8 +53,10 @@ def _import(call: Invocation) -> None:
     report = progress.enter_context(progress_on(sys.stderr, "keys"))
     importer = call.enter_context(contextlib.closing(Importer(report)))
     try:
-        importer.read(read_records(file), leased=options.leased)
+        importer.read(read_records(file, allow_empty=options.allow_empty), leased=options.leased)
         importer.compare(call.client)
+        if not options.empty_values:
+            importer.require_values()
         if importer.different and not options.overwrite:
             raise Conflict(importer.conflicts())
         if not options.dry_run:
@@ -89,6 +104,8 @@ ACTIONS: Final = {
             switch("--dry-run", text="only check, and say what would change"),
             switch("--overwrite", text="replace values that differ"),
             switch("--leased", text="also import keys that had a lease, which then never expire"),
+            switch("--allow-empty", text="accept an empty file"),
+            switch("--empty-values", text="accept a listing of etcdctl that has no values"),
         ),
         formats=False,
     ),

@@ -37,6 +37,12 @@ def sync_data(fd: int) -> None:
         sync_file(fd)
 
 
+def sync_if_supported(fd: int) -> None:
+    """Do `sync_data`, unless the file system has no syncs."""
+    with _if_supported():
+        sync_data(fd)
+
+
 def sync_directory(path: str | os.PathLike[str]) -> None:
     """Make created, renamed and removed entries of a directory durable."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
@@ -63,6 +69,11 @@ def write_parts(fd: int, parts: Sequence[bytes], offset: int) -> int:
     if hasattr(os, "pwritev"):  # missing in Pythons built for macOS 10
         return os.pwritev(fd, parts, offset)
     return os.pwrite(fd, b"".join(parts), offset)
+
+
+def appends(fd: int) -> bool:
+    """Return whether writes go to the file's end. On Linux, even those at an offset do."""
+    return bool(fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_APPEND)
 
 
 def descriptor_path(fd: int) -> str | None:

@@ -48,17 +48,21 @@ class Importer:
         self.total = self.leased = self.new = self.different = self.equal = self.written = 0
         self._progress, self._batch_keys = progress, BATCH_KEYS
         self._differing: list[bytes] = []
-        self._only_keys = True
         self._db = sqlite3.connect("")
         self._db.execute("create table rows (key blob primary key, value blob, line, seen)")
+        self._db.execute("create table omitted (key blob, listing)")
+        self._listings_with_values: set[int] = set()
 
     def close(self) -> None:
         self._db.close()
 
     def read(self, records: Iterable[Record], *, leased: bool) -> None:
         """Take all records. Raises BadFile, and OSError if there is no room for them."""
-        for key, value, has_lease, line, omitted in records:
-            self._only_keys &= omitted
+        for key, value, has_lease, line, omitted, listing in records:
+            if not omitted:
+                self._listings_with_values.add(listing)
+            elif listing not in self._listings_with_values:
+                self._run("insert into omitted values (?, ?)", key, listing)
             if has_lease and not leased:
                 self.leased += 1
             elif self._run(
@@ -94,14 +98,22 @@ class Importer:
             self._progress("Comparing", self.new + self.different + self.equal, self.total)
 
         self._in_batches(compare)
-        if self._only_keys and self.different:
-            raise BadFile(f"it has no values, as with --keys-only, and {self.conflicts()}")
         by_size = "select * from rows order by 2 * length(key) + length(value) desc limit 1"
         for row in map(_Row._make, self._run(by_size)):
             try:
                 _without_effect(client, row.key, Put(row.key, row.value), ())
             except InvalidRequest as error:
                 raise BadFile(f"line {row.line}: the server refuses this value ({error})") from None
+
+    def require_values(self) -> None:
+        """After `compare`, raise BadFile if a key to write is from a listing without any value."""
+        query = "select listing, min(line) from omitted join rows using (key) group by listing"
+        for listing, line in self._run(query):
+            if listing not in self._listings_with_values:
+                raise BadFile(
+                    f"line {line}: this listing has no values, as with --keys-only. If they are"
+                    " all empty, pass --empty-values"
+                )
 
     def _changed(self, client: Client, batch: list[_Row]) -> list[_Row]:
         """Return the rows that the cluster lacks. The puts never run, but need the permission."""

@@ -10,14 +10,20 @@ import codecs
 import json
 import re
 from collections.abc import Iterator
+from itertools import count
 from typing import Any, BinaryIO, Final
 
 CHUNK_BYTES: Final = 1 << 18
 MAX_RECORD_CHARACTERS: Final = 1 << 30
 """Six characters for each byte of the largest value that a server can be made to accept."""
+UNFINISHED_MARK: Final = "!"
+"""Stands for the first brace of a file while an export writes it."""
+FAILED_RECORD: Final = '{"error": "the export failed, so keys are missing"}'
+_INCOMPLETE: Final = re.compile(f'{UNFINISHED_MARK}"key|{re.escape(FAILED_RECORD)}')
 _SPACE: Final = re.compile(r"[ \t\r\n\ufeff]*")
 """Files that were joined have a byte order mark in the middle."""
-_RESPONSE: Final = re.compile(r'\{\s*"(header|kvs|count|more)"')
+_RESPONSE_FIELDS: Final = ("header", "kvs", "count", "more")
+_RESPONSE: Final = re.compile(rf'\{{\s*"({"|".join(_RESPONSE_FIELDS)})"')
 _AHEAD: Final = 4096
 """Characters that are read before a value's kind, or a cut-off token, is judged."""
 
@@ -44,26 +50,49 @@ class Reader:
         self._text, self._at, self._line, self._ended = "", 0, 1, False
         self._decode(first)
 
-    def records(self) -> Iterator[tuple[int, Any]]:
-        """Yield each record with the number of its first line. Raises BadFile."""
-        while self._peek():
-            yield from self._records()
+    def at_end(self) -> bool:
+        """Return whether only space is left. Raises BadFile."""
+        return not self._peek()
 
-    def _records(self) -> Iterator[tuple[int, Any]]:
-        if self._peek() == "[":
-            for _ in self._items("[]"):
-                yield self._value()
-        elif _RESPONSE.match(self._text, self._at):
-            for _ in self._items("{}"):
-                _, name = self._value()
-                self._expect(":")
-                if name == "kvs" and self._peek() != "n":  # jq prints null for a missing list
-                    for _ in self._items("[]"):
-                        yield self._value()
-                elif self._value()[1] is True and name == "more":
-                    raise self._bad('"more" is true, so etcdctl has printed only some of the keys')
-        else:
-            yield self._value()
+    def records(self) -> Iterator[tuple[int, int, Any]]:
+        """Yield each record after the numbers of its listing and its first line. Raises BadFile.
+
+        Each array and each response is a listing. The records outside of them are listing 0.
+        """
+        listings = count(1)
+        while first := self._peek():
+            if _INCOMPLETE.match(self._text, self._at):
+                raise self._bad("the export did not finish, so keys are missing; export again")
+            if first == "[":
+                yield from self._array(next(listings))
+            elif _RESPONSE.match(self._text, self._at):
+                yield from self._response(next(listings))
+            else:
+                yield 0, *self._value()
+
+    def _array(self, listing: int) -> Iterator[tuple[int, int, Any]]:
+        for _ in self._items("[]"):
+            yield listing, *self._value()
+
+    def _response(self, listing: int) -> Iterator[tuple[int, int, Any]]:
+        fields, has_keys = {}, False
+        for _ in self._items("{}"):
+            _, name = self._value()
+            self._expect(":")
+            if name == "kvs" and self._peek() != "n":  # jq prints null for a missing list
+                for record in self._array(listing):
+                    has_keys = True
+                    yield record
+            else:
+                fields[str(name)] = self._value()[1]
+        if fields.get("more") is True:
+            raise self._bad('"more" is true, so etcdctl has printed only some of the keys')
+        if has_keys:
+            return
+        if fields.get("count") not in (None, 0, "0"):
+            raise self._bad("this listing counts keys but has none, as with --count-only")
+        if other := fields.keys() - _RESPONSE_FIELDS:
+            raise self._bad(f"this is not the output of get: it has {min(other)!r} and no keys")
 
     def _items(self, brackets: str) -> Iterator[None]:
         """Yield before each item between two brackets."""
@@ -92,7 +121,10 @@ class Reader:
                     self._read()
                     continue
                 self._advance(error.pos)
-                raise self._bad(f"this is not JSON ({error.msg.removesuffix(' at')})") from None
+                why = f"this is not JSON ({error.msg.removesuffix(' at')})"
+                if self._ended and "\n" not in self._text[self._at :]:
+                    why += "; the file may be cut off, as by an export that did not finish"
+                raise self._bad(why) from None
             except (ValueError, RecursionError) as error:
                 raise self._bad(str(error)) from None
             line = self._line

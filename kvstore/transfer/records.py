@@ -24,13 +24,19 @@ _READABLE: Final = json.JSONEncoder(ensure_ascii=False).encode
 
 
 class Record(NamedTuple):
-    """`omitted` says that etcdctl printed no value: it is empty, or ``--keys-only`` was given."""
+    """A key of a file.
+
+    Attributes:
+        omitted: etcdctl printed no value. It is empty, or ``--keys-only`` was given.
+        listing: the same for all records of one response or array.
+    """
 
     key: bytes
     value: bytes
     leased: bool
     line: int
     omitted: bool = False
+    listing: int = 0
 
 
 def line_of(entry: Entry[bytes]) -> bytes:
@@ -49,13 +55,20 @@ def line_of(entry: Entry[bytes]) -> bytes:
     return f"{line}\n".encode()
 
 
-def read_records(file: BinaryIO) -> Iterator[Record]:
+def read_records(file: BinaryIO, *, allow_empty: bool = True) -> Iterator[Record]:
     """Yield the keys of a file. Raises BadFile."""
-    for line, found in Reader(file).records():
+    reader = Reader(file)
+    if reader.at_end() and not allow_empty:
+        raise BadFile(
+            "it is empty, as after an export that failed. If there were no keys to export, pass"
+            " --allow-empty"
+        )
+    for listing, line, found in reader.records():
         try:
-            yield Record(*_converted(found), line, not found.keys() & {"value", "value_base64"})
+            converted = _converted(found)
         except ValueError as error:
             raise BadFile(f"line {line}: {error}") from None
+        yield Record(*converted, line, not found.keys() & {"value", "value_base64"}, listing)
 
 
 def _converted(found: Any) -> tuple[bytes, bytes, bool]:

@@ -1,6 +1,7 @@
 """``kvstore export`` and ``import`` on real members."""
 
 import json
+import signal
 import subprocess
 
 import pytest
@@ -70,6 +71,55 @@ def test_a_list_of_keys_only_never_empties_values(shared_etcd):
     assert contents(shared_etcd) == {b"a": b"1"}
     output(shared_etcd, "import - --overwrite", lines(a=""))
     assert "1 unchanged" in output(shared_etcd, "import -", file)
+
+
+@pytest.mark.parametrize("flag", ["--keys-only", "--count-only", "--limit=1"])
+def test_a_partial_listing_is_refused_even_after_a_whole_one(shared_etcd, flag):
+    client = shared_etcd.client(timeout_s=60)
+    client.txn(then=[Put("a", "1"), Put("b1", "2"), Put("b2", "3")])
+    whole, partial = (
+        output(shared_etcd, f"get {words} -w json") for words in ("a", f"b --prefix {flag}")
+    )
+    client.delete("", prefix=True)
+    for file in (partial, whole + partial):
+        assert kvstore(shared_etcd, "import -", file.encode()).returncode == 3
+    assert contents(shared_etcd) == {}
+
+
+def test_empty_values_and_an_empty_export_are_imported_when_asked(shared_etcd):
+    assert output(shared_etcd, "export") == ""
+    for file in (b"", b" \n", "".encode("utf-16")):
+        done = kvstore(shared_etcd, "import -", file)
+        assert (done.returncode, "pass --allow-empty" in done.stderr) == (3, True)
+    for line, file in [("import - --allow-empty", b""), ("import -", b'[] {"header": {}}')]:
+        assert output(shared_etcd, line, file).startswith("Imported 0 keys")
+    file = b'{"header": {}, "kvs": [{"key": "YQ==", "mod_revision": 2}]}'
+    assert "pass --empty-values" in kvstore(shared_etcd, "import -", file).stderr
+    output(shared_etcd, "import - --empty-values", file)
+    assert contents(shared_etcd) == {b"a": b""}
+
+
+def test_an_export_that_fails_before_its_first_key_is_not_an_empty_one(shared_etcd):
+    failed = kvstore(shared_etcd, "export --rev 1000000000")
+    done = kvstore(shared_etcd, "import - --allow-empty", failed.stdout.encode())
+    assert (failed.returncode, done.returncode, "did not finish" in done.stderr) == (1, 3, True)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, -15), (signal.SIGKILL, -9)]
+)
+def test_an_export_that_a_signal_ends_is_refused_and_a_closed_pipe_fails(shared_etcd, number, code):
+    output(shared_etcd, "import -", lines(**{f"k{n}": "x" * 1000 for n in range(500)}))
+    words = ("export", f"--endpoints={shared_etcd.endpoints[0]}", "--command-timeout=60s")
+    with subprocess.Popen([*KVSTORE, *words], stdout=subprocess.PIPE) as export:
+        file = export.stdout.readline()
+        export.send_signal(number)
+        file += export.stdout.read()
+    assert (export.returncode, kvstore(shared_etcd, "import -", file).returncode) == (code, 3)
+    with subprocess.Popen([*KVSTORE, *words], stdout=subprocess.PIPE) as export:
+        export.stdout.readline()
+    assert export.returncode == 128 + signal.SIGPIPE
 
 
 @pytest.mark.parametrize(
