@@ -6,6 +6,7 @@ import re
 import signal
 import sys
 
+from kvstore.cli import signals
 from kvstore.cli.main import collect_rarely
 from kvstore.text.spelling import did_you_mean, meant
 
@@ -70,10 +71,14 @@ def main() -> int:
     return 0 if wants_help else 2
 
 
-if __name__ == "__main__":
-    collect_rarely()
+def _until_interrupted() -> int:
     try:
-        sys.exit(main())
+        return main()
     except KeyboardInterrupt:
         sys.stderr.write("\ninterrupted\n")
-        sys.exit(128 + signal.SIGINT)
+        return 128 + signal.SIGINT
+
+
+if __name__ == "__main__":
+    collect_rarely()
+    sys.exit(signals.run_command(_until_interrupted, cleanup_s=None))  # unmounting takes its time

@@ -1,0 +1,145 @@
+"""SIGINT and SIGTERM for a whole process, until a command installs handlers of its own.
+
+The default action is not enough. It skips a command's cleanup, and Linux drops a signal for the
+first process of a container unless that process handles or blocks it (pid_namespaces(7)).
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from types import FrameType
+from typing import Final, NoReturn
+
+CLEANUP_S: Final = 2.0
+"""Time for an interrupted command to end by itself, seconds."""
+
+_SIGNALS: Final = frozenset((signal.SIGINT, signal.SIGTERM))
+_EXIT_BY_SIGNAL: Final = 128
+"""Plus the signal's number, as shells report it."""
+
+_Handler = Callable[[int, FrameType | None], None]
+
+
+def hold() -> None:
+    """Keep the signals pending until a function of this module takes them, even across exec."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+
+
+def _release() -> None:
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
+
+
+def run_server(run: Callable[[], int]) -> int:
+    """Call `run`, and exit with 0 at once on a signal: a start survives a crash at any point."""
+    if _caller_handles_signals():
+        _release()
+        return run()
+    with _handling(dict.fromkeys(_SIGNALS, _exit_with_0), lambda _: 0, 0, finally_=signal.SIG_IGN):
+        return run()
+
+
+def _exit_with_0(_number: int, _frame: FrameType | None) -> None:
+    os._exit(0)
+
+
+def run_command(run: Callable[[], int], cleanup_s: float | None = CLEANUP_S) -> int:
+    """Call `run`, and interrupt it on SIGTERM as on Ctrl-C. After SIGTERM, die by that signal.
+
+    Args:
+        cleanup_s: time after a signal at which the process exits regardless; None for never.
+    """
+    if _caller_handles_signals():
+        _release()
+        return run()
+    pid, terminated = os.getpid(), False
+
+    def terminate(number: int, frame: FrameType | None) -> None:
+        nonlocal terminated
+        if os.getpid() != pid:  # a forked worker must not run its parent's cleanup
+            _die(number)
+        terminated = True
+        interrupt = signal.getsignal(signal.SIGINT)  # asyncio has its own, which cancels
+        (interrupt if callable(interrupt) else signal.default_int_handler)(signal.SIGINT, frame)
+
+    try:
+        with _handling({signal.SIGTERM: terminate}, lambda n: _EXIT_BY_SIGNAL + n, cleanup_s):
+            code = run()
+    except KeyboardInterrupt:
+        _die(signal.SIGTERM if terminated else signal.SIGINT)
+    if terminated:
+        _die(signal.SIGTERM)
+    return code
+
+
+def _caller_handles_signals() -> bool:
+    """Return whether a program that has called us deals with signals itself."""
+    defaults = (signal.SIG_DFL, signal.SIG_IGN, signal.default_int_handler)
+    return threading.current_thread() is not threading.main_thread() or any(
+        signal.getsignal(number) not in defaults for number in _SIGNALS
+    )
+
+
+def _die(number: int) -> NoReturn:
+    signal.signal(number, signal.SIG_DFL)
+    signal.raise_signal(number)
+    os._exit(_EXIT_BY_SIGNAL + number)  # PID 1 survives its own signal
+
+
+@contextmanager
+def _handling(
+    handlers: dict[signal.Signals, _Handler],
+    exit_code: Callable[[int], int],
+    cleanup_s: float | None,
+    finally_: signal.Handlers | None = None,
+) -> Iterator[None]:
+    """Install the handlers, except for a signal that the parent ignores; then end `hold`.
+
+    Args:
+        finally_: the action for signals from the end of the context to that of the process.
+    """
+    held = signal.SIGTERM in signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+    with ExitStack() as undo:
+        for number, handler in handlers.items():
+            before = signal.getsignal(number)
+            if before is not signal.SIG_IGN:
+                signal.signal(number, handler)
+            if not held:  # a program has called us, and goes on afterwards
+                undo.callback(signal.signal, number, before)
+            elif finally_ is not None:
+                undo.callback(signal.signal, number, finally_)
+        if cleanup_s is not None:
+            undo.enter_context(_deadline(exit_code, cleanup_s))
+        _release()
+        yield
+
+
+@contextmanager
+def _deadline(exit_code: Callable[[int], int], cleanup_s: float) -> Iterator[None]:
+    """Exit from a thread after a signal, because Python runs no handler during a call into C."""
+    ours = signal.getsignal(signal.SIGTERM)
+    source, sink = os.pipe()
+    ended = False
+
+    def watch() -> None:
+        with open(source, "rb", buffering=0) as pipe:
+            while received := pipe.read(1):
+                if received[0] in _SIGNALS and signal.getsignal(signal.SIGTERM) is ours:
+                    time.sleep(cleanup_s)
+                    if not ended and signal.getsignal(signal.SIGTERM) is ours:
+                        os._exit(exit_code(received[0]))
+
+    os.set_blocking(sink, False)
+    before = signal.set_wakeup_fd(sink, warn_on_full_buffer=False)
+    with suppress(RuntimeError):  # at the limit of threads, the handlers must do
+        threading.Thread(target=watch, name="signals", daemon=True).start()
+    try:
+        yield
+    finally:
+        ended = True
+        signal.set_wakeup_fd(before)
+        os.close(sink)
