@@ -13,6 +13,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from kvstore.cli import signals
 from kvstore.cli.commands import COMMANDS, IN_ETCDCTL, NOT_HERE, ONLY_IN_ETCDCTL, SYNONYMS, usage
 from kvstore.text.spelling import did_you_mean, meant
 from kvstore.version import version_lines
@@ -110,10 +111,14 @@ def main(
     if command == "server" and rest and rest[0] in NOT_HERE:
         command = rest[0]
     if command in COMMANDS and COMMANDS[command].module:
-        return _run(command, rest, environment)
+        if arguments is not None:
+            return _run(command, rest, environment)
+        guarded = signals.run_server if command == "server" else signals.run_command
+        return guarded(lambda: _run(command, rest, environment))
     if command == "chaos":
         # Run as a separate program: the server must not depend on the code that breaks it.
         # -P: modules in the working directory must not hide ours.
+        signals.hold()
         os.execv(sys.executable, [sys.executable, "-P", "-m", "jepsen", *words])
     if command in ("version", "--version", "-version") or words == ["-v"]:
         sys.stdout.write(version_lines())
