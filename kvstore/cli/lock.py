@@ -68,8 +68,10 @@ def _run(command: list[str], variables: dict[str, bytes], lock: Lock) -> int:
         process = child.start(command, variables)
         while True:
             while signals:
-                if signals.pop() == signal.SIGTERM:  # Ctrl-C reaches the command by itself
-                    process.terminate()
+                # Ctrl-C reaches the command by itself. A container's stop signal does not.
+                number = signals.pop()
+                if number == signal.SIGTERM or (os.getpid() == 1 and not os.isatty(0)):
+                    process.send_signal(number)
             if lock.lost and not warned:
                 warned, why = True, lock.lost.reason
                 sys.stderr.write(f"Warning: the lock is lost, but the command still runs: {why}\n")
