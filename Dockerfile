@@ -18,5 +18,6 @@ VOLUME /var/lib/kvstore
 EXPOSE 2379 2380 2381
 HEALTHCHECK --interval=10s --timeout=8s --start-period=60s \
     CMD ["python", "-c", "import http.client as h; c = h.HTTPConnection('127.0.0.1:2381'); c.request('GET', '/readyz'); exit(c.getresponse().status != 200)"]
-ENTRYPOINT ["kvstore"]
+# Linux would drop a signal that reaches PID 1 while Python starts. A blocked one waits for kvstore.
+ENTRYPOINT ["env", "--block-signal=INT,TERM", "kvstore"]
 CMD ["server"]

@@ -1,7 +1,17 @@
-"""Run ``python -m kvstore``: the same as the ``kvstore`` command."""
+"""The entry point of ``kvstore`` and ``python -m kvstore``."""
 
+import signal
 import sys
 
-from kvstore.cli.main import main
 
-sys.exit(main())
+def main() -> int:
+    """Run the command; return its exit code."""
+    # As `kvstore.cli.signals.hold`, but before any import that takes time.
+    signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM))
+    from kvstore.cli.main import main as run
+
+    return run()
+
+
+if __name__ == "__main__":
+    sys.exit(main())
