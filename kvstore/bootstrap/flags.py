@@ -6,6 +6,7 @@ import logging
 from typing import Final
 
 from kvstore.bootstrap.datadir import DataDirError, State, has_data
+from kvstore.bootstrap.defrag import pack
 from kvstore.bootstrap.force_new_cluster import begin_history, require_lost_quorum, stand_alone
 from kvstore.bootstrap.join import JoinError
 from kvstore.bootstrap.memory import MlockFailed, lock_memory
@@ -101,9 +102,8 @@ def _defragment(backend: Backend, threshold: int) -> None:
         log.info("Skipping defragmentation", extra=fields)
         return
     try:
-        backend.pack()
+        pack(backend)
     except CopyFailed as error:
         log.warning("failed to defragment: %s", error)
         return
-    backend.switch()()
     log.info("defragmented", extra={**fields, "size": backend.size(), "size-before": size})

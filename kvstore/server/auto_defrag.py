@@ -5,8 +5,9 @@ member obeys only the order of the newest round that it has answered. So an orde
 leader, or one that was delayed, cannot start a second defragmentation. A member that does not
 answer holds up no defragmentation, since it is of no use to the others anyway.
 
-The alarm is cleared only if a defragmentation has just freed space: one that an operator or a test
-has raised stays. Nothing here compacts, and nothing touches CORRUPT.
+The alarm is cleared only if a defragmentation has freed space, whoever asked for it. So an alarm
+that an operator or a test has raised stays, and so does one that returns. Nothing here compacts,
+and nothing touches CORRUPT.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import math
 import struct
 from typing import Final, NamedTuple
 
+from kvstore.apply import freed_space
 from kvstore.errors import LEADER_CHANGED, EtcdError
 from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
@@ -81,20 +83,27 @@ class AutoDefrag:
         }
         for method, handler in self._handlers.items():
             calls.register(method, handler)
+        defragmenter.on_freed = self._note_freed
 
     def _alarms(self) -> list[tuple[int, int]]:
         return self._core.member.applier.alarms.active(rpc_pb2.NOSPACE)
 
     # Each member.
 
+    def _note_freed(self, size_before: int) -> None:
+        # The alarm of a file that was nearly full may still be on its way through the log.
+        if self._alarms() or size_before > WELL_BELOW * self._core.member.quota.limit:
+            self._freed_at = self._core.loop.time()
+            freed_space.note(self._backend)
+
     async def _space(self, round_: bytes) -> bytes:
         if round_ < self._answered:
             raise EtcdError(LEADER_CHANGED)
         self._answered, quota = round_, self._core.member.quota
         if not self._alarms() and self._core.loop.time() > self._freed_at + self._interval_s:
-            self._freed_at = -math.inf
-        well_below = quota.size <= WELL_BELOW * quota.limit
-        freed = self._freed_at > -math.inf
+            freed_space.forget(self._backend)
+        well_below = quota.size + self._backend.uncommitted_bytes <= WELL_BELOW * quota.limit
+        freed = freed_space.is_noted(self._backend)
         running = self._defragmenter.running or not (self._obeying is None or self._obeying.done())
         return _SPACE.pack(*Space(self._wants(), running, well_below, freed))
 
@@ -124,7 +133,6 @@ class AutoDefrag:
         if self._backend.size() >= before:
             self._failed_at = self._core.loop.time()
             return b""
-        self._freed_at = self._core.loop.time()
         return b"freed"
 
     # The leader.

@@ -68,6 +68,28 @@ class Upkeep(Story):
         request = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=7, alarm=kind)
         self.leader.enter(lambda: self.leader.propose(Kind.ALARM, request.SerializeToString(), id))
 
+    def defragment(self, node):
+        done, request = [], rpc_pb2.DefragmentRequest()
+        ask(self.simulation.loop, node, "Maintenance/Defragment", request, done.append)
+        self.until(lambda: done)
+
+    def compact(self):
+        done, revision = [], self.leader.parts.core.store.revision
+        request = rpc_pb2.CompactionRequest(revision=revision, physical=True)
+        ask(self.simulation.loop, self.leader, "KV/Compact", request, done.append)
+        self.until(lambda: done)
+        self.run(0.3)
+
+    def restart(self, **settings):
+        for node in self.nodes:
+            node.crash()
+            node.config = replace(node.config, **settings)
+        self.run(0.1)
+        for node in self.nodes:
+            node.start()
+        self.until(lambda: all(node.serves for node in self.nodes))
+        self.leader = next(node for node in self.nodes if node.member.is_leader)
+
     def defragmentations(self):
         return [node.parts.defragmenter.duration.count for node in self.nodes if node.up]
 
@@ -106,6 +128,28 @@ def test_the_alarm_stays_until_the_last_member_has_room(trouble):
     if trouble == "down":
         story.follower.start()
     story.until(lambda: not story.alarms(), 400)
+
+
+@pytest.mark.parametrize("leader_first", [False, True])
+def test_manual_defragmentations_count_even_after_a_restart_of_all(leader_first):
+    story = Upkeep(compacting=False)
+    story.restart(auto_defrag=False)
+    story.fill(keys=1)
+    story.compact()
+    for node in sorted(story.nodes, key=lambda node: (node is story.leader) != leader_first):
+        story.defragment(node)
+    story.restart(auto_defrag=True)
+    story.until(lambda: not story.alarms())
+    assert story.defragmentations() == [0, 0, 0]
+
+
+def test_a_defragmentation_does_not_count_for_a_later_alarm():
+    story = Upkeep()
+    story.fill(keys=1)
+    story.until(lambda: not story.alarms())
+    story.raise_alarm(rpc_pb2.NOSPACE)  # before the next round, as a put that never fits does
+    story.run(30)
+    assert story.alarms() == [rpc_pb2.NOSPACE]
 
 
 def test_corrupt_is_never_cleared():
