@@ -7,6 +7,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 from kvstore.bootstrap.datadir import DataDirError, check_versions, lock
+from kvstore.bootstrap.defrag import pack
 from kvstore.node.member import load_applied
 from kvstore.snapshot.file import is_etcd_database
 from kvstore.storage.backend.contract import load_format
@@ -33,7 +34,7 @@ def defragment(data_dir: Path) -> tuple[int, int]:
         Path(f"{path}{PACKED_SUFFIX}").unlink(missing_ok=True)
         held.callback(Path(f"{path}-lock").unlink, missing_ok=True)
         with closing(LmdbBackend(path)) as backend:
-            backend.pack()
+            pack(backend)
         if os.geteuid() == 0:  # after sudo, the member must still be able to open the file
             os.chown(path, before.st_uid, before.st_gid)
     return before.st_size, path.stat().st_size

@@ -7,6 +7,7 @@ import pytest
 from kvstore.client import NoSpace
 from kvstore.server.auto_defrag import is_worthwhile
 from kvstore.testing import wait_until
+from tests.cli.here import output
 
 MB = 2**20
 FLAGS = ["--auto-defrag", f"--quota-backend-bytes={4 * MB}", "--auto-compaction-retention=2s"]
@@ -44,3 +45,22 @@ def test_a_cluster_that_is_full_of_history_serves_writes_again_by_itself(etcd):
     logs = "".join(member.log_path.read_text() for member in etcd.members)
     assert "starting an automatic defragmentation" in logs
     assert "clearing the NOSPACE alarm" in logs
+
+
+@pytest.mark.parametrize("how", ["offline", pytest.param("at start", marks=pytest.mark.long)])
+@pytest.mark.etcd(size=1, links=False, flags=[f"--quota-backend-bytes={4 * MB}"])
+def test_a_defragmentation_of_a_stopped_member_counts(etcd, how):
+    client = etcd.client(timeout_s=60)
+    with pytest.raises(NoSpace):  # noqa: PT012
+        for _ in range(10_000):
+            client.put("key", "x" * 200_000)
+    output(etcd, "compaction --physical now")
+    etcd.stop(0)
+    etcd.flags += ("--auto-defrag", "--heartbeat-interval=10", "--election-timeout=100")
+    if how == "offline":
+        output(etcd, f"defrag --data-dir {etcd.members[0].data_dir}")
+    else:
+        etcd.flags += ("--bootstrap-defrag-threshold-megabytes=1",)
+    etcd.start()
+    wait_until(lambda: not etcd.status(0, 60).errors, 120, "the alarm is cleared")
+    assert "automatic defragmentation" not in etcd.members[0].log_path.read_text()
