@@ -4,7 +4,9 @@ name: kvstore
 
 x-member: &member
   build: ..
-  restart: on-failure
+  # on-failure would not outlast a restart of Docker. A removed member exits again at each restart,
+  # until you stop its service.
+  restart: unless-stopped
   stop_grace_period: 30s
 
 x-cluster: &cluster
