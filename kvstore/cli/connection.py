@@ -70,9 +70,6 @@ def _has_tls(options: argparse.Namespace, endpoints: str) -> bool:
 
 def _tls(options: argparse.Namespace) -> Tls | None:
     files = {name: getattr(options, name) for name in ("cacert", "cert", "key")}
-    for name, path in files.items():
-        if name in options.given and not path:  # an unset shell variable must not turn TLS off
-            raise InvalidSetting(f"empty string is passed to --{name} option")
     return Tls(**files) if any(files.values()) or not options.insecure_transport else None
 
 

@@ -19,7 +19,7 @@ DECODE_FLAGS: Final = (switch("--decode", text="show Kubernetes' objects as YAML
 def check_decoding(options: argparse.Namespace) -> None:
     """Raise BadArguments if another flag would undo ``--decode``, and so show what it hides."""
     if options.decode and (options.hex or options.write_out in ("json", "fields")):
-        raise BadArguments("--decode prints YAML, so it excludes --hex, -w json and -w fields")
+        raise BadArguments("--decode prints YAML, so it cannot be used with --hex, json or fields")
 
 
 def watch_record(response: rpc_pb2.WatchResponse) -> dict[str, object]:

@@ -86,8 +86,7 @@ def _unknown_command(words: Sequence[str]) -> str:
 def _run(name: str, words: list[str], environment: Mapping[str, str]) -> int:
     command, api = COMMANDS[name], environment.get("ETCDCTL_API") or "3"
     if api != "3" and command.connects and name in IN_ETCDCTL:
-        sys.stderr.write(f"kvstore: ETCDCTL_API={api} is refused: only version 3 is supported\n")
-        return EXIT_USAGE
+        sys.stderr.write(f"Warning: ETCDCTL_API={api} is ignored: this is version 3\n")
     module = command.load()
     if not hasattr(module, "ACTIONS"):
         return int(module.main(words, environment) if command.connects else module.main(words))

@@ -79,7 +79,6 @@ def test_a_refusal_has_its_reason_and_no_effect(shared_etcd, line, code, said):
 @pytest.mark.parametrize(
     ("variable", "value", "said"),
     [
-        ("API", "2", "only version 3"),
         ("HEX", "yes", "ETCDCTL_HEX: 'yes' is neither true nor false"),
         ("WRITE_OUT", "yaml", "ETCDCTL_WRITE_OUT: invalid choice"),
         ("DISCOVERY_SRV", "example.invalid", "SRV is not supported"),
@@ -91,6 +90,12 @@ def test_a_variable_is_refused_with_the_reason(shared_etcd, variable, value, sai
     line = "watch a --rev 1 --command-timeout 0"
     done = kvstore(shared_etcd, line, **{f"ETCDCTL_{variable}": value})
     assert (done.returncode in (2, 128), said in done.stderr) == (True, True), done.stderr
+
+
+def test_lines_that_earlier_releases_took_still_work_although_etcdctl_refuses_them(shared_etcd):
+    done = kvstore(shared_etcd, "put old 1 --cacert= --key=", ETCDCTL_API="2")
+    assert (done.returncode, "ETCDCTL_API=2 is ignored" in done.stderr) == (0, True)
+    assert '"count":1' in output(shared_etcd, "get old --print-value-only -w json")
 
 
 def test_a_switch_has_a_variable_which_the_flag_overrides(shared_etcd):
