@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
+from kvstore.cycles import drop_cancellation, drop_traceback
 from kvstore.errors import BEFORE_3_6, CONTEXT_DEADLINE_EXCEEDED, STOPPED, Code, EtcdError, Status
 from kvstore.front.messages import PREFIX_BYTES, WINDOW_BITS
 from kvstore.histogram import Histogram, exponential
@@ -328,6 +329,7 @@ class Call:
     def status_of(self, error: BaseException) -> Status:
         """Return the status for an exception of the handler. Log it if it is a bug."""
         if isinstance(error, EtcdError):
+            drop_traceback(error)
             if error.status in BEFORE_3_6 and _VERSION_BEFORE_3_6.match(self._plan.version):
                 return BEFORE_3_6[error.status]
             return error.status
@@ -349,13 +351,17 @@ class Call:
         return future
 
     def _settled(self, work: asyncio.Future[bytes]) -> None:
+        del self._work  # its exception may refer to this call
         if work.cancelled():
+            drop_cancellation(work)
             self.reply(self.reason)
             return
         error = work.exception()
         if error is None:
             self.reply(work.result())
-        elif not self.over:
+        elif self.over:
+            drop_traceback(error)
+        else:
             self.fail(error)
 
     def end(self, status: Status) -> None:

@@ -16,6 +16,7 @@ from urllib.parse import unquote
 
 import h11
 
+from kvstore.cycles import drop_traceback
 from kvstore.front.exchange import Exchange, Field
 from kvstore.front.turn import Turn
 from kvstore.http2.head import MAX_FIELDS, MAX_LIST_BYTES, size_of
@@ -168,6 +169,7 @@ class Http1Wire(asyncio.Protocol):
         self._begun_at = self._loop.time()
         """When the client has begun to send the present header section."""
         self._room: asyncio.Future[None] | None = None
+        self._goodbye: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -204,6 +206,7 @@ class Http1Wire(asyncio.Protocol):
             try:
                 event = self._h11.next_event()
             except h11.RemoteProtocolError as error:
+                drop_traceback(error)
                 self._bad_request(error.error_status_hint)
                 return
             if event is h11.NEED_DATA or event is h11.PAUSED:
@@ -332,7 +335,7 @@ class Http1Wire(asyncio.Protocol):
         self._transport.resume_reading()
         if self._transport.can_write_eof():
             end_sending(self._transport)
-            self._loop.call_later(GOODBYE_S, self._transport.close)
+            self._goodbye = self._goodbye or self._loop.call_later(GOODBYE_S, self._transport.close)
         else:
             self._transport.close()
 
@@ -348,8 +351,11 @@ class Http1Wire(asyncio.Protocol):
         return not self._secure
 
     def connection_lost(self, error: Exception | None) -> None:
-        if self._exchange is not None and self._exchange.task is not None:
-            self._exchange.task.cancel()
+        exchange, self._exchange = self._exchange, None
+        if exchange is not None and exchange.task is not None:
+            exchange.task.cancel()
+        if self._goodbye is not None:
+            self._goodbye.cancel()
         self._wake()
         self._port.closed(self)
 

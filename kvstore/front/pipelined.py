@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from kvstore.cycles import drop_cancellation
 from kvstore.errors import EtcdError, Status
 from kvstore.front.calls import CANCELED, OK, Call
 from kvstore.front.messages import framed
@@ -228,7 +229,9 @@ class Pipeline:
             self._router.close_stream(self._call, status)
             self._duplex.on_change = nothing  # a cycle would be left to the garbage collector
             while self._batches:
-                self._batches.pop().on_cancel()
+                batch = self._batches.pop()
+                cancel, batch.on_cancel = batch.on_cancel, nothing
+                cancel()
             self._duplex.end(status)
 
 
@@ -263,6 +266,7 @@ class PipeDuplex:
 
     def _done(self, future: asyncio.Future[Any]) -> None:
         self.gone |= future.cancelled()
+        drop_cancellation(future)
         error = None if future.cancelled() else future.exception()
         if future is self._sending:
             self.full = False

@@ -380,8 +380,9 @@ class GrpcRouter:
         try:
             return await inside.result
         finally:
-            for call in inside.streams.values():
-                call.leave()
+            while inside.streams:
+                inside.streams.popitem()[1].leave()
+            del inside.result  # its exception refers to this frame
 
     async def run(self, plan: Plan, pipe: Pipe, timeout: bytes = b"") -> Status:
         """Serve a streaming call in the current task; return how it has ended.

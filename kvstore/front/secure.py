@@ -171,7 +171,7 @@ class Door(asyncio.Protocol):
         if self._inside is None:
             self._port.closed(self)
         else:
-            self._inside.protocol.connection_lost(error)
+            self._inside.lost(error)
 
     # For the turn.
 

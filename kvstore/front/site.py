@@ -6,13 +6,13 @@ The decision is made once for each distinct header section (`http2.head.Heads`),
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Coroutine
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final
 
+from kvstore.cycles import drop_cancellation
 from kvstore.errors import Code, EtcdError, Status
 from kvstore.front.calls import Call, Plan
 from kvstore.front.connection import START, GrpcConnection
@@ -203,14 +203,16 @@ class Site:
         """Serve a request in a task of its own."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(self._ended)
         return task
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        drop_cancellation(task)
 
     async def _serve_call(self, plan: Plan, call: RpcStream, timeout: bytes) -> None:
         assert self._router is not None
-        # A cancelled task keeps the exception, whose frames keep the task: garbage for each call.
-        with contextlib.suppress(asyncio.CancelledError):
-            call.end(await self._router.run(plan, call, timeout))
+        call.end(await self._router.run(plan, call, timeout))
 
     async def serve_http(self, exchange: Exchange) -> None:
         """Serve a request that is not gRPC. Answers a failure of the application with 500."""

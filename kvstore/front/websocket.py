@@ -49,7 +49,6 @@ class Websocket(Exchange):
         self.secure = secure
         self.peer = peer
         self.waits = True
-        self.task: asyncio.Task[None] | None = None
         self._wire = wire
         self._rest = b""
 
@@ -126,7 +125,8 @@ class WebsocketWire(asyncio.Protocol):
         self._turn = turn
         self._request = request
         self._socket = WSConnection(ConnectionType.SERVER)
-        self._exchange = Websocket(self, request, peer, secure=secure)
+        self._peer, self._secure = peer, secure
+        self._task: asyncio.Task[None] | None = None
         self._transport: asyncio.Transport
         self._messages: deque[bytes] = deque()
         self._parts: list[bytes] = []
@@ -150,10 +150,10 @@ class WebsocketWire(asyncio.Protocol):
             self.send(refusal)
             transport.close()
             return
-        exchange = self._exchange
+        exchange = Websocket(self, request, self._peer, secure=self._secure)
         exchange.common_name = self._site.common_name(transport)
-        exchange.task = self._site.run(self._site.serve_http(exchange))
-        exchange.task.add_done_callback(self._done)
+        self._task = self._site.run(self._site.serve_http(exchange))
+        self._task.add_done_callback(self._done)
 
     def _done(self, task: asyncio.Task[None]) -> None:
         if task.cancelled() or task.exception() is not None:
@@ -256,8 +256,8 @@ class WebsocketWire(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self.resume_writing()
-        if self._exchange.task is not None:
-            self._exchange.task.cancel()
+        if self._task is not None:
+            self._task.cancel()
         self._port.closed(self)
 
     # For the port.
@@ -265,7 +265,7 @@ class WebsocketWire(asyncio.Protocol):
     @property
     def idle(self) -> bool:
         """Whether the application has ended."""
-        return self._exchange.task is None or self._exchange.task.done()
+        return self._task is None or self._task.done()
 
     def drain(self) -> None:
         """Nothing to do: the call ends with the member's streams."""

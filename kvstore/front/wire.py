@@ -11,7 +11,8 @@ from kvstore.front.connection import GrpcConnection
 from kvstore.front.site import Site
 from kvstore.front.turn import Turn
 from kvstore.http2.frames import PING, PREFACE, ConnectionFailure, Error, frame
-from kvstore.scheduling.scheduler import Wakeup, Work
+from kvstore.http2.sending import nothing
+from kvstore.scheduling.scheduler import Work
 from kvstore.sockets import end_sending, peer_of
 
 if TYPE_CHECKING:
@@ -133,7 +134,8 @@ class Http2Wire(asyncio.Protocol):
         """When the server has asked a silent client for a sign of life; 0 if it has not."""
         self._silence: asyncio.TimerHandle | None = None
         self._draining = self._failed = self._over = self._asked = self._waits = False
-        self._push = Wakeup(turn.scheduler, Work.READS, self._send_more)
+        self._pushing = False
+        self._goodbye: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -218,12 +220,14 @@ class Http2Wire(asyncio.Protocol):
         if connection.over or (self._draining and self.idle):
             self._say_goodbye()
             return
-        if connection.unfinished:
-            self._push.later(served=True)
+        if connection.unfinished and not self._pushing:
+            self._pushing = True
+            self._turn.scheduler.submit(Work.READS, self._send_more, served=True)
         if connection.requests and not self._waits and not connection.blocked:
             self._put_off(busy=True)  # they have waited for this
 
     def _send_more(self) -> bool:
+        self._pushing = False
         self.connection.push()
         self._turn.flush()  # writing is most of the work, so it belongs into this turn
         return False
@@ -236,7 +240,7 @@ class Http2Wire(asyncio.Protocol):
         self._over = True
         if self._transport.can_write_eof():
             end_sending(self._transport)
-            self._loop.call_later(GOODBYE_S, self._transport.close)
+            self._goodbye = self._loop.call_later(GOODBYE_S, self._transport.close)
         else:
             self._transport.close()
 
@@ -254,6 +258,10 @@ class Http2Wire(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self.connection.lost()
+        self.connection.on_output, self.connection.on_lazy_output = nothing, None
+        for timer in (self._silence, self._goodbye):
+            if timer is not None:
+                timer.cancel()
         self._port.closed(self)
 
     # For the port.

@@ -290,7 +290,7 @@ class Connection(Sender):
 
     def fail(self, failure: ConnectionFailure) -> None:
         """End the connection because its client has broken a rule (section 5.4.1)."""
-        self.failure = failure
+        self.failure = ConnectionFailure(failure.code, str(failure))  # without its frames
         self.emit(frames.goaway(max(self._highest, 0), failure.code, str(failure)))
         self.lost()
 

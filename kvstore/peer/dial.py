@@ -8,6 +8,7 @@ from ipaddress import ip_address
 from ssl import SSLContext
 from typing import TypeVar
 
+from kvstore.cycles import drop_traceback
 from kvstore.membership.urls import is_tls, is_unix, split_host_port
 from kvstore.peer.resolver import Resolver
 from kvstore.sockets import unix_path
@@ -70,8 +71,11 @@ async def connect(
         except ConnectionRefusedError as refusal:
             refused = NobodyListens(*refusal.args)
         except OSError as failure:
-            error = failure
-    raise error or refused
+            drop_traceback(error := failure)
+    try:
+        raise error or refused
+    finally:
+        del error, refused  # the exception refers to this frame
 
 
 async def _secure(

@@ -116,19 +116,9 @@ async def try_leader(
     leader = raft.leader
     if not leader or now() >= deadline:
         return None
-    limit = asyncio.timeout(None)
-    timer: asyncio.TimerHandle
-
-    def look() -> None:  # a paused leader never reports that another one has replaced it
-        nonlocal timer
-        if raft.leader == leader and now() < deadline:
-            timer = core.loop.call_later(min(LOOK_S, deadline - now()), look)
-        else:
-            limit.reschedule(now())
-
-    timer = core.loop.call_later(min(LOOK_S, deadline - now()), look)
+    watch = _LeaderWatch(core, deadline)
     try:
-        async with limit:
+        async with watch.limit:
             if core.member.is_leader:
                 return await local(payload)
             return await core.peer_call(leader, method, payload, deadline - now())
@@ -138,8 +128,32 @@ async def try_leader(
     except (ConnectionError, TimeoutError):
         pass
     finally:
-        timer.cancel()
+        watch.stop()
     return None
+
+
+class _LeaderWatch:
+    """Ends a wait at a deadline, or once another member leads: a paused leader never says so."""
+
+    def __init__(self, core: Core, deadline: float) -> None:
+        self.limit = asyncio.timeout(None)
+        self._core, self._leader, self._deadline = core, core.member.raft.leader, deadline
+        self._look_later()
+
+    def _look_later(self) -> None:
+        loop = self._core.loop
+        self._timer = loop.call_later(min(LOOK_S, self._deadline - loop.time()), self._look)
+
+    def _look(self) -> None:
+        now = self._core.loop.time()
+        if self._core.member.raft.leader == self._leader and now < self._deadline:
+            self._look_later()
+        else:
+            self.limit.reschedule(now)
+
+    def stop(self) -> None:
+        self._timer.cancel()
+        del self.limit  # it refers to the task, whose exception may refer to this watch
 
 
 def gave_up(core: Core) -> Status:

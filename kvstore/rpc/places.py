@@ -201,7 +201,10 @@ class Places:
             await core.no_space()
         answer, place.outcome = core.follow(Kind.TXN, request.SerializeToString(), place.call)
         place.outcome.add_done_callback(partial(_note, place.claim, before))
-        return rpc_pb2.TxnResponse.FromString(await answer)
+        try:
+            return rpc_pb2.TxnResponse.FromString(await answer)
+        finally:
+            del answer  # its exception refers to this frame
 
     # Giving it up.
 

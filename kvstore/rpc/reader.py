@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from kvstore.cycles import drop_traceback
 from kvstore.errors import LEADER_CHANGED, REQUEST_TOO_MANY_REQUESTS, EtcdError
 from kvstore.front.calls import Call
 from kvstore.mvcc.steps import Steps, in_one_slice
@@ -166,6 +167,8 @@ class Reader:
         except StopIteration as end:
             read.done(end.value)
         except Exception as failure:
+            if isinstance(failure, EtcdError):
+                drop_traceback(failure)
             read.failed(failure)
         return False
 

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import selectors
+from asyncio import selector_events
 from time import perf_counter
+from typing import Any
 
 from kvstore.scheduling.scheduler import Scheduler
 
@@ -29,12 +31,25 @@ class _Selector(selectors.DefaultSelector):
         return ready
 
 
+class _Transport(selector_events._SelectorSocketTransport):  # type: ignore[name-defined,misc]
+    """asyncio's transport keeps methods of its own, so that it would end in a reference cycle."""
+
+    def _call_connection_lost(self, error: BaseException | None) -> None:
+        try:
+            super()._call_connection_lost(error)
+        finally:
+            self._read_ready_cb = self._write_ready = None
+
+
 class EventLoop(asyncio.SelectorEventLoop):
     """The loop of a member's process."""
 
     def __init__(self) -> None:
         self._timed = _Selector()
         super().__init__(self._timed)
+
+    def _make_socket_transport(self, *arguments: Any, **options: Any) -> _Transport:
+        return _Transport(self, *arguments, **options)
 
     def report_to(self, scheduler: Scheduler) -> None:
         """Report the iterations from now on."""

@@ -67,7 +67,7 @@ class SecureTransport(asyncio.Transport):
             pass
         except ssl.SSLError as error:
             log.debug("lost an encrypted connection: %s", error.reason)
-            self.error, self._ended = error, True
+            self.error, self._ended = error.with_traceback(None), True
             self._raw.abort()
             return
         if self._outgoing.pending:  # an answer to a change of keys
@@ -76,6 +76,11 @@ class SecureTransport(asyncio.Transport):
             self.protocol.data_received(pieces[0] if len(pieces) == 1 else b"".join(pieces))
         if over and not self._raw.is_closing() and not self.protocol.eof_received():
             self.close()
+
+    def lost(self, error: Exception | None) -> None:
+        """Tell the protocol that the connection has ended, and let go of it."""
+        protocol, self.protocol = self.protocol, asyncio.Protocol()
+        protocol.connection_lost(self.error or error)
 
     def flush(self) -> None:
         """Send what OpenSSL has written."""
@@ -233,4 +238,4 @@ class TlsProtocol(asyncio.BufferedProtocol):
         self.closed.set()
         self._changed.set()
         if self._inside is not None:
-            self._inside.protocol.connection_lost(self._inside.error or error)
+            self._inside.lost(error)
