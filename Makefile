@@ -23,7 +23,7 @@ CORE := $(addprefix tests/,raft storage mvcc apply lease membership node watch)
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster tools quick test test-long test-upgrade test-kube test-patroni test-large docs conformance lint format proto sim days differential mutants hunts fuzz soak bench floods growth failover rolling scenarios clean
+.PHONY: help cluster tools quick test test-long test-upgrade test-kube test-patroni test-large docs conformance lint format proto sim days differential mutants hunts fuzz soak bench floods leaks growth failover rolling scenarios clean
 
 help:
 	@echo "Use:"
@@ -51,6 +51,7 @@ help:
 	@echo "  make bench         throughput, latency and CPU time (ETCD_BENCHMARK=/path/to/it ARGS='--quick')"
 	@echo "  make growth        cost of a call as keys and members grow"
 	@echo "  make floods        a quiet client during floods; elections and stalls during bulk work"
+	@echo "  make leaks         memory after 5,000 and 50,000 calls or connections of each kind"
 	@echo "  make failover      outage after the leader is killed (ARGS='--kills 10')"
 	@echo "  make rolling       failed calls during rolling restarts (ARGS='--restarts 100')"
 	@echo "  make test-large    maintenance under load with a million keys (needs root)"
@@ -165,6 +166,9 @@ bench: $(VENV)/installed-test
 
 floods: $(VENV)/installed-test
 	$(BIN)/python -m tests.bench.floods $(ARGS)
+
+leaks: $(VENV)/installed-test
+	$(BIN)/python -m tests.bench.leaks $(ARGS)
 
 growth: $(VENV)/installed-test
 	$(BIN)/python -m tests.bench.growth $(ARGS)
