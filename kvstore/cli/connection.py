@@ -39,6 +39,9 @@ def settings_of(options: argparse.Namespace) -> Settings:
     if options.auth_jwt_token:
         raise InvalidSetting("--auth-jwt-token is refused: the client logs in itself; use --user")
     check_transport(options, options.endpoints)
+    for name in ("cacert", "cert", "key"):
+        if name in options.given and not getattr(options, name):  # perhaps an unset variable
+            sys.stderr.write(f"Warning: --{name} is empty, and so ignored\n")
     if options.insecure_skip_tls_verify and _has_tls(options, options.endpoints):
         variable = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY"  # other programs may need it, so it may stay
         sys.stderr.write(f"Warning: {variable} is ignored: {_ALWAYS_VERIFIED}\n")

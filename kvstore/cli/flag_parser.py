@@ -101,6 +101,8 @@ class FlagParser(Parser):
             self.parse_args(["--help"])
         if operands and operands[0] not in self.commands():
             self.parse_args(operands[:1])
+        if not operands:
+            self.error(f"expected one of these commands: {', '.join(self.commands())}")
         self.error(f"expected a command before {words[0]!r}")
 
     def _is_operand(self, word: str) -> bool:

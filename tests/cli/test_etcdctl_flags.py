@@ -95,6 +95,7 @@ def test_a_variable_is_refused_with_the_reason(shared_etcd, variable, value, sai
 def test_lines_that_earlier_releases_took_still_work_although_etcdctl_refuses_them(shared_etcd):
     done = kvstore(shared_etcd, "put old 1 --cacert= --key=", ETCDCTL_API="2")
     assert (done.returncode, "ETCDCTL_API=2 is ignored" in done.stderr) == (0, True)
+    assert "--cacert is empty" in done.stderr
     assert '"count":1' in output(shared_etcd, "get old --print-value-only -w json")
 
 
