@@ -21,7 +21,7 @@ from kvstore.http2.head import Heads
 from kvstore.http2.hpack import indexed, literal
 from kvstore.http2.sending import Stream, nothing
 from kvstore.http2.unfinished import Unfinished
-from kvstore.http2.uploads import Section, Upload
+from kvstore.http2.uploads import Body, Section
 
 STATUS_200: Final = b"\x88"
 """``:status: 200``, entry 8 of the static table."""
@@ -130,7 +130,7 @@ class GrpcConnection(Connection):
                 self.give_up(upload)
                 self.refuse(upload.number, CONTEXT_DEADLINE_EXCEEDED)
 
-    def aged(self, upload: Upload) -> Section:
+    def aged(self, upload: Body) -> Section:
         """Deduct the time of the upload from the call's timeout."""
         taken_s = self._now - upload.began_at
         left_ms = 1000 * (_timeout_s(upload) - taken_s) if taken_s >= 0.001 else math.inf
@@ -226,7 +226,7 @@ class GrpcConnection(Connection):
             self._lead = b"\x20"  # the new size is 0 (RFC 7541, section 4.2)
 
 
-def _timeout_s(upload: Upload) -> float:
+def _timeout_s(upload: Body) -> float:
     """Return the timeout of a call. A malformed one is reported once the call is complete."""
     head, timeout = upload.section
     timeout = timeout or (head.plan and head.plan.timeout)

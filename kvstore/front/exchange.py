@@ -60,6 +60,9 @@ class Exchange(ABC):
     async def end(self) -> None:
         """End the answer."""
 
+    def expect(self, size: int) -> None:  # noqa: B027 - only HTTP/2 has windows
+        """Let the client send so many more bytes of the body before they are read."""
+
     @property
     def is_websocket(self) -> bool:
         """Whether the exchange is a websocket that looks like a request."""

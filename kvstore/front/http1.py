@@ -30,8 +30,11 @@ MAX_BODY_BYTES: Final = 16_777_216
 """Largest Content-Length, unless `Limits.body_bytes` is larger. A chunked body may be an endless
 stream of requests, so only the application limits it."""
 
-UNREAD_BYTES: Final = 1 << 20
+UNREAD_BYTES: Final = 1 << 16
 """Bytes of a body that are held for the application before its client must wait."""
+
+PIECE_BYTES: Final = 32_768
+"""Bytes of a body that the application gets at a time, so that it can stop early."""
 
 IGNORED_BYTES: Final = 262_144
 """Bytes of a body that are read although it has been answered already, so that the connection can
@@ -112,8 +115,8 @@ class Http1Exchange(Exchange):
                 return b""
             self._waiter = asyncio.get_running_loop().create_future()
             await self._waiter
-        data = bytes(self._data)
-        self._data.clear()
+        data = bytes(self._data[:PIECE_BYTES])
+        del self._data[:PIECE_BYTES]
         self._wire.consumed()
         return data
 

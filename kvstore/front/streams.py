@@ -12,13 +12,10 @@ from kvstore.front.connection import OK, START, STATUS_200, GrpcConnection
 from kvstore.front.exchange import Exchange, Field
 from kvstore.front.messages import PREFIX_BYTES, Splitter, framed, status_fields
 from kvstore.http2.hpack import literal
-from kvstore.http2.sending import NARROW_WINDOW, Stream, nothing
+from kvstore.http2.sending import Stream, nothing
 
 WHOLE_BYTES: Final = 65_536
 """A message of at least this many bytes is not copied to stand behind its prefix."""
-
-BODY_WINDOW: Final = 1 << 20
-"""Added to the window of a request that is not gRPC, once its body turns out to be long."""
 
 
 class AsyncStream:
@@ -203,14 +200,13 @@ class Http2Exchange(AsyncStream, Exchange):
             self.fields = [(b"host", stream.head.authority), *self.fields]
         self.secure = secure
         self.peer = peer
-        self._widened = False
 
     async def read(self) -> bytes:
-        piece = await self.piece()
-        if len(piece) >= NARROW_WINDOW and not self._widened:
-            self._widened = True
-            self.stream.widen(BODY_WINDOW)
-        return piece
+        return await self.piece()
+
+    def expect(self, size: int) -> None:
+        if size > 0:
+            self.stream.widen(size)
 
     async def start(self, status: int, fields: Iterable[Field], length: int | None = None) -> None:
         self.started = True

@@ -12,6 +12,7 @@ yet and still send (`_ignored`).
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 from kvstore.http2 import frames
@@ -40,7 +41,7 @@ from kvstore.http2.head import MAX_LIST_BYTES, Heads, Malformed, TooLarge, check
 from kvstore.http2.hpack import BadBlock, Decoder, Field
 from kvstore.http2.sending import CONNECTION_WINDOW, NARROW_WINDOW, STREAM_WINDOW, Sender, Stream
 from kvstore.http2.unfinished import Unfinished
-from kvstore.http2.uploads import Section, Upload
+from kvstore.http2.uploads import Body, Section
 
 UNLIMITED: Final = 2**32 - 1
 """Streams of a connection, if there is no limit."""
@@ -132,7 +133,7 @@ class Connection(Sender):
         self._max_streams = max_streams
         self._greeted = self._draining = self._narrow = False
         self._now = 0.0
-        self._waiting: dict[int, Section | Upload] = {}
+        self._waiting: dict[int, Section | Body] = {}
         self._cut: set[int] = set()
         """Requests handed over although their client is still sending."""
         self._ignored: dict[int, None] = {}
@@ -165,15 +166,17 @@ class Connection(Sender):
         """Whether no request is under way."""
         return not (self.streams or self.requests or self._waiting)
 
-    def uploads(self, now: float) -> list[Upload]:
+    def uploads(self, now: float) -> list[Body]:
         """Return the requests that are not handed over yet, oldest first."""
         for number, waiting in list(self._waiting.items()):
             if type(waiting) is tuple:  # no byte of its body has come
-                upload = self._waiting[number] = Upload(self, number, waiting, now, now)
+                upload = self._waiting[number] = Body(
+                    self, now, now, number=number, section=waiting
+                )
                 self._unfinished.add(upload, BODY_BYTES)
-        return [upload for upload in self._waiting.values() if type(upload) is Upload]
+        return [upload for upload in self._waiting.values() if type(upload) is Body]
 
-    def give_up(self, upload: Upload) -> None:
+    def give_up(self, upload: Body) -> None:
         """Wait no longer for an upload. The caller must answer it."""
         if self._stop_waiting(upload.number) and not upload.complete:
             self._cut.add(upload.number)
@@ -187,35 +190,39 @@ class Connection(Sender):
             window = NARROW_WINDOW if self._narrow else STREAM_WINDOW
             self.emit(frames.settings({frames.INITIAL_WINDOW_SIZE: window}))
             for upload in self._waiting.values():
-                if type(upload) is Upload:
+                if type(upload) is Body:
                     self._ask_for_window(upload)
 
-    # For `Unfinished`.
+    # Uploads (`uploads.Source`).
 
-    def widen(self, upload: Upload, size: int) -> None:
+    def widen(self, upload: Body, size: int) -> None:
         """Let the client send so many more bytes of an upload."""
         upload.credit += size
         self.emit(frames.window_update(upload.number, size))
 
-    def hand_over(self, upload: Upload) -> None:
+    def _hand_over(self, upload: Body) -> None:
         """Pass an upload to the application."""
         self._stop_waiting(upload.number)
         self.requests[upload.number] = (self.aged(upload), bytes(upload.data))
         if upload.granted:
             self.on_output()  # it may have waited, and then no input follows
 
-    def aged(self, upload: Upload) -> Section:
+    def aged(self, upload: Body) -> Section:
         """Return the header section of an upload as it applies now."""
         return upload.section
 
-    def newest(self) -> Upload:
+    def refuse_upload(self, upload: Body) -> None:
+        """Give an upload up. Its client hears that nobody has looked at it (section 8.7)."""
+        self.reset(upload.number, Error.REFUSED_STREAM)
+
+    def newest(self) -> Body:
         """Return the newest upload, of at least one."""
-        return next(each for each in reversed(self._waiting.values()) if type(each) is Upload)
+        return next(each for each in reversed(self._waiting.values()) if type(each) is Body)
 
     def _stop_waiting(self, number: int) -> bool:
         """Drop an incomplete request. Returns whether there was one."""
         waited = self._waiting.pop(number, None)
-        if type(waited) is Upload:
+        if type(waited) is Body:
             self._unfinished.release(waited)
         return waited is not None
 
@@ -281,7 +288,7 @@ class Connection(Sender):
         """Tell everybody that the connection has ended."""
         self.over = True
         self.requests.clear()
-        uploads = [each for each in self._waiting.values() if type(each) is Upload]
+        uploads = [each for each in self._waiting.values() if type(each) is Body]
         self._waiting.clear()
         self._unfinished.release(*uploads)
         streams, self.streams = self.streams, {}
@@ -455,7 +462,7 @@ class Connection(Sender):
         if type(party) is Stream and not party.ended:
             party.arrived(payload, size, ended=ended)
             return
-        if type(party) is tuple or (type(party) is Upload and not party.complete):
+        if type(party) is tuple or (type(party) is Body and not party.complete):
             self._part(stream, payload, size, ended=ended)
         elif stream in self._cut:
             if ended:
@@ -467,7 +474,8 @@ class Connection(Sender):
         """Add to a body that the application wants as a whole."""
         upload = self._waiting[stream]
         if isinstance(upload, tuple):
-            upload = self._waiting[stream] = Upload(self, stream, upload, self._now, self._now)
+            upload = Body(self, self._now, self._now, number=stream, section=upload)
+            self._waiting[stream] = upload
         upload.data += data
         upload.credit -= size
         upload.complete = ended
@@ -479,31 +487,28 @@ class Connection(Sender):
         elif head.length is not None and (length > head.length or (ended and length < head.length)):
             self.reset(stream, Error.PROTOCOL_ERROR)
         elif ended and not upload.granted:
-            self.hand_over(upload)
+            self._hand_over(upload)
         elif not ended and head.enough(upload.data):
-            self.hand_over(upload)
+            self._hand_over(upload)
             self._cut.add(stream)
         else:
             self._hold(upload, len(data), size - len(data))
 
-    def _hold(self, upload: Upload, size: int, padding: int) -> None:
+    def _hold(self, upload: Body, size: int, padding: int) -> None:
         """Count new bytes of an upload, and ask for what it needs next."""
         self._unfinished.add(upload, size + (0 if upload.held else BODY_BYTES))
         if upload.number not in self._waiting:  # it has just been refused
             return
         if upload.complete:
-            self._unfinished.completed(upload)
+            self._unfinished.completed(upload, partial(self._hand_over, upload))
             return
         if padding:
             self.widen(upload, padding)
         upload.size = upload.size or upload.section[0].expected(upload.data)
         self._ask_for_window(upload)
 
-    def _ask_for_window(self, upload: Upload) -> None:
-        """Ask for more if an upload's window is too small for it, and nearly used up."""
-        first = NARROW_WINDOW if self._narrow else STREAM_WINDOW
-        used_up = len(upload.data) >= upload.granted + first // 2
-        if used_up and upload.granted + first < upload.size and upload.queue is None:
+    def _ask_for_window(self, upload: Body) -> None:
+        if upload.needs_window(NARROW_WINDOW if self._narrow else STREAM_WINDOW):
             self._unfinished.ask(upload)
 
     def _count(self, size: int) -> None:
@@ -611,7 +616,7 @@ class Connection(Sender):
         party: Any = self._waiting.get(stream) or self.streams.get(stream)
         is_open = (
             type(party) is tuple
-            or (type(party) is Upload and not party.complete)
+            or (type(party) is Body and not party.complete)
             or (type(party) is Stream and not party.ended)
         )
         if not is_open and stream not in self._cut:

@@ -10,9 +10,9 @@ The rule, which `tests/http2/test_upload_rule.py` checks for random mixes of sen
    narrow first window hides their rate). One that stalls loses its place, but keeps its window.
 3. Of each budget, a connection takes at most half of what the others leave.
 4. Complete uploads wait, and keep their memory, while the application has a backlog.
-5. Nothing is refused below `UNFINISHED_BYTES`. Only stalled uploads that resume and clients that
-   ignore a `crowded` member's narrow first windows can reach that. The stalled ones go first. The
-   client hears that nobody has looked at the request (RFC 9113, section 8.7), so it may retry.
+5. Nothing is refused below `UNFINISHED_BYTES`. Only stalled uploads and clients that
+   ignore a `crowded` member's narrow first windows can reach that. The stalled ones go first, and
+   may be sent again.
 
 The trade-off: a long request costs a round trip more, or a few beside many others.
 """
@@ -21,14 +21,10 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from kvstore.http2.frames import Error
 from kvstore.http2.sending import STREAM_WINDOW
-from kvstore.http2.uploads import Account, Queue, Upload
-
-if TYPE_CHECKING:
-    from kvstore.http2.connection import Connection
+from kvstore.http2.uploads import Account, Queue, Source, Upload
 
 UNFINISHED_BYTES: Final = 256 << 20
 """Default of `Unfinished.most`."""
@@ -57,6 +53,10 @@ STALL_BYTES: Final = 4096
 QUICK_STALL_BYTES: Final = 65_536
 """A connection stalls in a lane if it uses fewer bytes of its windows during so many looks."""
 
+STALLED_SHARE: Final = 1 / 32
+"""Share of a lane that the open windows of one connection's stalled uploads may leave at a time. A
+client that is frozen for a while must not be promised more than fits."""
+
 
 class _Lane:
     """Uploads that are admitted, and those that wait for that."""
@@ -81,7 +81,7 @@ class _Lane:
         self.newest_next ^= upload is not None
         return upload
 
-    def _has_room(self, connection: Connection) -> bool:
+    def _has_room(self, connection: Source) -> bool:
         return self.account.has_room(connection, LANE_BYTES)
 
 
@@ -114,9 +114,10 @@ class Unfinished:
         self._stalled: OrderedDict[Upload, None] = OrderedDict()
         """Uploads that have lost their place in a lane; first the one that is silent longest."""
         self._complete = Queue()
+        self._takers: dict[Upload, Callable[[], None]] = {}
         self._passed = 0
         """Bytes handed over since the last look. The backlog may not include them yet."""
-        self._moved: Counter[Connection] = Counter()
+        self._moved: Counter[Source] = Counter()
         """Bytes of uploads with a grant, since the last search for stalled ones."""
         self._looks = 0
         self._looking = False
@@ -157,8 +158,8 @@ class Unfinished:
         (self._quick if quick else self._slow).queue.add(upload)
         self._admit()
 
-    def completed(self, upload: Upload) -> None:
-        """Call `Connection.hand_over` for an upload that has a grant, now or in its turn."""
+    def completed(self, upload: Upload, hand_over: Callable[[], None]) -> None:
+        """Call `hand_over`, now or in the upload's turn. That must release the upload."""
         if upload.queue is not None:
             upload.queue.remove(upload)
         if upload in self._stalled:
@@ -166,6 +167,7 @@ class Unfinished:
             del self._stalled[upload]
             self._count(upload, 1)
         self._complete.add(upload)
+        self._takers[upload] = hand_over
         self._hand_over()
 
     def release(self, *uploads: Upload) -> None:
@@ -176,6 +178,7 @@ class Unfinished:
                 upload.queue.remove(upload)
             self._count(upload, -1)
             self._stalled.pop(upload, None)
+            self._takers.pop(upload, None)
             for lane in self._lanes:
                 freed |= lane.admitted.pop(upload, None) is not None
         if freed:
@@ -205,7 +208,7 @@ class Unfinished:
         self.refused += 1
         shares = self._held.shares
         upload = next(iter(self._stalled), None) or max(shares, key=shares.__getitem__).newest()
-        upload.connection.reset(upload.number, Error.REFUSED_STREAM)
+        upload.connection.refuse_upload(upload)
 
     def _admit(self) -> None:
         for lane in self._lanes:
@@ -218,7 +221,7 @@ class Unfinished:
             upload = self._complete.take_next()
             assert upload is not None
             self._passed += upload.size
-            upload.connection.hand_over(upload)
+            self._takers[upload]()
         self._look_later()
 
     def _look_later(self) -> None:
@@ -243,21 +246,19 @@ class Unfinished:
         self._admit()
 
     def _drop_stalled(self, lane: _Lane) -> None:
-        """Take one place from each connection that stalls.
-
-        Only one, because all windows stay open: a client that is frozen for a while must not be
-        promised more than fits. And by connection, because on a slow link each stream pauses.
-        """
-        stalled = {
-            upload.connection: upload
-            for upload, look in reversed(lane.admitted.items())
-            if look + STALL_LOOKS <= self._looks
-            and not upload.complete
-            and self._moved[upload.connection] < lane.stall_bytes
-        }
-        for upload in stalled.values():
-            self._count(upload, -1)
-            del lane.admitted[upload]
-            self._stalled[upload] = None
-            self._count(upload, 1)
-            lane.newest_next = True
+        """Take places from the connections that stall. On a slow link, each stream pauses too."""
+        promised: Counter[Source] = Counter()
+        for upload, look in list(lane.admitted.items()):
+            connection = upload.connection
+            if (
+                look + STALL_LOOKS <= self._looks
+                and not upload.complete
+                and self._moved[connection] < lane.stall_bytes
+                and promised[connection] < LANE_BYTES * STALLED_SHARE
+            ):
+                promised[connection] += upload.size - len(upload.data)
+                self._count(upload, -1)
+                del lane.admitted[upload]
+                self._stalled[upload] = None
+                self._count(upload, 1)
+                lane.newest_next = True

@@ -150,9 +150,11 @@ _HTTP2: list[Row] = [
     ("First window of a request, and unread bytes of a stream",
      f"{size(sending.STREAM_WINDOW + 1)}; {size(sending.NARROW_WINDOW)} while first windows hold"
      f" {size(unfinished.CROWDED_BYTES)}", "", _WAITS),
-    ("Windows of uploads",
-     f"{size(unfinished.STEP_BYTES)}, then {size(unfinished.LANE_BYTES)} each for quick and slow"
-     " ones; half of that per connection", "", "The call waits; connections take turns"),
+    ("Memory that uploads take as they arrive", size(unfinished.STEP_BYTES), "",
+     "Further calls wait to be admitted. A connection takes at most half of what others leave"),
+    ("Memory of admitted uploads",
+     f"{size(unfinished.LANE_BYTES)} for those above {size(unfinished.QUICK_BYTES_PER_S)} a second,"
+     " and as much for slower ones", "", "The call waits; connections take turns"),
     ("Long requests that wait for the log", size(unfinished.BACKLOG_BYTES), "", _WAITS),
     ("Incomplete requests of all connections", size(unfinished.UNFINISHED_BYTES), "",
      "`REFUSED_STREAM`, for stalled uploads first; safe to retry"),
@@ -180,6 +182,8 @@ _HTTP2: list[Row] = [
 _GATEWAY: list[Row] = [
     ("Size of a JSON request", size(app.JSON_PER_BYTE * _CONFIG.max_receive_bytes), _SIZE_FLAG,
      "`received message larger than max`"),
+    ("Memory and pauses of uploads", "as for HTTP/2, and shared with it", "",
+     "The call waits; status 429 when memory is full, 504 after the pause"),
     ("Content-Length", f"{size(http1.MAX_BODY_BYTES)}, or the JSON limit if larger", _SIZE_FLAG,
      "Status 413"),
     ("Websocket message", f"{size(websocket.MAX_MESSAGE_BYTES)}, or the JSON limit if larger",

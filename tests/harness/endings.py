@@ -66,7 +66,7 @@ class Visitor:
     def close(self):
         self._channel.close()
 
-    def begin(self, name, /, timeout=WAIT_S, metadata=None, **fields):
+    def begin(self, name, /, timeout=WAIT_S, metadata=None, blocks=False, **fields):
         """Begin a call with one request. A stream of requests stays open."""
         self.operations += 1
         rpc = find_rpc(name)
@@ -74,7 +74,8 @@ class Visitor:
         how = {"timeout": timeout, "metadata": metadata or self._token}
         codecs = rpc.path, rpc.request.SerializeToString, rpc.response.FromString
         if not rpc.server_streaming:
-            return self._channel.unary_unary(*codecs).future(request, **how)
+            method = self._channel.unary_unary(*codecs)
+            return method(request, **how) if blocks else method.future(request, **how)
         if not rpc.client_streaming:
             return self._channel.unary_stream(*codecs)(request, **how)
         requests = queue.SimpleQueue()
@@ -86,10 +87,12 @@ class Visitor:
         return call
 
     def call(self, name, /, **fields):
-        return self.begin(name, **fields).result()
+        return self.begin(name, blocks=True, **fields)
 
     def fails(self, code, name, /, **fields):
-        assert self.begin(name, **fields).code() == code
+        with pytest.raises(grpc.RpcError) as refusal:
+            self.call(name, **fields)
+        assert refusal.value.code() == code
 
     def dial(self, *, peer=False, secure=True):
         self.operations += 1
