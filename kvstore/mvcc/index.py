@@ -184,6 +184,12 @@ class KeyIndex:
         if len(changes) > CHANGES_KEPT:
             self._changes_from = changes.popleft()[0]
 
+    def forget_changes(self, revision: int) -> None:
+        """Drop the creations and deletions up to a compacted revision: no count undoes them."""
+        changes = self._changes
+        while changes and changes[0][0] <= revision:
+            self._changes_from = changes.popleft()[0]
+
     def finish_load(self, revision: int, dead: set[bytes]) -> None:
         """Build the sorted lists.
 
