@@ -1,4 +1,4 @@
-"""What ``lock`` and ``watch`` share for running a user's command. No shell is involved."""
+"""Runs a user's command for ``lock`` and ``watch``. No shell is involved."""
 
 from __future__ import annotations
 
