@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -18,6 +19,7 @@ from typing import Final, NoReturn
 CLEANUP_S: Final = 2.0
 """Time for an interrupted command to end by itself, seconds."""
 
+_REPEAT_S: Final = 0.05
 _SIGNALS: Final = frozenset((signal.SIGINT, signal.SIGTERM))
 _EXIT_BY_SIGNAL: Final = 128
 """Plus the signal's number, as shells report it."""
@@ -66,11 +68,25 @@ def run_command(run: Callable[[], int], cleanup_s: float | None = CLEANUP_S) -> 
         interrupt = signal.getsignal(signal.SIGINT)  # asyncio has its own, which cancels
         (interrupt if callable(interrupt) else signal.default_int_handler)(signal.SIGINT, frame)
 
+    def repeat_lost(lost: sys.UnraisableHookArgs) -> None:
+        """Send the signal again if it has interrupted a finalizer: Python drops that exception."""
+        if not issubclass(lost.exc_type, KeyboardInterrupt):
+            report(lost)
+            return
+        number = signal.SIGTERM if terminated else signal.SIGINT
+        again = threading.Timer(_REPEAT_S, signal.pthread_kill, (main_thread, number))
+        again.daemon = True
+        again.start()
+
+    main_thread, report, sys.unraisablehook = threading.get_ident(), sys.unraisablehook, repeat_lost
     try:
         with _handling({signal.SIGTERM: terminate}, lambda n: _EXIT_BY_SIGNAL + n, cleanup_s):
             code = run()
     except KeyboardInterrupt:
         _die(signal.SIGTERM if terminated else signal.SIGINT)
+    finally:
+        if sys.unraisablehook is repeat_lost:
+            sys.unraisablehook = report
     if terminated:
         _die(signal.SIGTERM)
     return code

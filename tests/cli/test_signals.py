@@ -225,3 +225,27 @@ assert (signal.pthread_sigmask(signal.SIG_BLOCK, ()), signal.set_wakeup_fd(-1)) 
 """
     with running(tmp_path, sys.executable, "-c", script, "server", "--version") as process:
         assert ending(process) == 0
+
+
+def test_a_signal_that_interrupts_a_finalizer_is_not_lost():
+    program = """
+import signal, threading
+from kvstore.cli import child, lock, signals
+
+class Call:
+    def __del__(self):
+        signal.raise_signal(signal.SIGINT)
+
+def command():
+    with child.on_signals(lock._interrupt):
+        try:
+            Call()
+            threading.Event().wait(60)
+        except KeyboardInterrupt:
+            return 0
+    return 1
+
+raise SystemExit(signals.run_command(command))
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "")
