@@ -5,18 +5,20 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
+import queue
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from kvstore.cli import child
 from kvstore.cli.actions import Action, BadArguments, Failed, Flag, Invocation, option, switch
 from kvstore.cli.global_flags import integer
 from kvstore.cli.key_output import as_text
 from kvstore.cli.output import ignore_unstarted_calls
-from kvstore.client import Lock
+from kvstore.client import Election, Lock
 
 
 def _interrupt(_: int) -> None:
@@ -86,16 +88,32 @@ def _elect(call: Invocation) -> None:
     election = call.client.election(name, ttl=call.options.ttl)
     if proposal:
         return _hold(call, _acquire(call, lambda: election.campaign(os.fsencode(proposal[0]))))
-    shown = None
+    # In a thread: an interruption inside gRPC can leave a channel that never closes.
+    news: queue.SimpleQueue[Any] = queue.SimpleQueue()
     with child.on_signals(_interrupt), contextlib.suppress(KeyboardInterrupt):
+        threading.Thread(target=_observe, args=(call, election, news.put), daemon=True).start()
+        while (first := news.get()) is not None:
+            if isinstance(first, Exception):
+                raise first
+            call.show(as_text(first, call.options), first)
+    return None
+
+
+def _observe(call: Invocation, election: Election[Any], report: Callable[[object], None]) -> None:
+    """Report the response with each new leader's key, and then the error or None."""
+    prefix, shown = _name(call) + b"/", None
+    try:
         for _ in election.observe():
             first = call.client.get(
-                name + b"/", prefix=True, sort_target="CREATE", sort_order="ASCEND", limit=1
+                prefix, prefix=True, sort_target="CREATE", sort_order="ASCEND", limit=1
             )
             if first.kvs and first.kvs[0] != shown:
                 shown = first.kvs[0]
-                call.show(as_text(first, call.options), first)
-    return None
+                report(first)
+    except Exception as error:
+        report(error)
+    else:
+        report(None)
 
 
 def _seconds(text: str) -> int:
