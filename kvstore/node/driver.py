@@ -60,28 +60,25 @@ class Driver:
 
     def receive(self, message: Message) -> None:
         """Deliver a message from another member."""
-        self.member.now = self._now()
         self._run(partial(self.member.receive, message))
 
     def gone(self, peer: int) -> None:
         """Report that another member's process has ended."""
-        self.member.now = self._now()
         self._run(partial(self.member.gone, peer))
 
     def persisted(self, token: int) -> None:
         """Report that the log holds all batches up to `token`."""
-        self.member.now = self._now()
         self._run(partial(self.member.persisted, token))
 
     def run(self, work: Callable[[], None]) -> None:
         """Run the scheduler's jobs, which include parts of the core."""
-        self.member.now = self._now()
         self._run(work)
 
     def _run(self, work: Callable[[], None]) -> None:
         """Run a part of the core and end the process if it raises. The exception leaves entries
         half applied. Continuing would acknowledge writes on top of them, while a restart replays
         the log."""
+        self.member.now = self._now()
         try:
             self._gather(work)
         except Exception as error:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from kvstore.node import gathering
-from kvstore.node.gathering import FEWEST, MAX_PAUSE, WAIT_S
+from kvstore.node.gathering import HANDFUL, MAX_PAUSE, WAIT_S, Gathering
 from kvstore.node.member import Limits
 from kvstore.node.proposals import Result
 from kvstore.node.request import Kind
@@ -64,7 +64,7 @@ def test_clients_that_come_back_one_by_one_share_a_round(leader: Leader) -> None
     leader.batches.clear()
     leader.answers.clear()
     leader.requests(CLIENTS)
-    assert leader.batches[0] == int(CLIENTS * gathering.MOST)
+    assert leader.batches[0] == round(CLIENTS * gathering.MOST)
     assert len(leader.answers) >= leader.batches[0]
 
 
@@ -90,10 +90,55 @@ def test_rounds_that_end_during_a_wait_do_not_prolong_it(leader: Leader) -> None
     assert leader.batches == [1]
 
 
-def test_a_few_clients_are_never_waited_for(leader: Leader) -> None:
-    leader.round(FEWEST - 1)
-    leader.requests(1)
-    assert leader.batches == [1]
+def test_a_lone_client_never_waits(leader: Leader) -> None:
+    """Not even for the entries that the leader writes itself."""
+    for number in range(1, 20):
+        leader.member.propose_as_leader(Kind.PUT, PUT)
+        leader.requests(1)
+        assert (len(leader.answers), leader.timers) == (number, [])
+
+
+@pytest.mark.parametrize("clients", [2, 3, 5])
+def test_a_few_clients_share_their_rounds(leader: Leader, clients: int) -> None:
+    leader.requests(clients, together=True)
+    leader.batches.clear()
+    leader.requests(20 * clients)
+    assert leader.batches == [clients] * 20
+
+
+@pytest.mark.parametrize("ratio", [2, 3, 5, 20])
+def test_a_fast_writer_seldom_waits_in_vain_for_a_slow_one(leader: Leader, ratio: int) -> None:
+    """The slow one's request arrives with every so many of the fast one's."""
+    writes, waits = 1000, 0
+    for number in range(writes):
+        leader.answers.clear()
+        leader.requests(1 if number % ratio else 2, together=True)
+        if not leader.answers:
+            waits += 1
+            leader.time_passes()
+    assert 0 < waits < writes // 10
+
+
+@pytest.mark.parametrize(
+    ("writers", "late_s", "most_waits"),
+    [(2, 0.0002, 1000), (2, 0.0015, 30), (3, 0.0015, 1000), (6, 0.0025, 30)],
+)
+def test_a_writer_waits_for_others_only_if_that_saves_more_time(writers, late_s, most_waits):
+    """A round takes a millisecond. The other writers come within each wait, but perhaps late."""
+    now, waits = [0.0], 0
+    queued = [0]
+    rounds = Gathering(lambda *_: None, lambda: now[0], lambda: queued[0], lambda: None)
+    for _ in range(1000):
+        queued[0] = 1
+        if rounds.waits():
+            waits += 1
+            now[0] += late_s
+        queued[0] = writers
+        assert not rounds.waits()
+        rounds.began(writers)
+        queued[0], now[0] = 0, now[0] + 0.001
+        rounds.committed(writers)
+    assert most_waits // 2 < waits <= most_waits
 
 
 def test_waits_in_vain_become_rare(leader: Leader) -> None:
@@ -101,7 +146,7 @@ def test_waits_in_vain_become_rare(leader: Leader) -> None:
     waits = 0
     for _ in range(400):
         leader.batches.clear()
-        leader.requests(FEWEST, together=True)
+        leader.requests(HANDFUL + 1, together=True)
         leader.requests(1)
         waits += len(leader.batches) < 2
         leader.time_passes()
