@@ -36,6 +36,7 @@ from kvstore.rpc.cluster import Reconfiguration
 from kvstore.rpc.core import Core
 from kvstore.rpc.peer_calls import PeerCalls
 from kvstore.scheduling.scheduler import Scheduler, Wakeup, Work
+from kvstore.server.activity import ClientActivity
 from kvstore.server.auto_defrag import AutoDefrag
 from kvstore.server.backend_thread import BackendThread
 from kvstore.server.background import Tasks
@@ -228,7 +229,7 @@ class Parts:
         member.machine.publish = pacer.fan_out
         hub.on_behind = Wakeup(self.scheduler, Work.WATCHES, hub.catch_up).later
         member.machine.on_applied = self._applied
-        member.is_watched = lambda: bool(hub.streams)
+        member.has_clients = ClientActivity(self.router, hub, member).has_clients
         self.outside.on_full_disk(self.thread.loans.recall_from_thread)
         self.applier.on_compacted = self.compaction_due.set
         self.applier.on_members_changed = self.membership.changed

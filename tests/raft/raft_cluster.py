@@ -94,7 +94,16 @@ class Member:
 class Cluster:
     """Members 1..voters form the cluster; `spares` more wait to be added."""
 
-    def __init__(self, voters: int, spares: int = 0, *, seed: int = 0, **settings: object) -> None:
+    def __init__(
+        self,
+        voters: int,
+        spares: int = 0,
+        *,
+        seed: int = 0,
+        thrifty: bool = False,
+        **settings: object,
+    ) -> None:
+        self.thrifty = thrifty
         self.random = Random(seed)
         self.on_ready: Callable[[int, Ready], None] = lambda member, ready: None
         self.on_deliver: Callable[[Message, bool], None] = lambda message, ok: None
@@ -148,6 +157,8 @@ class Cluster:
             applied=applied,
             random=Random(self.random.getrandbits(32)),
         )
+        if self.thrifty:
+            m.raft.be_thrifty()
         m.flushed = applied
         m.commit_seen = m.raft.commit_index
         m.role_seen = Role.FOLLOWER
@@ -174,6 +185,12 @@ class Cluster:
         m = self.members[member]
         if m.raft is not None:
             m.raft.tick()
+            self.observe(m)
+
+    def tell_commit(self, member: int) -> None:
+        m = self.members[member]
+        if m.raft is not None:
+            m.raft.tell_commit()
             self.observe(m)
 
     def propose(self, member: int, count: int = 1) -> list[bytes]:
@@ -457,6 +474,7 @@ class Cluster:
         for _ in range(60 * self.members[1].config.election_tick):
             for member in self.members:
                 self.tick(member)
+                self.tell_commit(member)
             self.run(50)
             leader = self.leader()
             if leader is None:

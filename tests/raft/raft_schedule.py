@@ -127,18 +127,20 @@ def _fault(cluster: Cluster, random: Random, member: int) -> None:
         cluster.campaign(member)
 
 
-def run_schedule(seed: int, steps: int) -> Cluster:
+def run_schedule(seed: int, steps: int, *, thrifty: bool = False) -> Cluster:
     """A whole schedule: chaos for `steps` steps, then the cluster must make progress."""
     random = Random(seed)
     voters = random.choice([1, 2, 3, 3, 3, 4, 5])
     spares = random.choice([0, 0, 1, 2])
-    cluster = Cluster(voters, spares, seed=seed, **random_settings(random))
+    cluster = Cluster(voters, spares, seed=seed, thrifty=thrifty, **random_settings(random))
     reconfigure = spares > 0 or random.random() < 0.5
     mood = Mood()
     for number in range(steps):
         if number % 80 == 0:
             mood = change_mood(cluster, random, reconfigure=reconfigure)
         step(cluster, random, mood)
+        if thrifty and random.random() < 0.1:
+            cluster.tell_commit(random.choice(list(cluster.members)))
         while len(cluster.network) > 200:
             cluster.drop(0)
     cluster.assert_progress()

@@ -32,6 +32,7 @@ def test_a_leader_that_is_told_to_move_is_not_taken_for_dead() -> None:
         for node in story.nodes:
             body = encode_update(node.id, (f"http://update{number}/{node.name}",))
             story.leader.member.propose(Kind.MEMBER_UPDATE, body, answers.append)
+        story.until(lambda answers=answers: len(answers) == len(story.nodes))
         story.run(0.3)
         streams.sever()
         story.run(0.7)

@@ -3,7 +3,8 @@
 import pytest
 
 from kvstore.node import member, proposals, state_machine
-from kvstore.pb.rpc_pb2 import PutRequest, RequestOp, TxnRequest
+from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
+from kvstore.server.activity import QUIET_S
 from kvstore.sim.rpc import OK
 from raft import Raft
 from tests.harness.stories import Watch, call
@@ -11,7 +12,7 @@ from tests.harness.story import Story
 
 
 def test_a_follower_with_watchers_applies_a_write_before_the_others_hear_of_it(monkeypatch):
-    monkeypatch.setattr(member, "COMMIT_NEWS_S", 60.0)
+    monkeypatch.setattr(member, "BATCH_S", 60.0)
     story = Story(0)
     story.run(2.0)
     watched, other = story.followers
@@ -20,6 +21,31 @@ def test_a_follower_with_watchers_applies_a_write_before_the_others_hear_of_it(m
     story.put(story.leader)
     story.run(1.0)
     assert (watched.store.revision, other.store.revision) == (2, 1)
+
+
+def test_a_follower_gets_everything_at_once_only_while_it_has_clients():
+    story = Story(0)
+    follower, eager = story.followers[0], []
+    for pause_s in (0.0, 2 * QUIET_S):
+        call(story, follower, "/etcdserverpb.KV/Range", RangeRequest(key=b"k", serializable=True))
+        story.run(pause_s + 0.1)
+        story.until(story.put(story.leader, b"%f" % pause_s).__len__)
+        story.run(0.1)
+        eager.append(story.leader.member.raft.progress(follower.member.raft.id).eager)
+    assert eager == [True, False]
+
+
+@pytest.mark.parametrize("stalled", [0, 1])
+def test_a_stalled_follower_is_overtaken_without_a_heartbeat(monkeypatch, stalled):
+    story = Story(0)
+    story.run(2.0)
+    monkeypatch.setattr(Raft, "tick", lambda self: None)
+    story.until(story.put(story.leader, b"first").__len__)
+    story.until(story.read(story.leader).__len__)
+    story.isolate(story.followers[stalled])
+    written, read = story.put(story.leader), story.read(story.leader)
+    story.until(lambda: written and read, seconds=1.0)
+    assert (type(written[0]), read) == (bytes, [None])
 
 
 @pytest.mark.parametrize(

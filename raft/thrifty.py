@@ -1,0 +1,115 @@
+"""Which followers a thrifty leader asks at once. The others get batches, with `Raft.tell_commit`.
+
+A commit or a read needs only a quorum, and every further message costs two members CPU time. So the
+leader asks the voters that have answered first lately. After each heartbeat it asks all once, to
+find out who is fastest now. A member that stalls is overtaken by the next batch.
+
+This decides only when a message leaves, never what counts as a quorum.
+
+The trade-off: until the batch, an entry has no more copies than its commit needs, and a member that
+stalls delays writes and reads once.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from raft.tracker import ProgressState
+
+if TYPE_CHECKING:
+    from raft.raft import Raft
+    from raft.types import ConfState
+
+MAX_BATCH_BYTES = 128 * 1024
+"""Bytes of entries from which a batch leaves at once."""
+
+
+class Thrifty:
+    """The order in which the voters have answered. The leader's own disk may be the slowest."""
+
+    __slots__ = ("_conf", "_race_from", "_race_read", "_readers", "_unasked", "_writers")
+
+    def __init__(self) -> None:
+        self._conf: ConfState | None = None
+        self._writers: list[int] = []
+        self._readers: list[int] = []
+        self._race_from = 0
+        """The first index after the last heartbeat. It goes to all members."""
+        self._race_read = True
+        self._unasked: list[int] = []
+
+    def _follow_conf(self, r: Raft) -> None:
+        if self._conf is not r.tracker.conf:
+            self._conf = r.tracker.conf
+            self._writers, self._readers = r.tracker.voters(), r.tracker.voters()
+            self._unasked = []
+
+    # Entries.
+
+    def heartbeat_sent(self, r: Raft) -> None:
+        """Let the next entries and the next read round go to all members."""
+        self._race_from, self._race_read = r.log.last_index + 1, True
+
+    def match_rose(self, r: Raft) -> None:
+        """Move up the voter that has just acknowledged entries."""
+        self._follow_conf(r)
+        progress = r.tracker.progress
+        self._writers.sort(key=lambda voter: -progress[voter].match)
+
+    def spared(self, r: Raft) -> list[int]:
+        """Return the followers whose entries can wait: neither the quorum nor a client needs them.
+
+        Nobody's can while the leadership or the configuration changes.
+        """
+        tracker, log = r.tracker, r.log
+        if (
+            r.transferee
+            or log.commit_index < r.term_start
+            or log.applied_index < r.pending_conf_index
+            or tracker.conf.voters_outgoing
+        ):
+            return []
+        self._follow_conf(r)
+        needed, spared = len(self._writers) // 2 + 1, []
+        for member in (*self._writers, *tracker.conf.learners):
+            pr = tracker.progress[member]
+            if member == r.id:
+                needed -= 1
+            elif pr.state is not ProgressState.REPLICATE or pr.next < r.first_index:
+                continue
+            elif needed > 0:
+                needed -= 1
+            elif not (
+                pr.eager
+                or pr.must_ask
+                or pr.forwarded > pr.sent_commit
+                or pr.next <= self._race_from <= log.last_index
+                or log.bytes_after(pr.next - 1) >= MAX_BATCH_BYTES
+            ):
+                spared.append(member)
+        return spared
+
+    # Reads.
+
+    def round_answered(self, r: Raft) -> None:
+        """Move up the voter that has just answered a read round."""
+        self._follow_conf(r)
+        acks = r.read_only.acks
+        self._readers.sort(key=lambda voter: -acks.get(voter, 0))
+
+    def ask_first(self, r: Raft) -> list[int]:
+        """Return the followers that get a new read round at once."""
+        self._follow_conf(r)
+        followers = [voter for voter in self._readers if voter != r.id]
+        needed = len(self._readers) // 2
+        if self._race_read or r.tracker.conf.voters_outgoing:
+            self._race_read, needed = False, len(followers)
+        self._unasked = followers[needed:]
+        r.commit_due |= bool(self._unasked)
+        return followers[:needed]
+
+    def ask_later(self, r: Raft) -> list[int]:
+        """Return the other followers, if reads still wait."""
+        self._follow_conf(r)
+        unasked, self._unasked = self._unasked, []
+        return unasked if r.read_only.is_open else []

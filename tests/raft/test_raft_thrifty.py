@@ -1,0 +1,176 @@
+"""A thrifty leader asks at once only the followers that a quorum or a client needs."""
+
+import pytest
+from raft_builder import ack, elected, make, of_kind, settle
+from raft_schedule import run_schedule
+
+from raft import ConfChange, ConfChangeType, ConfState, Message, MessageKind, Role
+from raft.thrifty import MAX_BATCH_BYTES
+from raft.types import AWAITS_COMMIT
+
+K = MessageKind
+
+
+def leading(voters=3, learners=()):
+    """Return a thrifty leader whose followers have answered in the order of their ids."""
+    leader = elected(make(conf=ConfState(tuple(range(1, voters + 1)), learners=learners)))
+    leader.be_thrifty()
+    for member in (*range(2, voters + 1), *learners):
+        ack(leader, member)
+    confirm(leader, *read(leader))
+    return leader
+
+
+def with_entries(messages):
+    return [m.to for m in of_kind(messages, K.APPEND) if m.entries]
+
+
+def write(leader, data=b"a"):
+    leader.propose([data])
+    return with_entries(settle(leader))
+
+
+def read(leader):
+    leader.read_index(1)
+    return [m.to for m in of_kind(settle(leader), K.HEARTBEAT)]
+
+
+def confirm(leader, *members):
+    """Answer the last read round. Return whether that has released a read."""
+    round_ = leader.read_only.last_round
+    for member in members:
+        leader.step(Message(K.HEARTBEAT_RESPONSE, leader.id, member, leader.term, context=round_))
+    return bool(leader.ready().read_states)
+
+
+def batch(leader):
+    assert leader.commit_due
+    leader.tell_commit()
+    return settle(leader)
+
+
+@pytest.mark.parametrize(("voters", "needed"), [(2, [2]), (3, [2]), (4, [2, 3]), (5, [2, 3])])
+def test_a_write_and_a_read_go_to_a_quorum(voters, needed):
+    leader = leading(voters)
+    assert (write(leader), read(leader)) == (needed, needed)
+    for member in needed:
+        assert leader.commit_index < leader.last_index
+        ack(leader, member)
+    assert leader.commit_index == leader.last_index
+    assert [confirm(leader, member) for member in needed][-2:] in ([True], [False, True])
+
+
+def test_the_others_get_one_batch():
+    leader = leading(learners=(4,))
+    for _ in range(3):
+        assert write(leader) == [2]
+        ack(leader, 2)
+    sent = [(m.to, len(m.entries), m.commit) for m in batch(leader) if m.entries]
+    assert sent == [(3, 3, leader.last_index), (4, 3, leader.last_index)]
+    assert not leader.commit_due
+
+
+def test_a_full_batch_leaves_at_once():
+    leader = leading()
+    assert [write(leader, bytes(MAX_BATCH_BYTES // 2)) for _ in range(2)] == [[2], [2, 3]]
+
+
+def test_a_stalled_follower_delays_one_write_until_the_batch():
+    leader = leading()
+    write(leader)
+    assert with_entries(batch(leader)) == [3]
+    ack(leader, 3)
+    assert (leader.commit_index == leader.last_index, write(leader)) == (True, [3])
+
+
+def test_a_stalled_follower_delays_one_read_until_the_batch():
+    leader = leading()
+    read(leader)
+    assert [m.to for m in of_kind(batch(leader), K.HEARTBEAT)] == [3]
+    assert (confirm(leader, 3), read(leader)) == (True, [3])
+
+
+def test_a_follower_with_a_slow_disk_may_serve_reads_but_is_not_needed_for_writes():
+    leader = leading()
+    write(leader)
+    batch(leader)
+    ack(leader, 3)
+    assert (read(leader), confirm(leader, 2), write(leader)) == ([2], True, [3])
+
+
+def test_a_leader_with_a_slow_disk_needs_both_followers():
+    leader = leading()
+    leader.propose([b"a"])
+    leader.ready()
+    leader.tell_commit()
+    leader.ready()
+    for member in (2, 3):
+        ack(leader, member)
+    leader.propose([b"b"])
+    assert with_entries(leader.ready().messages) == [2, 3]
+
+
+def test_after_a_heartbeat_all_are_asked_once_and_the_fastest_is_chosen():
+    leader = leading()
+    leader.tick()
+    settle(leader)
+    assert (write(leader), read(leader)) == ([2, 3], [2, 3])
+    for member in (3, 2):
+        ack(leader, member)
+    confirm(leader, 3, 2)
+    assert (write(leader), read(leader)) == ([3], [3])
+
+
+def test_an_unreachable_follower_is_replaced_at_once():
+    leader = leading()
+    leader.report_unreachable(2)
+    assert write(leader) == [3]
+
+
+def test_a_follower_with_clients_gets_everything_at_once_until_they_have_gone():
+    leader = leading()
+    index = leader.last_index
+    leader.step(Message(K.APPEND_RESPONSE, 1, 3, leader.term, index=index, context=AWAITS_COMMIT))
+    assert [write(leader), write(leader)] == [[2, 3], [2, 3]]
+    for member in (2, 3):
+        ack(leader, member)
+    assert write(leader) == [2]
+
+
+def test_a_quiet_follower_that_reads_gets_its_entries_at_once():
+    leader = leading()
+    write(leader)
+    ack(leader, 2)
+    leader.step(Message(K.READ_INDEX, 1, 3, context=1))
+    assert with_entries(settle(leader)) == [3]
+
+
+def test_nobody_waits_while_the_members_or_the_leader_change():
+    changing, transferring = leading(), leading()
+    changing.propose_conf_change(ConfChange(((ConfChangeType.ADD_LEARNER, 4),)))
+    write(transferring)
+    transferring.transfer_leadership(3)
+    assert [with_entries(settle(each)) for each in (changing, transferring)] == [[2, 3], [3]]
+
+
+def test_a_leader_that_is_only_lazy_asks_all():
+    leader = leading()
+    leader.thrifty = None
+    assert (write(leader), read(leader)) == ([2, 3], [2, 3])
+
+
+@pytest.mark.parametrize("thrifty", [True, False])
+def test_a_successor_does_not_wait_out_the_turn_of_one_that_lacks_entries(thrifty):
+    member = make(3, log=(1, 1), pre_vote=True)
+    if thrifty:
+        member.be_thrifty()
+    member.step(Message(K.HEARTBEAT, 3, 1, 1))
+    member.report_gone(1)
+    member.step(Message(K.PRE_VOTE, 3, 2, 2, log_term=1, index=1))
+    assert (member.role is Role.PRE_CANDIDATE) == thrifty
+
+
+def test_random_schedules_keep_every_safety_property_and_end_in_progress():
+    clusters = [run_schedule(seed, 2000, thrifty=True) for seed in range(20)]
+    assert sum(each.max_commit for each in clusters) > 200
+    assert sum(each.reads_served for each in clusters) > 40
