@@ -19,7 +19,7 @@ from kvstore.mvcc.keyvalue import (
     encode_key_value,
     length_delimited,
     mod_revision_field,
-    plain_key_values,
+    plain_key_value,
     plain_put,
 )
 from kvstore.pb import rpc_pb2
@@ -46,7 +46,7 @@ def _plain_put(data: bytes) -> None:
 
 def _compare_put(data: bytes, start: int, at: int, end: int, parsed: PutRequest) -> None:
     assert parsed == PutRequest(key=parsed.key, value=parsed.value), f"it says more: {parsed}"
-    (stored,) = plain_key_values(300, [(data, start, at, end, parsed.key, (5, 70_000, 0, 0))])
+    stored = plain_key_value(data, start, at, end, 5, 300, 70_000)
     usual = encode_key_value(
         parsed.key, 5, mod_revision_field(300), 70_000, parsed.value, parsed.lease
     )

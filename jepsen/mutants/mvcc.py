@@ -215,7 +215,7 @@ def update_misses_the_values_in_memory(patch: Patches) -> None:
 def plain_puts_leave_what_reads_have_kept(patch: Patches) -> None:
     @patch.around(Store, "finish_puts")
     def finish(original: Any, self: Store) -> None:
-        keys = [put[4] for put in self.begun]
+        keys = [event[1] for events in self.begun for event in events]
         kept = {key: self.fields.kept[key] for key in keys if key in self.fields.kept}
         original(self)
         self.fields.kept.update(kept)

@@ -98,7 +98,7 @@ class Applier:
 
     def finish_puts(self) -> None:
         """Finish all puts that have begun, before anything else is applied."""
-        self.lessor.detach_many([key for _, _, _, _, key, _ in self.store.begun])
+        self.lessor.detach_many([event[1] for events in self.store.begun for event in events])
         self.store.finish_puts()
 
     def delete_range_steps(self, body: bytes, answered: bool = True) -> Steps[Pieces]:

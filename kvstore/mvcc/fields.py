@@ -109,9 +109,14 @@ class Written:
             self._next_generation()
 
     def add_many(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Note writes of values that are short enough."""
+        """Do `add` for each key and its value."""
+        size = sum(map(len, values))
+        if size > WRITTEN_VALUE_BYTES and max(map(len, values)) > WRITTEN_VALUE_BYTES:
+            for key, value in zip(keys, values, strict=True):
+                self.add(key, value)
+            return
         self._young.update(zip(keys, values, strict=True))
-        self._room -= sum(map(len, values)) + ENTRY_BYTES * len(keys)
+        self._room -= size + ENTRY_BYTES * len(keys)
         if self._room < 0:
             self._next_generation()
 
@@ -119,6 +124,10 @@ class Written:
         """Note that a key was deleted."""
         self._young.pop(key, None)
         self._old.pop(key, None)
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the newest value of a key, None if it is not here."""
+        return self._young.get(key) or self._old.get(key)
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Return the newest value of each key, None if it is not here."""

@@ -13,7 +13,7 @@ Layouts:
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from kvstore.pb.kv_pb2 import KeyValue
 
@@ -114,7 +114,7 @@ def encode_key_value(
 def plain_put(data: bytes, start: int = 0, end: int | None = None) -> int:
     """Return where the value's field begins in a PutRequest that has only a key and a value.
 
-    Returns 0 for all others, and for encodings that are not protobuf's own. `plain_key_values`
+    Returns 0 for all others, and for encodings that are not protobuf's own. `plain_key_value`
     can take the request's bytes as they are.
 
     Args:
@@ -132,32 +132,26 @@ def plain_put(data: bytes, start: int = 0, end: int | None = None) -> int:
     return 0
 
 
-PlainPut = tuple[bytes, int, int, int, bytes, tuple[int, int, int, int]]
-"""(data, start, at, end) of a PutRequest, where `at` is the result of `plain_put`; its key; and the
-result of `KeyIndex.put`: (create revision, version, previous main, previous sub)."""
+def plain_key_value(
+    data: bytes, start: int, at: int, end: int, create: int, main: int, version: int
+) -> bytes:
+    """Return `encode_key_value` for the plain put in `data[start:end]`.
 
-
-def plain_key_values(first: int, puts: Iterable[PlainPut]) -> list[bytes]:
-    """Return `encode_key_value` for plain puts, whose revisions begin with `first`.
-
-    Key and value have the same form there as in the request.
+    Key and value have the same form there as in the request. `at` is the result of `plain_put`.
     """
-    return [
-        b"".join(
-            (
-                data[start:at],
-                b"\x10",
-                _VARINTS[create] if create < _SMALL else varint(create),
-                b"\x18",
-                varint(main),
-                b" ",
-                _VARINTS[version] if version < _SMALL else varint(version),
-                b"*",
-                data[at + 1 : end],
-            )
+    return b"".join(
+        (
+            data[start:at],
+            b"\x10",
+            _VARINTS[create] if create < _SMALL else varint(create),
+            b"\x18",
+            varint(main),
+            b" ",
+            _VARINTS[version] if version < _SMALL else varint(version),
+            b"*",
+            data[at + 1 : end],
         )
-        for main, (data, start, at, end, _, (create, version, _, _)) in enumerate(puts, first)
-    ]
+    )
 
 
 def mod_revision_field(main: int) -> bytes:
