@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from google.protobuf.message import DecodeError, Message
 
 from jepsen.fuzz.attempt import Target
-from kvstore.apply.checks import check_txn
-from kvstore.apply.guarded import guarded_put
+from kvstore.apply.admission import admit_simple, admit_txn
 from kvstore.apply.parse import LONG_TXN_BYTES, parse_txn
+from kvstore.apply.simple import parse_simple
 from kvstore.errors import EtcdError
 from kvstore.gateway.json_in import BadJson, decode
 from kvstore.gateway.json_out import encode
 from kvstore.gateway.json_stream import Splitter, TooLong
+from kvstore.mvcc.index import KeyIndex
 from kvstore.mvcc.keyvalue import (
     encode_key_value,
     length_delimited,
@@ -35,6 +36,8 @@ _JSON: Final[Sequence[type[Message]]] = (
 )
 """They have fields of every type."""
 _UNKNOWN_FIELD: Final = length_delimited(b"\x7a", bytes(LONG_TXN_BYTES))
+_NUMBERS: Final = ("version", "create_revision", "mod_revision")
+_MAX_OPS: Final = 3
 
 
 def _plain_put(data: bytes) -> None:
@@ -53,21 +56,28 @@ def _compare_put(data: bytes, start: int, at: int, end: int, parsed: PutRequest)
     assert stored == usual, f"stored as {stored!r}, not {usual!r}"
 
 
-def _guarded_put(data: bytes) -> None:
-    """Take a transaction the short way. It must mean the same as parsed, and pass all checks."""
-    found = guarded_put(data)
+def _simple_txn(data: bytes) -> None:
+    """Take a transaction the short way. It must mean the same as parsed, and be admitted alike."""
+    found = parse_simple(data)
     if found is None:
         return
-    start, at, end, number, key, target, result = found
+    compares, puts, gets, otherwise = found
+    meant = TxnRequest()
+    for key, target, result, number in compares:
+        fields: dict[str, Any] = {"target": target, "result": result, _NUMBERS[target]: number}
+        meant.compare.add(key=key, **fields)
+    for key, value, lease in puts:
+        meant.success.add(request_put=PutRequest(key=key, value=value, lease=lease))
+    for branch, reads in (meant.success, gets), (meant.failure, otherwise):
+        for key, revision, local in reads:
+            branch.add(request_range=RangeRequest(key=key, revision=revision, serializable=local))
     parsed = TxnRequest.FromString(data)
-    check_txn(parsed)
-    (compare,), (success,) = parsed.compare, parsed.success
-    assert (compare.key, compare.target, compare.result) == (key, target, result)
-    union = (compare.version, compare.create_revision, compare.mod_revision)
-    assert union[target] == number and not compare.range_end
-    _compare_put(data, start, at, end, success.request_put)
-    get = RequestOp(request_range=RangeRequest(key=key))
-    assert list(parsed.failure) in ([], [get]), f"if the compare fails: {parsed.failure}"
+    assert parsed == meant, f"it says {parsed}, not {meant}"
+    try:
+        admitted = admit_txn(parsed, KeyIndex(), _MAX_OPS, 0)
+    except EtcdError:
+        admitted = None
+    assert admit_simple(found, _MAX_OPS) == admitted
 
 
 def _guarded(key: bytes, value: bytes, revision: int, *, get: bool) -> bytes:
@@ -81,7 +91,11 @@ def _guarded(key: bytes, value: bytes, revision: int, *, get: bool) -> bytes:
 def _txn_seeds() -> list[bytes]:
     inner = TxnRequest.FromString(_guarded(b"a", b"b", 3, get=True))
     nested = TxnRequest(success=[RequestOp(request_txn=inner)] * 2)
+    puts = [PutRequest(key=b"a" * 130, lease=1 << 60), PutRequest(key=b"b", value=b"c")]
+    get = RangeRequest(key=b"a", revision=300, serializable=True)
     return [
+        TxnRequest(success=[RequestOp(request_put=put) for put in puts]).SerializeToString(),
+        TxnRequest(success=[RequestOp(request_range=get)] * 2).SerializeToString(),
         _guarded(b"a", b"b", 0, get=False),
         _guarded(b"/registry/a", b"v" * 200, 1 << 40, get=True),
         nested.SerializeToString(),
@@ -149,7 +163,7 @@ def _json_stream_seeds() -> list[bytes]:
 
 TARGETS: Final = (
     Target("plain-put", _plain_put, _put_seeds),
-    Target("guarded-put", _guarded_put, _txn_seeds),
+    Target("simple-txn", _simple_txn, _txn_seeds),
     Target("txn", _parse, _txn_seeds, (DecodeError, EtcdError)),
     Target("json", _json, _json_seeds),
     Target("json-stream", _json_stream, _json_stream_seeds),

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from jepsen.mutants.registry import Patches, Sim, mutant
-from kvstore.apply import applier, compares, operations, txn
+from kvstore.apply import compares, operations, quick, txn
 from kvstore.errors import EtcdError
 from kvstore.mvcc.keyvalue import length_delimited
 from kvstore.mvcc.steps import Steps, drain
@@ -56,7 +56,7 @@ def equal_means_not_less(patch: Patches) -> None:
 
 @mutant("the usual transaction compares, too", "TXN-02", *ANSWERS)
 def usual_transaction_always_succeeds(patch: Patches) -> None:
-    patch.set(applier, "holds", lambda *_: True)
+    patch.set(quick, "all_hold", lambda *_: True)
 
 
 @mutant("a failed compare takes the other branch", "TXN-01", *ANSWERS)

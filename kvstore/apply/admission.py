@@ -6,14 +6,18 @@ that member's flags, so applying must never depend on it.
 
 from __future__ import annotations
 
+from operator import itemgetter
 from typing import NamedTuple
 
 from kvstore import errors
 from kvstore.apply.checks import survey_txn
+from kvstore.apply.simple import SimpleTxn
 from kvstore.apply.work import count_keys
 from kvstore.errors import EtcdError
 from kvstore.mvcc.index import KeyIndex
 from kvstore.pb.rpc_pb2 import TxnRequest
+
+_serializable = itemgetter(2)
 
 
 class Admitted(NamedTuple):
@@ -47,3 +51,16 @@ def admit_txn(request: TxnRequest, index: KeyIndex, max_ops: int, max_keys: int)
         raise EtcdError(errors.TOO_MANY_KEYS)
     # Twice as fast as the constructor of a named tuple, which is written in Python.
     return tuple.__new__(Admitted, (read_only, serializable, operations))
+
+
+def admit_simple(txn: SimpleTxn, max_ops: int) -> Admitted | None:
+    """Do `admit_txn` for a simple transaction. Returns None if that would refuse it."""
+    compares, puts, gets, otherwise = txn
+    operations = len(compares) + len(puts) + len(gets) + len(otherwise)
+    if operations > max_ops and max(map(len, (compares, puts, gets, otherwise))) > max_ops:
+        return None
+    if len(puts) > 1 and len({put[0] for put in puts}) < len(puts):
+        return None
+    reads = None if puts else gets + otherwise
+    serializable = all(map(_serializable, reads)) if reads else False
+    return tuple.__new__(Admitted, (not puts, serializable, operations))

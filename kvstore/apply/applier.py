@@ -11,11 +11,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from kvstore.apply import quick
 from kvstore.apply.alarms import Alarms
-from kvstore.apply.guarded import guarded_put, holds
 from kvstore.apply.lives import Lives, decode_begin
 from kvstore.apply.operations import Pieces, apply_put, delete_keys_in, delete_range_steps
 from kvstore.apply.quota import txn_cost
+from kvstore.apply.simple import Get, SimpleTxn
 from kvstore.apply.txn import txn_steps
 from kvstore.apply.users import Users
 from kvstore.auth.store import AuthStore
@@ -63,6 +64,9 @@ class Applier:
         """`tokens`: what issues them; simple ones by default."""
         self.store = store
         self.begin_put = store.begin_put  # spares a call: nearly every entry is a put
+        self.begin_puts = store.begin_puts
+        self._detached = 0
+        """Number of the store's begun revisions whose keys have left their former leases."""
         self.lessor = lessor
         self.cluster = cluster
         self.alarms = Alarms(store.backend)
@@ -80,26 +84,72 @@ class Applier:
 
     @property
     def takes_plain_puts(self) -> bool:
-        """Whether `begin_put` and `begin_guarded_put` may be used: no alarm refuses writes."""
+        """Whether `begin_put` and `begin_txn` may be used: no alarm refuses writes."""
         return not self.alarms.raised
 
-    def begin_guarded_put(self, data: bytes, start: int) -> int:
-        """Begin the transaction in `data[start:]` if it is a put whose compare holds (see
-        `apply.guarded`). Return the revision, 0 if `txn_steps` must do it."""
-        store = self.store
-        put = guarded_put(data, start)
-        if put is None:
-            return 0
-        begin, value_at, end, number, key, target, result = put
-        if not holds(number, store.index.records.get(key), target, result):
-            return 0
+    def begin_txn(self, txn: SimpleTxn, user: str | None, answered: bool) -> bytes | None:
+        """Begin a simple transaction on the quick path (`apply.quick`). Then call `finish_puts`.
+
+        Args:
+            user: who has asked, at the present auth revision; None while authentication is off.
+
+        Returns:
+            The response without its header, or None if `txn_steps` must do it. Nothing has changed
+            then.
+        """
+        store, lessor = self.store, self.lessor
+        compares, puts, gets, otherwise = txn
+        if len(puts) > store.slice_keys:
+            return None
+        leased = False
+        for _, _, lease in puts:
+            if lease:
+                if not lessor.exists(lease):
+                    return None
+                leased = True
+        if user is not None:
+            if leased:
+                self._detach_begun()  # the permission depends on the keys of the lease
+            if not quick.is_permitted(txn, self.users.store.permissions.of(user), lessor):
+                return None
+        succeeded = quick.all_hold(compares, store.index)
+        if not (succeeded and puts):
+            return self._get_all(gets if succeeded else otherwise, succeeded, answered)
         store.txns += 1
-        return self.begin_put(data, begin, value_at, end)
+        revision = self.begin_puts(puts)
+        if leased:
+            self._detach_begun()
+            for key, _, lease in puts:
+                if lease:
+                    lessor.attach(lease, key)
+        return quick.puts_answer(revision, len(puts)) if answered else b""
+
+    def _get_all(self, gets: list[Get], succeeded: bool, answered: bool) -> bytes | None:
+        """Do `begin_txn` for a branch without puts."""
+        store = self.store
+        if not quick.are_readable(store, gets):
+            return None
+        body: bytes | None = b""
+        if answered:
+            self.finish_puts()  # it may read their values
+            body = quick.gets_answer(store, gets, succeeded)
+        if body is not None:
+            store.txns += 1
+        return body
 
     def finish_puts(self) -> None:
-        """Finish all puts that have begun, before anything else is applied."""
-        self.lessor.detach_many([event[1] for events in self.store.begun for event in events])
-        self.store.finish_puts()
+        """Finish the puts that have begun, if any, before anything else is applied."""
+        if self.store.begun:
+            self._detach_begun()
+            self._detached = 0
+            self.store.finish_puts()
+
+    def _detach_begun(self) -> None:
+        """Detach the keys of begun puts from their former leases, many at once (LSE-14)."""
+        begun = self.store.begun
+        keys = [event[1] for events in begun[self._detached :] for event in events]
+        self.lessor.detach_many(keys)
+        self._detached = len(begun)
 
     def delete_range_steps(self, body: bytes, answered: bool = True) -> Steps[Pieces]:
         if self.alarms.raised:

@@ -36,8 +36,10 @@ from kvstore.mvcc.steps import SLICE_BYTES, SLICE_KEYS, Slice, Steps, join_steps
 from kvstore.mvcc.store import Store, WriteTxn
 from kvstore.pb.rpc_pb2 import RangeRequest, TxnRequest
 
+SUCCEEDED = b"\x10\x01"
+"""The field of that name in a TxnResponse, if it is set."""
+
 _EMPTY_HEADER = b"\n\x00"
-_SUCCEEDED = b"\x10\x01"
 # Tags of the members of ResponseOp, and of TxnResponse.responses.
 _RANGE, _PUT, _DELETE_RANGE, _TXN = b"\n", b"\x12", b"\x1a", b'"'
 _RESPONSE = b"\x1a"
@@ -126,7 +128,7 @@ def read_only_answer_steps(store: Store, request: TxnRequest) -> Steps[Pieces]:
         reads = [op.request_range for op in (request.success if succeeded else request.failure)]
         for read in reads:
             _check_range(read, now, compacted)
-        header, pieces = _inner_header(now), [_SUCCEEDED] if succeeded else []
+        header, pieces = inner_header(now), [SUCCEEDED] if succeeded else []
         for read in reads:
             _, body = yield from range_answer_steps(store, read, room, now)
             size = _respond(pieces, _RANGE, header, body)
@@ -205,7 +207,7 @@ def _run(
     txn: WriteTxn, store: Store, lessor: Lessor, plan: _Plan, room: Room, work: Slice
 ) -> Steps[list[bytes]]:
     """Carry out the taken path. Return the TxnResponse without its header, nothing without room."""
-    pieces = [_SUCCEEDED] if plan.succeeded else []
+    pieces = [SUCCEEDED] if plan.succeeded else []
     for tag, op in plan.ops:
         body: list[bytes] = []
         if tag is _PUTS:
@@ -221,7 +223,7 @@ def _run(
             body = yield from _run(txn, store, lessor, op, room, work)
         size = 0
         if room.left:
-            header = _EMPTY_HEADER if tag is _TXN else _inner_header(store.newest)
+            header = _EMPTY_HEADER if tag is _TXN else inner_header(store.newest)
             size = _respond(pieces, _PUT if tag is _PUTS else tag, header, body)
             if tag is _PUTS:
                 pieces[-1] *= len(op)
@@ -257,7 +259,7 @@ def _fills(work: Slice, read: RangeRequest, size: int) -> bool:
     return work.fills(SLICE_KEYS // 4 if read.range_end or read.keys_only else 1, size)
 
 
-def _inner_header(revision: int) -> bytes:
+def inner_header(revision: int) -> bytes:
     """Return the header field of an inner response, which only has a revision (TXN-19)."""
     number = varint(revision)
     return b"\n%c\x18%b" % (len(number) + 1, number)

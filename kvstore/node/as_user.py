@@ -17,7 +17,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
 
-from kvstore.apply.guarded import guarded_put
+from kvstore.apply.simple import parse_simple
 from kvstore.apply.users import Users, path_of
 from kvstore.auth.tokens import Identity
 from kvstore.errors import UNREADABLE_ENTRY, USER_EMPTY, EtcdError
@@ -79,6 +79,11 @@ def find_request(data: bytes, revision: int) -> int:
     return start if data[_NAME_AT : start - 1].isascii() else 0
 
 
+def user_of(data: bytes, start: int) -> str:
+    """Return the name in an entry for which `find_request` has returned `start`."""
+    return data[_NAME_AT : start - 1].decode()
+
+
 def decode_as(data: bytes) -> tuple[Identity, bytes]:
     """Return who has asked, and the entry's data as they would be without a name.
 
@@ -124,7 +129,7 @@ def check(users: Users, identity: Identity | None, data: bytes, request: Any = N
             return
         raise EtcdError(USER_EMPTY)
     if identity.revision == users.store.revision and (
-        (kind == Kind.PUT and plain_put(body)) or (kind == Kind.TXN and guarded_put(body))
+        (kind == Kind.PUT and plain_put(body)) or (kind == Kind.TXN and _is_usual_txn(body))
     ):
         return
     try:
@@ -134,6 +139,19 @@ def check(users: Users, identity: Identity | None, data: bytes, request: Any = N
     if identity.revision == UNCHECKED:
         identity = Identity(identity.user, users.store.revision)
     users.guard.check(path or path_of(body), request, identity)
+
+
+def _is_usual_txn(body: bytes) -> bool:
+    """Return whether a transaction is one compare, one short put, and at most a get of that key.
+
+    Members of all releases must agree on the entries that `check` skips, so the sizes are fixed.
+    """
+    txn = parse_simple(body)
+    if txn is None or len(txn[0]) != 1 or len(txn[1]) != 1:
+        return False
+    compared, (key, value, lease) = txn[0][0][0], txn[1][0]
+    short = len(compared) < 124 and len(key) < 128 and 0 < len(value) < 16_376 - len(key)
+    return short and not lease and txn[3] in ([], [(compared, 0, False)])
 
 
 def _raises(body: bytes) -> bool:

@@ -19,6 +19,7 @@ from itertools import accumulate
 from typing import Final
 
 from kvstore.apply.lives import NO_LIFE, WINDOW, Window, encode_begin
+from kvstore.apply.simple import SimpleTxn
 from kvstore.errors import (
     CONTEXT_DEADLINE_EXCEEDED,
     OUTCOME_UNKNOWN,
@@ -65,7 +66,7 @@ class Proposals:
 
     Attributes:
         waiting: number of the request -> `Waiter`.
-        parsed: number of a transaction -> its message, so that applying need not parse it again.
+        parsed: number of a transaction -> its content, so that applying need not parse it again.
         failed: number of requests answered with an error before they were applied here.
         repeated: number of requests handed to Raft again.
         life: this process's life in the log, or NO_LIFE until it has begun.
@@ -80,7 +81,7 @@ class Proposals:
 
     def __init__(self, member_id: int, mark: int, timeout_s: float, election_s: float) -> None:
         self.waiting: dict[int, Waiter] = {}
-        self.parsed: dict[int, TxnRequest] = {}
+        self.parsed: dict[int, TxnRequest | SimpleTxn] = {}
         self.full = False
         self._added_bytes = 0
         """Bytes of the requests that came since the last `count`."""
@@ -122,8 +123,8 @@ class Proposals:
             self.count()
         return number
 
-    def keep_parsed(self, number: int, request: TxnRequest, size: int) -> None:
-        """Keep the message of a waiting transaction, which takes `size` bytes, if there is room."""
+    def keep_parsed(self, number: int, request: TxnRequest | SimpleTxn, size: int) -> None:
+        """Keep a waiting transaction as parsed, which takes `size` bytes, if there is room."""
         if size <= PARSED_BYTES and len(self.parsed) < PARSED_TXNS:
             self.parsed[number] = request
 

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from kvstore.apply.users import Users
 from kvstore.auth.checks import RULES, Access
+from kvstore.auth.permissions import Grants
 from kvstore.auth.tokens import Identity, may_come
 from kvstore.errors import PERMISSION_DENIED, Code, EtcdError, Status
 from kvstore.front.calls import Call
@@ -111,6 +112,17 @@ class Callers:
         if identity is None or not self._users.store.permissions.of(identity[0]).write.covers(key):
             return None
         return identity
+
+    def grants(self, call: Call) -> tuple[Identity, Grants] | None:
+        """Return the caller and what it may do, or None if `check` must decide; see `reader`."""
+        store = self._users.store
+        try:
+            identity = self.identify(call)
+        except EtcdError:
+            return None
+        if identity is None or identity.revision != store.revision:
+            return None
+        return identity, store.permissions.of(identity.user)
 
     def _current(self, call: Call) -> Identity | None:
         """Return the caller if its identity is of the newest rules."""

@@ -139,8 +139,8 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
             node.machine.handle(sum(len(key) + len(stored) for _, key, stored, *_ in events))
         publish(first, changes)
 
-    def begin_put(data: bytes, start: int, at: int, end: int) -> int:
-        revision = begin(data, start, at, end)
+    def begin(original: Callable[..., int], *puts: Any) -> int:
+        revision = original(*puts)
         indexes[revision] = parts.member.applied_index
         return revision
 
@@ -167,7 +167,8 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
     assert isinstance(handler, PeerEvents)
     parts.transport.handler = replace(handler, gone=gone)
     parts.store.on_events = on_events
-    begin, parts.applier.begin_put = parts.applier.begin_put, begin_put
+    parts.applier.begin_put = partial(begin, parts.applier.begin_put)
+    parts.applier.begin_puts = partial(begin, parts.applier.begin_puts)
     parts.member.machine.on_applied = on_applied
     parts.snapshots.on_installed = on_installed
     parts.router.on_failure = node.loop.fail
