@@ -107,11 +107,10 @@ class Applier:
                 if not lessor.exists(lease):
                     return None
                 leased = True
-        if user is not None:
-            if leased:
-                self._detach_begun()  # the permission depends on the keys of the lease
-            if not quick.is_permitted(txn, self.users.store.permissions.of(user), lessor):
-                return None
+        # A lease may still list keys that begun puts take from it. At worst, `txn_steps` decides.
+        grants = None if user is None else self.users.store.permissions.of(user)
+        if grants is not None and not quick.is_permitted(txn, grants, lessor):
+            return None
         succeeded = quick.all_hold(compares, store.index)
         if not (succeeded and puts):
             return self._get_all(gets if succeeded else otherwise, succeeded, answered)

@@ -268,3 +268,27 @@ def test_large_simple_transactions_end_their_batch(monkeypatch: pytest.MonkeyPat
         server.call(request.SerializeToString())
     server.settle()
     assert (sum(batches), max(batches)) == (8, 2)
+
+
+@pytest.mark.parametrize(
+    ("key_size", "value_size", "lease", "skipped"),
+    [
+        (123, 16_252, 0, True),
+        (123, 16_253, 0, False),
+        (124, 1, 0, False),
+        (1, 0, 0, False),
+        (1, 1, LEASES[0], False),
+    ],
+)
+def test_applying_checks_the_permissions_that_release_0_4_checks(
+    key_size: int, value_size: int, lease: int, skipped: bool
+) -> None:
+    server, key = Server(auth=True), b"z" * key_size
+    request = rpc_pb2.TxnRequest(
+        compare=[rpc_pb2.Compare(key=key, version=0)],
+        success=[put_op(key, bytes(value_size), lease=lease)],
+    )
+    user = Identity("user", server.parts.core.callers.revision)
+    server.propose(Kind.TXN, request.SerializeToString(), user)
+    server.settle()
+    assert (server.client.results[server.sent] != PERMISSION_DENIED) == skipped

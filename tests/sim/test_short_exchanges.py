@@ -52,14 +52,16 @@ def test_a_stalled_follower_is_overtaken_without_a_heartbeat(monkeypatch, stalle
     ("limit", "value", "parsed_when_applied"),
     [("PARSED_TXNS", proposals.PARSED_TXNS, 2), ("PARSED_TXNS", 0, 3), ("PARSED_BYTES", 100, 3)],
 )
+@pytest.mark.parametrize("parser", ["read_request", "parse_simple"])
 def test_a_proposer_parses_a_transaction_again_only_if_it_had_no_room_for_it(
-    monkeypatch, limit, value, parsed_when_applied
+    monkeypatch, limit, value, parsed_when_applied, parser
 ):
     monkeypatch.setattr(proposals, limit, value)
-    parsed, read = [], state_machine.read_request
-    monkeypatch.setattr(state_machine, "read_request", lambda *a: parsed.append(a) or read(*a))
+    parsed, read = [], getattr(state_machine, parser)
+    monkeypatch.setattr(state_machine, parser, lambda *a: parsed.append(a) or read(*a))
     story = Story(0)
-    puts = [RequestOp(request_put=PutRequest(key=key)) for key in (b"a", b"b")]
+    prev_kv = parser == "read_request"  # such a transaction is not simple
+    puts = [RequestOp(request_put=PutRequest(key=key, prev_kv=prev_kv)) for key in (b"a", b"b")]
     answers = call(story, story.followers[0], "/etcdserverpb.KV/Txn", TxnRequest(success=puts))
     story.until(lambda: answers and all(node.store.revision == 2 for node in story.nodes))
     assert (answers[0][0], len(parsed)) == (OK, parsed_when_applied)
