@@ -56,11 +56,11 @@ def admit_txn(request: TxnRequest, index: KeyIndex, max_ops: int, max_keys: int)
 def admit_simple(txn: SimpleTxn, max_ops: int) -> Admitted | None:
     """Do `admit_txn` for a simple transaction. Returns None if that would refuse it."""
     compares, puts, gets, otherwise = txn
-    operations = len(compares) + len(puts) + len(gets) + len(otherwise)
-    if operations > max_ops and max(map(len, (compares, puts, gets, otherwise))) > max_ops:
+    tests, thens, elses = len(compares), len(puts or gets), len(otherwise)
+    if tests > max_ops or thens > max_ops or elses > max_ops:
         return None
     if len(puts) > 1 and len({put[0] for put in puts}) < len(puts):
         return None
     reads = None if puts else gets + otherwise
     serializable = all(map(_serializable, reads)) if reads else False
-    return tuple.__new__(Admitted, (not puts, serializable, operations))
+    return tuple.__new__(Admitted, (not puts, serializable, tests + thens + elses))

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from kvstore.apply import quick
 from kvstore.apply.applier import Applier
+from kvstore.apply.users import encode_operation
 from kvstore.auth.tokens import Identity
 from kvstore.errors import PERMISSION_DENIED, Status
 from kvstore.mvcc.steps import SLICE_BYTES
@@ -29,7 +30,7 @@ from kvstore.sim.surroundings import Surroundings
 from kvstore.storage.backend.contract import REVISIONS
 from tests.harness.kv_member import put_op, range_op
 from tests.harness.story import STORIES, Story
-from tests.harness.story_users import change, log_in
+from tests.harness.story_users import carry_out, change, log_in
 from tests.harness.txn_bodies import ENCODINGS, KEYS, LEASES, txn_body
 
 TXN = "/etcdserverpb.KV/Txn"
@@ -172,8 +173,8 @@ def disturb(random: Random, server: Server, *, late: bool) -> None:
         case 5:
             server.node.member.quota.limit = 1
         case 6 if server.tokens:
-            change(server.story, "UserRevokeRole", name="user", role="user")
-            server.tokens.clear()
+            revoke = rpc_pb2.AuthUserRevokeRoleRequest(name="user", role="user")
+            carry_out(server.story, encode_operation("UserRevokeRole", revoke))  # may be refused
 
 
 def test_both_paths_agree() -> None:
