@@ -103,7 +103,10 @@ def parse_simple(data: bytes, at: int = 0) -> SimpleTxn | None:
             length = data[at + 1]
             at += 2
             if length > 0x7F:
-                length, at = _length(data, at - 1)
+                if data[at] > 0x7F:
+                    length, at = _length(data, at - 1)
+                else:
+                    length, at = length - 0x80 + data[at] * 0x80, at + 1
             key = data[at : (at := at + length)]
 
             number = 0

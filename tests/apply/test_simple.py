@@ -49,6 +49,12 @@ def test_what_kubernetes_and_stm_send_is_simple(count: int, key_size: int) -> No
         assert parse_simple(reads.SerializeToString()) == ([], [], gets, [])
 
 
+def test_a_key_may_have_a_length_of_three_bytes() -> None:
+    key = b"k" * 20_000
+    body = TxnRequest(success=[put_op(key)]).SerializeToString()
+    assert parse_simple(body) == ([], [(key, b"", 0)], [], [])
+
+
 def test_more_than_a_slice_of_work_is_not_simple() -> None:
     for branch in "success", "failure":
         get = TxnRequest(**{branch: [range_op(b"k")]}).SerializeToString()
