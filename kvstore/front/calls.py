@@ -46,7 +46,7 @@ BEARER: Final = "Bearer "
 OK: Final = Status(Code.OK, "")
 CANCELED: Final = Status(Code.CANCELLED, "context canceled")
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("kvstore.front.calls")
 
 
 class Timing:

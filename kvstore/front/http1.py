@@ -50,7 +50,7 @@ has usually gone, but only a write would tell."""
 GOODBYE_S: Final = 2.0
 """Time for a client to close a connection that has ended, seconds."""
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("kvstore.front.http1")
 
 
 def origin_form(target: bytes) -> str:

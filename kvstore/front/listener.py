@@ -38,7 +38,7 @@ STOP_GRACE_S: Final = 1.0
 
 _LOOK_S: Final = 0.01
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("kvstore.front.listener")
 
 
 class Wire(Protocol):

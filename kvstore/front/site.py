@@ -35,7 +35,7 @@ _NOT_POST: Final = Status(Code.INTERNAL, "gRPC requests must use the POST method
 END_S: Final = 1.0
 """Time for cancelled tasks to end, seconds."""
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("kvstore.front.site")
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ LAZY_S: Final = 0.01
 """Longest wait of the answer to a PING for other output. Go's gRPC sends a PING for each response
 that it gets, so answering at once would double the writes of both sides."""
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("kvstore.front.turn")
 
 
 class Wire(Protocol):

@@ -39,7 +39,7 @@ GOODBYE_S: Final = 2.0
 DRAIN_ACK_S: Final = 0.5
 """Time for a client to acknowledge the first GOAWAY before it gets the final one, seconds."""
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("kvstore.front.wire")
 
 
 class Greeting(asyncio.Protocol):

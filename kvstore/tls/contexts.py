@@ -42,7 +42,7 @@ _DER: Final = 2
 _Made = TypeVar("_Made")
 _Stamp = tuple[tuple[int, int, int], ...]
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("kvstore.tls.contexts")
 
 
 class Context(ssl.SSLContext):

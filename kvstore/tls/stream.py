@@ -19,7 +19,7 @@ RECORD_BYTES: Final = 16_384
 READ_BYTES: Final = 256 * 1024
 """Size of the read buffer of a `TlsProtocol`, which serves the few connections between members."""
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("kvstore.tls.stream")
 
 
 class SecureTransport(asyncio.Transport):
