@@ -18,7 +18,7 @@ START ?= 0
 BINARY ?=
 # A module stays on one worker, so that its shared cluster starts only once.
 PYTEST := $(BIN)/python -m pytest -n auto --dist loadfile --no-loadscope-reorder
-CORE := $(addprefix tests/,raft storage mvcc apply lease membership node watch)
+CORE := tests/raft $(addprefix tests/server/,storage mvcc apply lease members node watch)
 # Tests start thousands of processes. Each starts in half the time if modules stay compiled.
 unexport PYTHONDONTWRITEBYTECODE
 

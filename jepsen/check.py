@@ -19,9 +19,9 @@ from jepsen.options import output_file
 from jepsen.report import html
 from jepsen.verdict import worst
 from jepsen.workloads import WORKLOADS
+from kvstore.api.version import own_version
 from kvstore.cli.parser import Parser
-from kvstore.report.records import Validity
-from kvstore.version import own_version
+from kvstore.testing.report.records import Validity
 
 EXIT_CODES: Final = {Validity.VALID: 0, Validity.INVALID: 1, Validity.UNKNOWN: 3}
 

@@ -1,9 +1,9 @@
-"""Generate ``kvstore/kube/schema.txt``: the field numbers, names and types of Kubernetes' objects.
+"""Generate ``kvstore/text/kube/schema.txt``: the fields of Kubernetes' objects and their types.
 
 Unpack Debian's ``golang-k8s-api-dev`` and ``golang-k8s-apimachinery-dev`` into one directory, and
 run ``python proto/kubernetes_schema.py DIRECTORY/usr/share/gocode/src/k8s.io``. The ``.proto``
 files give the numbers and types. The Go types give the names in JSON, and say when a field is left
-out there. `kvstore.kube.schema` describes the format.
+out there. `kvstore.text.kube.schema` describes the format.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-TARGET = Path(__file__).resolve().parents[1] / "kvstore" / "kube" / "schema.txt"
+TARGET = Path(__file__).resolve().parents[1] / "kvstore/text/kube/schema.txt"
 SCALARS = ("bool", "bytes", "int32", "int64", "string")
 SPECIAL = ("FieldsV1", "IntOrString", "MicroTime", "Quantity", "RawExtension", "Time")
 """Messages that are not objects in JSON. The decoder knows them by name."""

@@ -19,7 +19,9 @@ from tests.harness.launcher import Launcher
 pytest_plugins = ["tests.harness.cpu_times", "tests.harness.shards"]
 
 TESTS = Path(__file__).parent
-LONG_FOLDERS = ("clients", "jepsen", "kube", "scenarios", "ui")
+LONG_FOLDERS = [
+    TESTS / name for name in ("clients", "dashboard/web", "jepsen", "kube", "scenarios")
+]
 """All that is in them is marked as long."""
 # No result may depend on chance, or on how busy a machine is. `make test-long` is thorough.
 settings.register_profile(
@@ -36,7 +38,7 @@ FIRST = (
     *("kube/test_apiserver.py", "package/test_installed.py", "upgrade/test_upgrade.py"),
 )
 """Modules that take minutes in a long run."""
-CPU_BOUND = ("apply", "bbolt", "mvcc", "node", "raft", "sim", "simulate", "storage", "watch")
+CPU_BOUND = ("apply", "bbolt", "mvcc", "node", "raft", "sim", "simulation", "storage", "watch")
 """Folders whose tests hardly wait. They end each shard, so that the last workers fill the cores."""
 LAST = "sim/test_simulator.py"
 """Its 200 seeds use both cores while the other workers finish. Beside all other tests, they would
@@ -52,8 +54,7 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Spare each worker of a short run the imports of the long folders."""
-    is_long = collection_path.name in LONG_FOLDERS and collection_path.parent == TESTS
-    return (is_long and config.getoption("markexpr") == "not long") or None
+    return (collection_path in LONG_FOLDERS and config.getoption("markexpr") == "not long") or None
 
 
 @pytest.hookimpl(wrapper=True)
@@ -61,7 +62,7 @@ def pytest_collection_modifyitems(
     config: pytest.Config, items: list[pytest.Item]
 ) -> Iterator[None]:
     """Mark the long folders; once tests are chosen by their marks, order the modules."""
-    folders = tuple(f"{TESTS / folder}{os.sep}" for folder in LONG_FOLDERS)
+    folders = tuple(f"{folder}{os.sep}" for folder in LONG_FOLDERS)
     for item in items:
         if str(item.path).startswith(folders):
             item.add_marker(pytest.mark.long)

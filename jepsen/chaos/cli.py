@@ -21,9 +21,9 @@ from jepsen.chaos.server_command import TERMS, page, summary
 from jepsen.mutants.guard import Refused, require_source_checkout
 from jepsen.mutants.launch import program
 from jepsen.mutants.registry import mutants
-from kvstore.report.records import Validity
 from kvstore.testing import namespaces
 from kvstore.testing.processes import PROGRAM, NotInTime
+from kvstore.testing.report.records import Validity
 
 __all__ = ["EXIT_CODES", "TERMS", "main", "page", "parser", "summary"]
 

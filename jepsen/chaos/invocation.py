@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from kvstore.version import own_version
+from kvstore.api.version import own_version
 
 REPORT: Final = "report.html"
 

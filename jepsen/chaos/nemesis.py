@@ -19,13 +19,13 @@ from jepsen.chaos.faults.base import NothingToHit
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.recorder import Recorder
 from jepsen.verdict import Finding, Verdict
-from kvstore import errors
-from kvstore.report import records
-from kvstore.report.records import Validity
-from kvstore.storage.errors import StorageError
+from kvstore.api import errors
+from kvstore.server.storage.errors import StorageError
 from kvstore.testing import Cluster, FaultMissed, MemberEnded, NotInTime
 from kvstore.testing.namespaces import NamespaceError
 from kvstore.testing.processes import POLL_S
+from kvstore.testing.report import records
+from kvstore.testing.report.records import Validity
 from kvstore.testing.rpc_errors import needs_login
 
 RECOVERY_S: Final = 60.0

@@ -10,8 +10,8 @@ import grpc
 
 from jepsen.chaos.client import failed
 from jepsen.chaos.recorder import Recorder
-from kvstore.report.records import Sample
 from kvstore.testing import Cluster
+from kvstore.testing.report.records import Sample
 
 SAMPLE_S: Final = 0.5
 

@@ -14,8 +14,8 @@ from jepsen.chaos.runner import HISTORY, Plan, Result, run
 from jepsen.mutants.registry import Chaos, Mutant, mutants
 from jepsen.report import glossary, html
 from jepsen.verdict import Verdict
-from kvstore.report.records import Validity
 from kvstore.testing import unshare
+from kvstore.testing.report.records import Validity
 
 TERMS: Final = """\
 the summary has one line for each check:

@@ -15,26 +15,26 @@ from typing import Final
 from jepsen.fuzz.attempt import Target
 from jepsen.fuzz.inputs import damaged, file_of, joined, pieces, unchanged
 from jepsen.fuzz.peers import ENTRIES, META
-from kvstore.bbolt.errors import BoltDamaged
-from kvstore.bbolt.layout import META_BYTES, MIN_PAGE_BYTES, PAGE, fnv1a
-from kvstore.bbolt.reader import Database
-from kvstore.bbolt.writer import BoltWriter
-from kvstore.lease.wire import encode_id
-from kvstore.mvcc.keyvalue import encode_key_value, mod_revision_field
 from kvstore.pb.lease_pb2 import Lease
 from kvstore.pb.rpc_pb2 import NOSPACE, AlarmMember
-from kvstore.snapshot import schema
-from kvstore.snapshot.errors import SnapshotError
-from kvstore.snapshot.load import load
-from kvstore.snapshot.status import status
-from kvstore.storage.backend.contract import LEASES, REVISIONS, TABLES
-from kvstore.storage.backend.lmdb import LmdbBackend
-from kvstore.storage.backend.memory import MemoryBackend
-from kvstore.storage.backend.pages import check_pages
-from kvstore.storage.backend.readonly import LmdbFile
-from kvstore.storage.errors import BackendError, CodecError, WalCorrupt, WrongFormat
-from kvstore.storage.wal.frame import BATCH, SEGMENT, build_frame
-from kvstore.storage.wal.record import (
+from kvstore.server.bbolt.errors import BoltDamaged
+from kvstore.server.bbolt.layout import META_BYTES, MIN_PAGE_BYTES, PAGE, fnv1a
+from kvstore.server.bbolt.reader import Database
+from kvstore.server.bbolt.writer import BoltWriter
+from kvstore.server.lease.wire import encode_id
+from kvstore.server.mvcc.keyvalue import encode_key_value, mod_revision_field
+from kvstore.server.snapshot import schema
+from kvstore.server.snapshot.errors import SnapshotError
+from kvstore.server.snapshot.load import load
+from kvstore.server.snapshot.status import status
+from kvstore.server.storage.backend.contract import LEASES, REVISIONS, TABLES
+from kvstore.server.storage.backend.lmdb import LmdbBackend
+from kvstore.server.storage.backend.memory import MemoryBackend
+from kvstore.server.storage.backend.pages import check_pages
+from kvstore.server.storage.backend.readonly import LmdbFile
+from kvstore.server.storage.errors import BackendError, CodecError, WalCorrupt, WrongFormat
+from kvstore.server.storage.wal.frame import BATCH, SEGMENT, build_frame
+from kvstore.server.storage.wal.record import (
     Batch,
     SegmentHeader,
     decode_batches,
@@ -42,7 +42,7 @@ from kvstore.storage.wal.record import (
     encode_batches,
     encode_segment,
 )
-from kvstore.storage.wal.replay import HEADER_SALT, replay, segment_name
+from kvstore.server.storage.wal.replay import HEADER_SALT, replay, segment_name
 from raft import HardState
 
 _SEGMENT_BYTES: Final = 8192

@@ -11,14 +11,14 @@ from hpack import Encoder, HPACKError
 
 from jepsen.fuzz.attempt import Target
 from jepsen.fuzz.inputs import joined, pieces
-from kvstore.errors import EtcdError
-from kvstore.front.connection import GrpcConnection
-from kvstore.front.messages import Splitter, framed, only_message
-from kvstore.http2 import frames
-from kvstore.http2.frames import END_HEADERS, END_STREAM, PREFACE, frame
-from kvstore.http2.head import Head, Heads
-from kvstore.http2.hpack import BadBlock, Decoder, indexed, literal
-from kvstore.http2.sending import Stream
+from kvstore.api.errors import EtcdError
+from kvstore.server.front.connection import GrpcConnection
+from kvstore.server.front.messages import Splitter, framed, only_message
+from kvstore.server.http2 import frames
+from kvstore.server.http2.frames import END_HEADERS, END_STREAM, PREFACE, frame
+from kvstore.server.http2.head import Head, Heads
+from kvstore.server.http2.hpack import BadBlock, Decoder, indexed, literal
+from kvstore.server.http2.sending import Stream
 
 _OPENING: Final = PREFACE + frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
 _STREAMED: Final = b"/streamed"

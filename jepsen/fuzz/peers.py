@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from jepsen.fuzz.attempt import Target
-from kvstore.peer import codec, handshake
-from kvstore.peer.codec import FrameReader, FrameType
-from kvstore.peer.handshake import Handshake, Purpose, Verdict
-from kvstore.storage.backend.contract import LEASES
-from kvstore.storage.codec import decode_entries, encode_entries
-from kvstore.storage.errors import CodecError
-from kvstore.storage.snapshot_stream import decode_chunk, encode_chunk
+from kvstore.server.peer import codec, handshake
+from kvstore.server.peer.codec import FrameReader, FrameType
+from kvstore.server.peer.handshake import Handshake, Purpose, Verdict
+from kvstore.server.storage.backend.contract import LEASES
+from kvstore.server.storage.codec import decode_entries, encode_entries
+from kvstore.server.storage.errors import CodecError
+from kvstore.server.storage.snapshot_stream import decode_chunk, encode_chunk
 from raft import ConfState, Entry, Message, MessageKind, SnapshotMeta
 
 ENTRIES: Final[Sequence[Entry]] = [(3, 0, b""), (3, 1, b"first"), (4, 2, b"second" * 9)]

@@ -8,23 +8,23 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError, Message
 
 from jepsen.fuzz.attempt import Target
-from kvstore.apply.admission import admit_simple, admit_txn
-from kvstore.apply.parse import LONG_TXN_BYTES, parse_txn
-from kvstore.apply.simple import parse_simple
-from kvstore.errors import EtcdError
-from kvstore.gateway.json_in import BadJson, decode
-from kvstore.gateway.json_out import encode
-from kvstore.gateway.json_stream import Splitter, TooLong
-from kvstore.mvcc.index import KeyIndex
-from kvstore.mvcc.keyvalue import (
+from kvstore.api.errors import EtcdError
+from kvstore.pb import rpc_pb2
+from kvstore.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
+from kvstore.server.apply.admission import admit_simple, admit_txn
+from kvstore.server.apply.parse import LONG_TXN_BYTES, parse_txn
+from kvstore.server.apply.simple import parse_simple
+from kvstore.server.gateway.json_in import BadJson, decode
+from kvstore.server.gateway.json_out import encode
+from kvstore.server.gateway.json_stream import Splitter, TooLong
+from kvstore.server.mvcc.index import KeyIndex
+from kvstore.server.mvcc.keyvalue import (
     encode_key_value,
     length_delimited,
     mod_revision_field,
     plain_key_value,
     plain_put,
 )
-from kvstore.pb import rpc_pb2
-from kvstore.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
 
 _JSON: Final[Sequence[type[Message]]] = (
     TxnRequest,

@@ -18,15 +18,22 @@ from google.protobuf.message import DecodeError
 
 from jepsen.fuzz.attempt import Target
 from jepsen.fuzz.inputs import file_of
-from kvstore.auth.jwt_tokens import JwtTokens
-from kvstore.auth.records import Role, User, decode_role, decode_user, encode_role, encode_user
-from kvstore.auth.tokens import Identity, SimpleTokens, may_come
-from kvstore.config.config import ConfigError
-from kvstore.errors import EtcdError
-from kvstore.flags.config_file import read_config_file
-from kvstore.flags.table import FLAGS
-from kvstore.flags.values import parse_value
+from kvstore.api.errors import EtcdError
 from kvstore.pb.auth_pb2 import Permission
+from kvstore.server.auth.jwt_tokens import JwtTokens
+from kvstore.server.auth.records import (
+    Role,
+    User,
+    decode_role,
+    decode_user,
+    encode_role,
+    encode_user,
+)
+from kvstore.server.auth.tokens import Identity, SimpleTokens, may_come
+from kvstore.server.config.config import ConfigError
+from kvstore.server.flags.config_file import read_config_file
+from kvstore.server.flags.table import FLAGS
+from kvstore.server.flags.values import parse_value
 from kvstore.tls.verify import Refused, identify, is_for, names_to_look_up, read_revoked
 
 _SECRET: Final = b"a secret of thirty-two bytes ..."

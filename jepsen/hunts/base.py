@@ -21,8 +21,8 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from jepsen.hunts.processes import NotPossible, Processes
+from kvstore.api.version import own_version
 from kvstore.testing.processes import PROGRAM
-from kvstore.version import own_version
 
 VERSION_TIMEOUT_S: Final = 60
 SNAPSHOT_COUNT: Final = 100

@@ -10,15 +10,15 @@ from dataclasses import replace
 from functools import partial
 
 from jepsen.mutants.stage import PATIENCE_S, Fate, Missed, Stage, commits_own, raft
-from kvstore.config.features import LEASE_CHECKPOINT
-from kvstore.errors import CONTEXT_DEADLINE_EXCEEDED, RAFT_PROPOSAL_DROPPED, Status
-from kvstore.membership import changes
-from kvstore.membership.cluster import MemberInfo
-from kvstore.node.proposals import Result
-from kvstore.node.request import Kind
+from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, RAFT_PROPOSAL_DROPPED, Status
 from kvstore.pb import rpc_pb2
-from kvstore.sim.loop import Violation
-from kvstore.sim.node import REQUEST_TIMEOUT_S, Node
+from kvstore.server.config.features import LEASE_CHECKPOINT
+from kvstore.server.members import changes
+from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.request import Kind
+from kvstore.testing.world.loop import Violation
+from kvstore.testing.world.node import REQUEST_TIMEOUT_S, Node
 from raft import Message, MessageKind, Role
 
 FROM_LEADER = (MessageKind.APPEND, MessageKind.HEARTBEAT)

@@ -6,11 +6,11 @@ from dataclasses import replace
 from typing import Any, Final
 
 from jepsen.mutants.registry import Patches, Sim, mutant
-from kvstore.front.turn import Turn
-from kvstore.front.wire import Http2Wire
-from kvstore.http2.connection import Connection
-from kvstore.http2.sending import Sender, Stream
-from kvstore.sim.surroundings import Surroundings
+from kvstore.server.front.turn import Turn
+from kvstore.server.front.wire import Http2Wire
+from kvstore.server.http2.connection import Connection
+from kvstore.server.http2.sending import Sender, Stream
+from kvstore.testing.world.surroundings import Surroundings
 
 BY_HTTP2: Final = Sim(around=Surroundings(http2=True, value_bytes=2000, burst=10))
 RESTARTS: Final = replace(BY_HTTP2, faults=("restart", "slow_disk"), clients=8, watchers=0)

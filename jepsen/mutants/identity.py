@@ -6,16 +6,16 @@ from dataclasses import replace
 from typing import Any, Final
 
 from jepsen.mutants.registry import Patches, Sim, mutant
-from kvstore.bootstrap import flags, identity_file, self_join
-from kvstore.membership import founding
-from kvstore.membership.identity import Claim, Conflict, Identity
-from kvstore.node.quota import Quota
-from kvstore.peer.processes import Processes
-from kvstore.rpc.promotion import PromotionChecks
-from kvstore.server import identities
-from kvstore.server.claims import Claims
-from kvstore.server.identities import Identities
-from kvstore.server.process import Server
+from kvstore.server.bootstrap import flags, identity_file, self_join
+from kvstore.server.main import identities
+from kvstore.server.main.claims import Claims
+from kvstore.server.main.identities import Identities
+from kvstore.server.main.process import Server
+from kvstore.server.members import founding
+from kvstore.server.members.identity import Claim, Conflict, Identity
+from kvstore.server.node.quota import Quota
+from kvstore.server.peer.processes import Processes
+from kvstore.server.rpc.promotion import PromotionChecks
 
 APART: Final = "histories stay apart"
 TAKEOVER: Final = ("a new holder of an id loses nothing", "acknowledged writes are there")

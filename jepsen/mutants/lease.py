@@ -5,18 +5,18 @@ from __future__ import annotations
 from typing import Any
 
 from jepsen.mutants.registry import Patches, Sim, aimed, mutant
-from kvstore.apply import applier
-from kvstore.apply.applier import Applier
-from kvstore.errors import NOT_PRIMARY_LESSOR, EtcdError
-from kvstore.lease import lessor as lessor_module
-from kvstore.lease import wire
-from kvstore.lease.lessor import Lessor
-from kvstore.mvcc.store import Store
-from kvstore.node.lease_keeper import LeaseKeeper
-from kvstore.node.member import Member
-from kvstore.node.request import Kind, encode
-from kvstore.node.state_machine import StateMachine
+from kvstore.api.errors import NOT_PRIMARY_LESSOR, EtcdError
 from kvstore.pb import rpc_pb2
+from kvstore.server.apply import applier
+from kvstore.server.apply.applier import Applier
+from kvstore.server.lease import lessor as lessor_module
+from kvstore.server.lease import wire
+from kvstore.server.lease.lessor import Lessor
+from kvstore.server.mvcc.store import Store
+from kvstore.server.node.lease_keeper import LeaseKeeper
+from kvstore.server.node.member import Member
+from kvstore.server.node.request import Kind, encode
+from kvstore.server.node.state_machine import StateMachine
 from raft import ProposalDropped
 
 EARLY = ("a lease lasts its time",)
@@ -206,7 +206,7 @@ def followers_grant_another_ttl(patch: Patches) -> None:
 @mutant("a write with an unknown lease is refused", "PUT-05", "no key of an unknown lease", *BROKEN,
         *STATES, "keys go with their lease")  # fmt: skip
 def unknown_lease_accepted(patch: Patches) -> None:
-    from kvstore.apply import operations
+    from kvstore.server.apply import operations
 
     patch.set(operations, "check_put_state", lambda store, lessor, request: None)
 

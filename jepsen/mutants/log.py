@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from jepsen.mutants.registry import Patches, Sim, aimed, mutant
-from kvstore.node.member import Member
+from kvstore.server.node.member import Member
 from raft import Message, MessageKind, Raft, proposal, replication, tracker
 from raft import raft as dispatch
 from raft.log import Log

@@ -5,19 +5,19 @@ from __future__ import annotations
 from typing import Any
 
 from jepsen.mutants.registry import Patches, Sim, mutant
-from kvstore.mvcc import contents
-from kvstore.mvcc.compaction import (
+from kvstore.server.mvcc import contents
+from kvstore.server.mvcc.compaction import (
     META_FINISHED,
     META_SCHEDULED,
     NEVER,
     CompactionPass,
     save_meta,
 )
-from kvstore.mvcc.fields import Written
-from kvstore.mvcc.index import KeyIndex, KeyRecord
-from kvstore.mvcc.keyvalue import TOMBSTONE_MARK, revision_key
-from kvstore.mvcc.store import Store, WriteTxn
-from kvstore.node.member import Member
+from kvstore.server.mvcc.fields import Written
+from kvstore.server.mvcc.index import KeyIndex, KeyRecord
+from kvstore.server.mvcc.keyvalue import TOMBSTONE_MARK, revision_key
+from kvstore.server.mvcc.store import Store, WriteTxn
+from kvstore.server.node.member import Member
 
 ANSWERS = ("answers agree with the history", "acknowledged writes are there",
            "stale read or write")  # fmt: skip

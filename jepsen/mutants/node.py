@@ -5,16 +5,16 @@ from __future__ import annotations
 from typing import Any
 
 from jepsen.mutants.registry import Patches, aimed, mutant
-from kvstore.apply.applier import Applier
-from kvstore.apply.lives import Lives, Window
-from kvstore.apply.operations import Pieces
-from kvstore.errors import CONTEXT_DEADLINE_EXCEEDED, NO_SPACE, RAFT_PROPOSAL_DROPPED, EtcdError
-from kvstore.mvcc.steps import Steps
-from kvstore.mvcc.store import Store
-from kvstore.node.header import HeaderEncoder
-from kvstore.node.member import Member
-from kvstore.node.proposals import Proposals, _number
-from kvstore.node.request import HEADER_SIZE, Kind
+from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, NO_SPACE, RAFT_PROPOSAL_DROPPED, EtcdError
+from kvstore.server.apply.applier import Applier
+from kvstore.server.apply.lives import Lives, Window
+from kvstore.server.apply.operations import Pieces
+from kvstore.server.mvcc.steps import Steps
+from kvstore.server.mvcc.store import Store
+from kvstore.server.node.header import HeaderEncoder
+from kvstore.server.node.member import Member
+from kvstore.server.node.proposals import Proposals, _number
+from kvstore.server.node.request import HEADER_SIZE, Kind
 
 TWICE = ("a value is written once",)
 LIES = ("a refused write never shows",)

@@ -6,15 +6,15 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from jepsen.mutants.registry import Chaos, Patches, Sim, mutant
-from kvstore.apply.lives import Window
-from kvstore.node.member import Member
-from kvstore.peer import codec
-from kvstore.peer.codec import FrameReader
-from kvstore.peer.handshake import Standing, Verdict
-from kvstore.peer.transport import PeerTransport
-from kvstore.server.process import Server
-from kvstore.sim.surroundings import Surroundings
-from kvstore.storage.codec import Blocks
+from kvstore.server.apply.lives import Window
+from kvstore.server.main.process import Server
+from kvstore.server.node.member import Member
+from kvstore.server.peer import codec
+from kvstore.server.peer.codec import FrameReader
+from kvstore.server.peer.handshake import Standing, Verdict
+from kvstore.server.peer.transport import PeerTransport
+from kvstore.server.storage.codec import Blocks
+from kvstore.testing.world.surroundings import Surroundings
 from raft import ConfState, Entry, Message, MessageKind, SnapshotMeta
 
 STANDSTILL = ("liveness", "calm")

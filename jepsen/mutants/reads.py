@@ -6,8 +6,8 @@ from dataclasses import replace
 from typing import Any
 
 from jepsen.mutants.registry import Patches, Sim, aimed, mutant
-from kvstore.node.member import Member
-from kvstore.node.reads import ReadQueue
+from kvstore.server.node.member import Member
+from kvstore.server.node.reads import ReadQueue
 from raft import Raft, Role, read_only, replication
 from raft.read_only import ReadOnly
 

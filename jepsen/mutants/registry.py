@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kvstore.sim.surroundings import Surroundings
+from kvstore.testing.world.surroundings import Surroundings
 
 TOPICS: Final = ("elections", "log", "members", "reads", "node", "peer", "storage", "mvcc", "txn",
                  "watch", "lease", "server", "front", "users", "scheduling",

@@ -8,12 +8,12 @@ from typing import Any, Final
 
 from jepsen.mutants.registry import Patches, Sim, mutant
 from jepsen.sim.draws import MANY_LEASES
-from kvstore.front.site import Site
-from kvstore.mvcc.steps import Steps
-from kvstore.mvcc.store import Store
-from kvstore.node.state_machine import StateMachine
-from kvstore.sim.surroundings import Surroundings
-from kvstore.watch.hub import WatchHub
+from kvstore.server.front.site import Site
+from kvstore.server.mvcc.steps import Steps
+from kvstore.server.mvcc.store import Store
+from kvstore.server.node.state_machine import StateMachine
+from kvstore.server.watch.hub import WatchHub
+from kvstore.testing.world.surroundings import Surroundings
 
 BUDGET: Final = "an iteration keeps its budget"
 ANSWERS: Final = ("answers agree with the history", "a compare tells the truth")

@@ -15,13 +15,13 @@ from typing import Final
 
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Simulation
-from kvstore.errors import CONTEXT_DEADLINE_EXCEEDED, RAFT_PROPOSAL_DROPPED, EtcdError, Status
-from kvstore.node.proposals import Result
-from kvstore.node.request import Kind
+from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, RAFT_PROPOSAL_DROPPED, EtcdError, Status
 from kvstore.pb import rpc_pb2
-from kvstore.peer.codec import FrameReader, decode_message, encode_message
-from kvstore.sim.network import HELD_GAP_S
-from kvstore.sim.node import Node
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.request import Kind
+from kvstore.server.peer.codec import FrameReader, decode_message, encode_message
+from kvstore.testing.world.network import HELD_GAP_S
+from kvstore.testing.world.node import Node
 from raft import Message, Raft, Role
 
 HAZARD: Final = "hazard"

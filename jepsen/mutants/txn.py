@@ -7,12 +7,12 @@ from types import SimpleNamespace
 from typing import Any
 
 from jepsen.mutants.registry import Patches, Sim, mutant
-from kvstore.apply import compares, operations, quick, txn
-from kvstore.errors import EtcdError
-from kvstore.mvcc.keyvalue import length_delimited
-from kvstore.mvcc.steps import Steps, drain
-from kvstore.mvcc.store import WriteTxn
+from kvstore.api.errors import EtcdError
 from kvstore.pb.rpc_pb2 import Compare
+from kvstore.server.apply import compares, operations, quick, txn
+from kvstore.server.mvcc.keyvalue import length_delimited
+from kvstore.server.mvcc.steps import Steps, drain
+from kvstore.server.mvcc.store import WriteTxn
 
 ANSWERS = ("answers agree with the history", "acknowledged writes are there",
            "stale read or write", "a compare tells the truth")  # fmt: skip

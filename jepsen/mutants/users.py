@@ -6,11 +6,11 @@ from dataclasses import replace
 from typing import Any, Final
 
 from jepsen.mutants.registry import Patches, Sim, mutant
-from kvstore.auth import checks, guard
-from kvstore.auth.tokens import SimpleTokens
-from kvstore.node import as_user
-from kvstore.rpc.callers import Callers
-from kvstore.sim.surroundings import Surroundings
+from kvstore.server.auth import checks, guard
+from kvstore.server.auth.tokens import SimpleTokens
+from kvstore.server.node import as_user
+from kvstore.server.rpc.callers import Callers
+from kvstore.testing.world.surroundings import Surroundings
 
 WITH_USERS: Final = Sim(around=Surroundings(users=True), clients=6, watchers=0)
 LAGGING: Final = Sim(

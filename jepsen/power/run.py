@@ -20,9 +20,9 @@ from random import Random
 from jepsen.chaos.client import Connection, Failed
 from jepsen.power.disk import PowerDisk
 from jepsen.verdict import Finding, Verdict
-from kvstore.report.records import Validity
 from kvstore.testing import Cluster, MemberEnded, NotInTime
 from kvstore.testing.processes import PROGRAM
+from kvstore.testing.report.records import Validity
 
 WRITERS = 8
 VALUE_BYTES = 200

@@ -6,13 +6,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
-from kvstore.errors import Status
-from kvstore.sim.http2 import ClientCall
-from kvstore.sim.loop import Loop
-from kvstore.sim.rpc import Exchange
+from kvstore.api.errors import Status
+from kvstore.testing.world.http2 import ClientCall
+from kvstore.testing.world.loop import Loop
+from kvstore.testing.world.rpc import Exchange
 
 if TYPE_CHECKING:
-    from kvstore.sim.node import Node
+    from kvstore.testing.world.node import Node
 
 Done = Callable[[Status, bytes], None]
 """Gets the status and, of a unary call that succeeded, the response."""

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from jepsen.sim.bursts import Burster
 from jepsen.sim.checks import Checks
 from jepsen.sim.lease_bounds import check_lease_bounds
-from kvstore.errors import NO_SPACE, USER_EMPTY
-from kvstore.sim.loop import Loop, Violation
-from kvstore.sim.node import REQUEST_TIMEOUT_S
+from kvstore.api.errors import NO_SPACE, USER_EMPTY
+from kvstore.testing.world.loop import Loop, Violation
+from kvstore.testing.world.node import REQUEST_TIMEOUT_S
 
 READY_S = 20.0
 """Time until all members serve and are connected: some have just started or need a snapshot, and

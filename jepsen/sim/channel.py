@@ -24,11 +24,11 @@ from jepsen.sim.checks import Checks
 from jepsen.sim.judge import Judge, KeepAlive, Watch
 from jepsen.sim.plan import Plan
 from jepsen.sim.rights import Claim, Rights
-from kvstore.errors import Code, Status
-from kvstore.sim.aio import SimEventLoop, fail, new_event_loop, succeed
-from kvstore.sim.loop import Loop, Process, Violation
-from kvstore.sim.node import Node
-from kvstore.sim.rpc import OK
+from kvstore.api.errors import Code, Status
+from kvstore.testing.world.aio import SimEventLoop, fail, new_event_loop, succeed
+from kvstore.testing.world.loop import Loop, Process, Violation
+from kvstore.testing.world.node import Node
+from kvstore.testing.world.rpc import OK
 
 GIVE_UP_S: Final = 3.0
 """Longest wait for an answer: members answer earlier, unless they are dead or paused."""

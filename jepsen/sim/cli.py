@@ -26,7 +26,7 @@ from jepsen.sim.mistakes.run import EPISODES, Mistakes
 from jepsen.sim.plan import CHAOS_S, Plan
 from jepsen.sim.shrink import Failed, shrink
 from jepsen.sim.simulator import Outcome, Simulation
-from kvstore.sim.loop import Violation
+from kvstore.testing.world.loop import Violation
 
 SHOWN_FAILURES = 3
 """Failing seeds whose text is printed in full and which are shrunk."""

@@ -13,9 +13,9 @@ from jepsen.history import Outcome
 from jepsen.sim.channel import Channel, World
 from jepsen.workloads import WORKLOADS
 from kvstore.pb import rpc_pb2
-from kvstore.report.records import Validity
-from kvstore.sim.loop import Violation
-from kvstore.sim.node import Node
+from kvstore.testing.report.records import Validity
+from kvstore.testing.world.loop import Violation
+from kvstore.testing.world.node import Node
 
 KEYS: Final = tuple(b"key/%d" % number for number in range(6))
 FIRST_KEY, LAST_KEY = b"key/", b"key0"

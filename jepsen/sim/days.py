@@ -13,7 +13,7 @@ from typing import Final
 from jepsen.sim.plan import DAY_S, Plan
 from jepsen.sim.requests import LONG_TTLS_S
 from jepsen.sim.simulator import Simulation
-from kvstore.sim.loop import Violation
+from kvstore.testing.world.loop import Violation
 
 CALM_S: Final = (1800.0, 6 * 3600.0)
 """Shortest and longest time without faults."""

@@ -7,11 +7,15 @@ from dataclasses import replace
 from random import Random
 
 from jepsen.sim.plan import Plan
-from kvstore.config.config import PERIODIC, REVISION, AutoCompaction
-from kvstore.config.features import COMPACT_HASH_CHECK, INITIAL_CORRUPT_CHECK, LEASE_CHECKPOINT
-from kvstore.sim.node import Node
-from kvstore.sim.surroundings import Surroundings
-from kvstore.storage.snapshot_stream import CHUNK_BYTES
+from kvstore.server.config.config import PERIODIC, REVISION, AutoCompaction
+from kvstore.server.config.features import (
+    COMPACT_HASH_CHECK,
+    INITIAL_CORRUPT_CHECK,
+    LEASE_CHECKPOINT,
+)
+from kvstore.server.storage.snapshot_stream import CHUNK_BYTES
+from kvstore.testing.world.node import Node
+from kvstore.testing.world.surroundings import Surroundings
 
 MIN_REQUEST_BYTES = 4096
 """Smallest ``--max-request-bytes`` of a member: more than any request that must succeed."""

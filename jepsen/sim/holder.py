@@ -14,7 +14,7 @@ from jepsen.sim.channel import Channel, World
 from jepsen.sim.clients import Client
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
-from kvstore.sim.node import Node
+from kvstore.testing.world.node import Node
 
 TTL_S: Final = 12
 RENEWED_S: Final = TTL_S / 3

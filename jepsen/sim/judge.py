@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from jepsen.sim.checks import Checks
 from jepsen.sim.reference import Reference, changes, puts, strip
-from kvstore.errors import (
+from kvstore.api.errors import (
     AUTH_OLD_REVISION,
     COMPACTED,
     FUTURE_REV,
@@ -31,9 +31,9 @@ from kvstore.errors import (
 )
 from kvstore.pb import rpc_pb2
 from kvstore.pb.kv_pb2 import Event
-from kvstore.sim.loop import Loop, Violation
-from kvstore.sim.node import Node
-from kvstore.sim.rpc import REFUSED
+from kvstore.testing.world.loop import Loop, Violation
+from kvstore.testing.world.node import Node
+from kvstore.testing.world.rpc import REFUSED
 
 # Not NO_SPACE: a member that finds itself full when it applies a write says so and has applied it
 # all the same, as the others must (MNT-16).

@@ -12,15 +12,15 @@ from contextlib import contextmanager
 from typing import Final
 
 from jepsen.sim.checks import Checks
-from kvstore.apply.applier import Answer
-from kvstore.apply.operations import Pieces
-from kvstore.lease import wire
-from kvstore.mvcc.steps import Steps
-from kvstore.node.proposals import Result
-from kvstore.node.request import Kind, encode
 from kvstore.pb import rpc_pb2
-from kvstore.sim.loop import Loop, Violation
-from kvstore.sim.node import Node
+from kvstore.server.apply.applier import Answer
+from kvstore.server.apply.operations import Pieces
+from kvstore.server.lease import wire
+from kvstore.server.mvcc.steps import Steps
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.request import Kind, encode
+from kvstore.testing.world.loop import Loop, Violation
+from kvstore.testing.world.node import Node
 
 LATE_S: Final = 1.0
 """Time allowed after the TTL, at the default heartbeat interval."""

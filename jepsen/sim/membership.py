@@ -11,14 +11,14 @@ from collections.abc import Callable
 
 from jepsen.sim.checks import Checks
 from jepsen.sim.plan import Plan
-from kvstore.errors import MEMBER_NOT_ENOUGH_STARTED, STOPPED, TIMEOUT, EtcdError, Status
-from kvstore.membership import changes
-from kvstore.membership.cluster import MemberInfo
-from kvstore.node.proposals import Result
-from kvstore.node.request import Kind
+from kvstore.api.errors import MEMBER_NOT_ENOUGH_STARTED, STOPPED, TIMEOUT, EtcdError, Status
 from kvstore.pb import rpc_pb2
-from kvstore.sim.loop import Loop, Violation
-from kvstore.sim.node import Node
+from kvstore.server.members import changes
+from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.request import Kind
+from kvstore.testing.world.loop import Loop, Violation
+from kvstore.testing.world.node import Node
 
 MAX_VOTERS = 6
 MAX_LEARNERS = 1

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from jepsen.sim.checks import Checks
 from jepsen.sim.plan import Plan
-from kvstore.sim.loop import Loop
-from kvstore.sim.network import Network
-from kvstore.sim.node import Node
+from kvstore.testing.world.loop import Loop
+from kvstore.testing.world.network import Network
+from kvstore.testing.world.node import Node
 
 FLAP_S = (0.2, 3.0)
 """Between two changes of a flapping member."""

@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from jepsen.sim.checks import Checks
-from kvstore.sim.loop import Loop
-from kvstore.sim.node import Node
+from kvstore.testing.world.loop import Loop
+from kvstore.testing.world.node import Node
 
 LOOK_S: Final = 0.05
 """Time between two looks at how much memory each process uses."""

@@ -49,8 +49,8 @@ class Plan:
     """Faults that are left out, by their number in the run, from 1 on."""
 
     files: bool | None = None
-    """Whether logs and backends are real files (`kvstore.sim.files`); None: with every fourth seed.
-    The run is the same either way."""
+    """Whether logs and backends are real files (`testing.world.files`); None: with every fourth
+    seed. The run is the same either way."""
     mistakes: bool = False
     """Whether it is a run of `jepsen.sim.mistakes`. Only `members`, `without` and `skip` count
     there, and the last two name episodes."""

@@ -13,7 +13,7 @@ from typing import Any
 from jepsen.sim.checks import Checks
 from kvstore.pb import rpc_pb2
 from kvstore.pb.kv_pb2 import KeyValue
-from kvstore.sim.loop import Violation
+from kvstore.testing.world.loop import Violation
 
 Compare = rpc_pb2.Compare
 _FIELDS = ("key", "version", "create_revision", "mod_revision", "value")

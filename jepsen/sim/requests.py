@@ -16,7 +16,7 @@ from jepsen.sim.clients import FIRST_KEY, KEYS, LAST_KEY, Client
 from jepsen.sim.rights import OPERATOR
 from kvstore.pb import rpc_pb2
 from kvstore.pb.kv_pb2 import KeyValue
-from kvstore.sim.node import Node
+from kvstore.testing.world.node import Node
 
 MAX_TTL_S: Final = 5
 LONG_TTLS_S: Final = (20, 600, 7200)

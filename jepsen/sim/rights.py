@@ -16,21 +16,21 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from kvstore.apply.users import LOGIN, path_of
-from kvstore.auth.permissions import NOBODY, ROOT, Grants
-from kvstore.errors import INVALID_AUTH_TOKEN, PERMISSION_DENIED
-from kvstore.mvcc.store import PUT, Event
-from kvstore.node.as_user import decode_as
-from kvstore.node.request import Kind
+from kvstore.api.errors import INVALID_AUTH_TOKEN, PERMISSION_DENIED
+from kvstore.api.rpcs import rpcs_of
 from kvstore.pb import rpc_pb2
 from kvstore.pb.kv_pb2 import KeyValue
-from kvstore.rpcs import rpcs_of
-from kvstore.sim.loop import Violation
-from kvstore.storage.backend.contract import AUTH
+from kvstore.server.apply.users import LOGIN, path_of
+from kvstore.server.auth.permissions import NOBODY, ROOT, Grants
+from kvstore.server.mvcc.store import PUT, Event
+from kvstore.server.node.as_user import decode_as
+from kvstore.server.node.request import Kind
+from kvstore.server.storage.backend.contract import AUTH
+from kvstore.testing.world.loop import Violation
 
 if TYPE_CHECKING:
     from jepsen.sim.checks import Checks
-    from kvstore.sim.node import Node
+    from kvstore.testing.world.node import Node
 
 USERS: Final = ("u0", "u1", "u2")
 """The users whose permissions change. All clients but `Mixed` ones come as root."""

@@ -16,14 +16,14 @@ from jepsen.chaos.client import Connection
 from jepsen.sim.channel import GIVE_UP_S, Channel, World
 from jepsen.sim.clients import FIRST_KEY, LAST_KEY, Client
 from jepsen.sim.rights import USERS, Rights, name_of
-from kvstore.auth.permissions import ROOT
+from kvstore.api.errors import AUTH_FAILED
+from kvstore.api.rpcs import find_rpc
 from kvstore.client import Rpcs
-from kvstore.errors import AUTH_FAILED
 from kvstore.pb import rpc_pb2
 from kvstore.pb.auth_pb2 import Permission
-from kvstore.rpcs import find_rpc
-from kvstore.sim.loop import Violation
-from kvstore.sim.node import Node
+from kvstore.server.auth.permissions import ROOT
+from kvstore.testing.world.loop import Violation
+from kvstore.testing.world.node import Node
 
 THINK_S: Final = 0.1
 BEGINS_S: Final = 2.0

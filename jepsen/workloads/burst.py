@@ -18,7 +18,7 @@ from jepsen.checkers import once
 from jepsen.history import Op
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
-from kvstore.config.config import Config
+from kvstore.server.config.config import Config
 
 PREFIX: Final = "burst/"
 _START, _END = PREFIX.encode(), PREFIX[:-1].encode() + b"0"

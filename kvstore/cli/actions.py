@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
+from kvstore.api.errors import AUTH_FAILED
 from kvstore.cli import field_output, output
 from kvstore.cli.connection import check_transport, connect, explain, settings_of
 from kvstore.cli.flag_parser import FlagParser
@@ -24,7 +25,6 @@ from kvstore.client import Client, ClientError, InvalidSetting, parse_endpoints
 from kvstore.client.channels import uses_tls
 from kvstore.client.endpoints import split_endpoints
 from kvstore.client.settings import Settings
-from kvstore.errors import AUTH_FAILED
 
 EXIT_ERROR: Final = 1
 EXIT_BAD_CONNECTION: Final = 2

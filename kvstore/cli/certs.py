@@ -12,7 +12,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NoReturn
 
-from kvstore.certs import (
+from kvstore.cli.parser import Parser
+from kvstore.testing.certs import (
     AUTHORITY,
     DEFAULT_HOSTS,
     MAX_YEARS,
@@ -23,7 +24,6 @@ from kvstore.certs import (
     Folder,
     make_certificates,
 )
-from kvstore.cli.parser import Parser
 from kvstore.text.table import table
 from kvstore.tls.certificates import (
     expires_soon,

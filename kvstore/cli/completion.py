@@ -14,7 +14,7 @@ import shtab
 from kvstore.cli import actions
 from kvstore.cli.commands import COMMANDS
 from kvstore.cli.parser import Parser
-from kvstore.flags.table import FLAGS, Kind, Status
+from kvstore.server.flags.table import FLAGS, Kind, Status
 
 
 def parser() -> Parser:

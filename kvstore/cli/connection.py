@@ -18,7 +18,7 @@ from kvstore.cli.global_flags import FLAGS
 from kvstore.client import Client, InvalidSetting, OutcomeUnknown, Tls, never_sent, parse_endpoints
 from kvstore.client.channels import Options, uses_tls
 from kvstore.client.settings import Settings
-from kvstore.monitor.silence import explain_silence
+from kvstore.dashboard.monitor.silence import explain_silence
 
 MIN_KEEPALIVE_S: Final = 10
 """As in Go's gRPC: servers close a connection that pings too often."""

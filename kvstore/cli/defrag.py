@@ -6,14 +6,14 @@ import os
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from kvstore.bootstrap.datadir import DataDirError, check_versions, lock
-from kvstore.bootstrap.defrag import pack
-from kvstore.node.member import load_applied
-from kvstore.snapshot.file import is_etcd_database
-from kvstore.storage.backend.contract import load_format
-from kvstore.storage.backend.lmdb import PACKED_SUFFIX, LmdbBackend
-from kvstore.storage.backend.pages import check_pages
-from kvstore.storage.backend.readonly import LmdbFile
+from kvstore.server.bootstrap.datadir import DataDirError, check_versions, lock
+from kvstore.server.bootstrap.defrag import pack
+from kvstore.server.node.member import load_applied
+from kvstore.server.snapshot.file import is_etcd_database
+from kvstore.server.storage.backend.contract import load_format
+from kvstore.server.storage.backend.lmdb import PACKED_SUFFIX, LmdbBackend
+from kvstore.server.storage.backend.pages import check_pages
+from kvstore.server.storage.backend.readonly import LmdbFile
 
 
 def defragment(data_dir: Path) -> tuple[int, int]:

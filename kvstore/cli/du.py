@@ -1,4 +1,4 @@
-"""``kvstore du``: prints what `kvstore.monitor.usage` has measured."""
+"""``kvstore du``: prints what `kvstore.dashboard.monitor.usage` has measured."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from kvstore.cli.meter import human_bytes, progress_on
 from kvstore.client import AsyncClient
 from kvstore.client.history import REPLAY_OPTIONS
 from kvstore.client.settings import Settings
-from kvstore.monitor.usage import ROWS, Row, Usage, measure
-from kvstore.snapshot.progress import Progress
+from kvstore.dashboard.monitor.usage import ROWS, Row, Usage, measure
+from kvstore.server.snapshot.progress import Progress
 from kvstore.text.printable import printable
 from kvstore.text.table import table
 

@@ -11,8 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.cli import fault_options
-from kvstore.cli.parser import Parser
-from kvstore.local.fault_socket import (
+from kvstore.cli.local_cluster.fault_socket import (
     DEFAULT_DATA_DIR,
     DEFAULT_TLS_DIR,
     GREETING_S,
@@ -21,6 +20,7 @@ from kvstore.local.fault_socket import (
     ask,
     connect,
 )
+from kvstore.cli.parser import Parser
 from kvstore.testing.faults.catalogue import CATALOGUE
 from kvstore.testing.security import ROOT
 

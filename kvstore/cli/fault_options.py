@@ -14,7 +14,7 @@ from inspect import Parameter
 from pathlib import Path
 from typing import Any, Final
 
-from kvstore.go_syntax import ValueSyntaxError, parse_duration_ns
+from kvstore.text.go_syntax import ValueSyntaxError, parse_duration_ns
 
 Fault = Callable[..., object]
 

@@ -11,7 +11,7 @@ import csv
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from kvstore.go_syntax import ValueSyntaxError, parse_bool, parse_duration_ns, parse_int
+from kvstore.text.go_syntax import ValueSyntaxError, parse_bool, parse_duration_ns, parse_int
 
 
 def boolean(text: str) -> bool:

@@ -1,6 +1,6 @@
-"""Re-exports `kvstore.go_syntax`, which the client needs too."""
+"""Re-exports `kvstore.text.go_syntax`, which the client needs too."""
 
-from kvstore.go_syntax import (
+from kvstore.text.go_syntax import (
     MAX_INT64,
     MAX_UINT32,
     MAX_UINT64,

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.cli.json_diff import json_diff
-from kvstore.kube.changes import Difference, compare
-from kvstore.line_diff import Line, line_diff, lines_of, shortened
+from kvstore.text.kube.changes import Difference, compare
+from kvstore.text.line_diff import Line, line_diff, lines_of, shortened
 from kvstore.text.printable import as_text, printable
 
 MAX_LINES: Final = 200

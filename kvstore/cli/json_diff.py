@@ -6,8 +6,15 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from kvstore.field_diff import ABSENT, Verbatim, field_changes, path_text, same_container, written
-from kvstore.line_diff import Line, replaced_line, shortened
+from kvstore.text.field_diff import (
+    ABSENT,
+    Verbatim,
+    field_changes,
+    path_text,
+    same_container,
+    written,
+)
+from kvstore.text.line_diff import Line, replaced_line, shortened
 
 
 def json_diff(old: str, new: str) -> list[Line] | None:

@@ -83,7 +83,7 @@ def _lines(response: Message, options: argparse.Namespace) -> Iterator[bytes]:
 
 
 def _decoded(kv: Any, secrets: bool) -> bytes:
-    from kvstore.kube.objects import decode  # only --decode needs it
+    from kvstore.text.kube.objects import decode  # only --decode needs it
 
     if (stored := decode(kv.key, kv.value, secrets=secrets)) is None:
         return bytes(kv.value)
@@ -96,7 +96,7 @@ def _shows_previous(event: Any, options: argparse.Namespace) -> bool:
 
 def _changes(event: Any, secrets: bool) -> list[bytes]:
     """Return the lines for a change of an object's fields; none for any other event."""
-    from kvstore.kube.changes import compare
+    from kvstore.text.kube.changes import compare
 
     if event.type or not event.HasField("prev_kv"):
         return []

@@ -6,6 +6,7 @@ import os
 import time
 from typing import Final
 
+from kvstore.api.errors import LEASE_NOT_FOUND
 from kvstore.cli import output
 from kvstore.cli.actions import (
     EXIT_BAD_CONNECTION,
@@ -20,7 +21,6 @@ from kvstore.cli.actions import (
 from kvstore.cli.field_output import of_response
 from kvstore.cli.output import fields_of
 from kvstore.client import Unavailable
-from kvstore.errors import LEASE_NOT_FOUND
 from kvstore.pb import rpc_pb2
 
 RENEW_AFTER: Final = 1 / 3

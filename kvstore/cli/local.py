@@ -1,6 +1,6 @@
 """``kvstore local``: runs a cluster of real server processes on this machine until Ctrl-C.
 
-This module has the options. `kvstore.local` does the work.
+This module has the options. `kvstore.cli.local_cluster` does the work.
 """
 
 from __future__ import annotations
@@ -14,18 +14,23 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from kvstore.certs import DEFAULT_HOSTS, MAX_YEARS, CertsError, Folder, make_certificates
+from kvstore.cli.local_cluster.cluster import LocalCluster
+from kvstore.cli.local_cluster.dashboard import LocalDashboard
+from kvstore.cli.local_cluster.directory import (
+    CERTS_DIR,
+    claim_data_dir,
+    locked,
+    temporary_directory,
+)
+from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local_cluster.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR, FaultServer
+from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
+from kvstore.cli.local_cluster.layout import member_name
+from kvstore.cli.local_cluster.output import Printer
+from kvstore.cli.local_cluster.ports import DEFAULT_BASE_PORT, MAX_PORT, check_ports, client_ports
+from kvstore.cli.local_cluster.supervisor import StartFailed, Supervisor
 from kvstore.cli.parser import Parser
-from kvstore.local.cluster import LocalCluster
-from kvstore.local.dashboard import LocalDashboard
-from kvstore.local.directory import CERTS_DIR, claim_data_dir, locked, temporary_directory
-from kvstore.local.errors import LocalError
-from kvstore.local.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR, FaultServer
-from kvstore.local.kubernetes import LocalControlPlane
-from kvstore.local.layout import member_name
-from kvstore.local.output import Printer
-from kvstore.local.ports import DEFAULT_BASE_PORT, MAX_PORT, check_ports, client_ports
-from kvstore.local.supervisor import StartFailed, Supervisor
+from kvstore.testing.certs import DEFAULT_HOSTS, MAX_YEARS, CertsError, Folder, make_certificates
 from kvstore.testing.kube.programs import APISERVER, ControlPlaneError, require
 from kvstore.testing.security import ROOT
 

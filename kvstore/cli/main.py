@@ -13,10 +13,10 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from kvstore.api.version import version_lines
 from kvstore.cli import signals
 from kvstore.cli.commands import COMMANDS, IN_ETCDCTL, NOT_HERE, ONLY_IN_ETCDCTL, SYNONYMS, usage
 from kvstore.text.spelling import did_you_mean, meant
-from kvstore.version import version_lines
 
 GC_OBJECTS: Final = 150_000
 """New objects between two collections: more than a start makes. With the default of 700,
@@ -35,13 +35,13 @@ def _is_server_flag(word: str) -> bool:
     name = word.lstrip("-").partition("=")[0]
     if not word.startswith("-") or name in ("debug", "h", "help", "v", "version"):
         return False
-    from kvstore.flags.table import BY_NAME, REMOVED_BY_NAME
+    from kvstore.server.flags.table import BY_NAME, REMOVED_BY_NAME
 
     return name in BY_NAME or name in REMOVED_BY_NAME
 
 
 def _takes_value_in_server(word: str) -> bool:
-    from kvstore.flags.table import BY_NAME, Kind
+    from kvstore.server.flags.table import BY_NAME, Kind
 
     flag = BY_NAME.get(word.lstrip("-"))
     return flag is not None and flag.kind is not Kind.BOOL
@@ -73,7 +73,7 @@ def _unknown_command(words: Sequence[str]) -> str:
     if not words[0].startswith("-"):
         return f'unknown command "{words[0]}"{did_you_mean(_command_meant(words[0]))}'
     from kvstore.cli.flag_parser import operand_positions
-    from kvstore.flags.table import BY_NAME
+    from kvstore.server.flags.table import BY_NAME
 
     if flag := meant(words[0].partition("=")[0], [*BY_NAME, "help", "version"]):
         return f'unknown command "{words[0]}"{did_you_mean(f"--{flag}")}'

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, TextIO
 
-from kvstore.snapshot.progress import Progress, unreported
+from kvstore.server.snapshot.progress import Progress, unreported
 
 REDRAW_S: Final = 0.1
 """Least time between two lines of the same step."""

@@ -16,12 +16,12 @@ import grpc
 
 from kvstore.cli.connection import connect, settings_of
 from kvstore.client import never_sent
-from kvstore.monitor.silence import explain_silence
-from kvstore.snapshot.errors import SnapshotError
-from kvstore.snapshot.file import DIGEST_BYTES, SECTOR_BYTES, has_digest
-from kvstore.snapshot.progress import Progress, unreported
-from kvstore.storage.backend.pages import is_lmdb
-from kvstore.storage.durable import replace_durably
+from kvstore.dashboard.monitor.silence import explain_silence
+from kvstore.server.snapshot.errors import SnapshotError
+from kvstore.server.snapshot.file import DIGEST_BYTES, SECTOR_BYTES, has_digest
+from kvstore.server.snapshot.progress import Progress, unreported
+from kvstore.server.storage.backend.pages import is_lmdb
+from kvstore.server.storage.durable import replace_durably
 from kvstore.system.files import sync_file
 
 

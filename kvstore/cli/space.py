@@ -6,12 +6,12 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from kvstore.api.errors import NOT_SUPPORTED_FOR_LEARNER
 from kvstore.cli import output
 from kvstore.cli.actions import Action, BadArguments, Failed, Invocation, number, option, switch
 from kvstore.cli.connection import explain
 from kvstore.cli.endpoint import CLUSTER
 from kvstore.client import ClientError
-from kvstore.errors import NOT_SUPPORTED_FOR_LEARNER
 from kvstore.pb import rpc_pb2
 
 
@@ -62,9 +62,9 @@ def _defragment(call: Invocation) -> None:
 
 def _defragment_stopped(data_dir: Path) -> None:
     # Imported late: the other commands need nothing of the server.
-    from kvstore.bootstrap.datadir import DataDirError
     from kvstore.cli.defrag import defragment
-    from kvstore.storage.errors import StorageError
+    from kvstore.server.bootstrap.datadir import DataDirError
+    from kvstore.server.storage.errors import StorageError
 
     try:
         before, after = defragment(data_dir)

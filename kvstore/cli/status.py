@@ -16,9 +16,9 @@ from kvstore.cli.flag_parser import FlagParser
 from kvstore.cli.global_flags import add_flags
 from kvstore.client import InvalidSetting
 from kvstore.client.settings import Settings
-from kvstore.monitor.cluster import FRESH_S, ClusterMonitor
-from kvstore.monitor.commands import exports
-from kvstore.monitor.state import ClusterState, MemberState
+from kvstore.dashboard.monitor.cluster import FRESH_S, ClusterMonitor
+from kvstore.dashboard.monitor.commands import exports
+from kvstore.dashboard.monitor.state import ClusterState, MemberState
 from kvstore.text.printable import printable
 from kvstore.text.table import table
 

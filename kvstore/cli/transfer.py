@@ -11,12 +11,12 @@ from typing import Final
 
 from kvstore.cli import output
 from kvstore.cli.actions import EXIT_INVALID_INPUT, Action, Failed, Invocation, option, switch
+from kvstore.cli.export.export_file import write_lines
+from kvstore.cli.export.importer import Conflict, Importer
+from kvstore.cli.export.records import BadFile, line_of, read_records
 from kvstore.cli.meter import progress_on
 from kvstore.client import Compacted, NoSpace
-from kvstore.report.words import count
-from kvstore.transfer.export_file import write_lines
-from kvstore.transfer.importer import Conflict, Importer
-from kvstore.transfer.records import BadFile, line_of, read_records
+from kvstore.testing.report.words import count
 
 _EXIT_CLOSED_PIPE: Final = 128 + signal.SIGPIPE
 """As shells report a program whose reader has gone."""

@@ -1,4 +1,4 @@
-"""``kvstore ui``: serves the dashboard of `kvstore.ui` until Ctrl-C."""
+"""``kvstore ui``: serves the dashboard of `kvstore.dashboard` until Ctrl-C."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from typing import Final
 from kvstore.cli.connection import settings_of
 from kvstore.cli.flag_parser import FlagParser
 from kvstore.cli.global_flags import add_flags
+from kvstore.cli.local_cluster import fault_socket
 from kvstore.client import InvalidSetting, Tls
 from kvstore.client.settings import Settings
-from kvstore.local import fault_socket
-from kvstore.monitor.commands import shell_word
-from kvstore.ui.app import serving
-from kvstore.ui.faults import Faults
+from kvstore.dashboard.app import serving
+from kvstore.dashboard.faults import Faults
+from kvstore.dashboard.monitor.commands import shell_word
 
 HOST: Final = "127.0.0.1"
 MAX_PORT: Final = 65_535

@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary
 
 from google.protobuf.message import Message
 
+from kvstore.api.rpcs import find_rpc
 from kvstore.client import json_values
 from kvstore.client.admin import AsyncAdmin
 from kvstore.client.channels import Options, Tls
@@ -43,7 +44,6 @@ from kvstore.client.values import Data, Event, decode, encode, with_range
 from kvstore.client.watch import Watch
 from kvstore.client.watcher import AsyncWatcher, open_watcher
 from kvstore.pb import rpc_pb2
-from kvstore.rpcs import find_rpc
 
 
 class AsyncClient(AsyncAdmin, AsyncUsers, Resource):

@@ -13,9 +13,9 @@ from typing import Any, Final
 import grpc
 import grpc._channel  # or the first call would, and Python can lose Ctrl-C during an import
 
+from kvstore.api.rpcs import find_rpc
 from kvstore.client.credentials import TlsFiles
 from kvstore.client.endpoints import Endpoint, parse_endpoint
-from kvstore.rpcs import find_rpc
 
 Options = Sequence[tuple[str, int | str]]
 

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 
 import grpc
 
+from kvstore.api.errors import AUTH_NOT_ENABLED, NOT_SUPPORTED_FOR_LEARNER
 from kvstore.client import errors
 from kvstore.client.channels import Tls, uses_tls
 from kvstore.client.credentials import TlsFiles
@@ -27,7 +28,6 @@ from kvstore.client.policy import Policy
 from kvstore.client.retries import MAX_ATTEMPT_S, MIN_ATTEMPT_S, Retries
 from kvstore.client.runtime import Metadata, Runtime
 from kvstore.client.settings import DIAL_TIMEOUT_S, Settings
-from kvstore.errors import AUTH_NOT_ENABLED, NOT_SUPPORTED_FOR_LEARNER
 from kvstore.pb import health_pb2, rpc_pb2
 
 T = TypeVar("T")

@@ -7,7 +7,7 @@ from typing import Any, ClassVar, Final
 import grpc
 from grpc import StatusCode
 
-from kvstore import errors as etcd
+from kvstore.api import errors as etcd
 
 
 class ClientError(grpc.RpcError, grpc.Call):  # type: ignore[misc]

@@ -9,7 +9,7 @@ from typing import Any, Final
 from kvstore.client.channels import OPTIONS, Options, Tls
 from kvstore.client.endpoints import DEFAULT_HOST, DEFAULT_PORT
 from kvstore.client.errors import InvalidSetting
-from kvstore.go_syntax import ValueSyntaxError, parse_duration_ns
+from kvstore.text.go_syntax import ValueSyntaxError, parse_duration_ns
 
 TIMEOUT_S: Final = 5.0
 """Time allowed for one request: the default of etcdctl's --command-timeout."""

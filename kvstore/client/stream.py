@@ -8,12 +8,12 @@ from typing import Any
 
 import grpc
 
+from kvstore.api.rpcs import find_rpc
 from kvstore.client.connection import Connection
 from kvstore.client.dialer import Member
 from kvstore.client.errors import Unavailable, deadline_exceeded
 from kvstore.client.green import require_streams
 from kvstore.client.runtime import Metadata
-from kvstore.rpcs import find_rpc
 
 
 class Stream:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Literal
 
+from kvstore.api.errors import ROLE_ALREADY_EXIST, ROOT_ROLE_NOT_EXIST
 from kvstore.client.errors import ClientError
 from kvstore.client.kv import AsyncKV
 from kvstore.client.values import Data, with_range
-from kvstore.errors import ROLE_ALREADY_EXIST, ROOT_ROLE_NOT_EXIST
 from kvstore.pb import auth_pb2
 from kvstore.pb import rpc_pb2 as pb
 

@@ -1,1 +1,1 @@
-"""Assemble, run and stop a member. Start with `process`, then read `assembly`."""
+"""A member of the cluster: everything that ``kvstore server`` runs. Start with `main`."""

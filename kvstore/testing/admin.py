@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import grpc
 
-from kvstore import errors
+from kvstore.api import errors
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
 from kvstore.testing.rpc_errors import ignoring, needs_login, retry

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import grpc
 
-from kvstore import errors
+from kvstore.api import errors
 from kvstore.pb import rpc_pb2
 from kvstore.testing import probes
 from kvstore.testing.cluster import Cluster

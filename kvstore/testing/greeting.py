@@ -10,8 +10,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from kvstore.peer.handshake import take_handshake
-from kvstore.storage.errors import CodecError
+from kvstore.server.peer.handshake import take_handshake
+from kvstore.server.storage.errors import CodecError
 
 _ETCD_HEADER: Final = re.compile(rb"\r\nX-PeerURLs: *([^\r]*)\r\n", re.IGNORECASE)
 _HEADER_BYTES: Final = 4096

@@ -8,7 +8,7 @@ from typing import Final
 
 import grpc
 
-from kvstore import errors
+from kvstore.api import errors
 from kvstore.testing.processes import NotInTime, wait_until
 
 _NEEDS_LOGIN: Final = tuple(

@@ -8,8 +8,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
+from kvstore.api.errors import ROLE_ALREADY_EXIST, USER_ALREADY_EXIST
 from kvstore.client import Tls, prefix_end
-from kvstore.errors import ROLE_ALREADY_EXIST, USER_ALREADY_EXIST
 from kvstore.pb import auth_pb2, rpc_pb2
 from kvstore.testing.rpc_errors import ignoring
 from kvstore.tls.certificates import BOTH, CALLS, Authority

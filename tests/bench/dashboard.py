@@ -20,8 +20,8 @@ from playwright.sync_api import Browser
 from kvstore.client import Client, OutcomeUnknown
 from tests.bench.servers import fresh_cluster, machine, programs
 from tests.bench.workloads import fill
+from tests.dashboard.web.dashboards import Dashboard, chromium, dashboard_of
 from tests.harness.cluster import Cluster
-from tests.ui.dashboards import Dashboard, chromium, dashboard_of
 
 FOLDERS = 20
 VISITS = 5

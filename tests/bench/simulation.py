@@ -10,7 +10,7 @@ from functools import partial
 
 from kvstore.testing import simulate
 from kvstore.testing.simulation import search
-from tests.simulate import programs
+from tests.testing.simulation import programs
 
 BUGS = {
     **{bug: partial(programs.billing, bug=bug) for bug in ("unfenced", "retry")},

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
-from kvstore.certs import Folder, make_certificates
+from kvstore.testing.certs import Folder, make_certificates
 from kvstore.testing.processes import free_ports
 from tests.bench.workloads import Figure, calls, gets, put_bodies, txn_bodies
 from tests.harness.cluster import Cluster

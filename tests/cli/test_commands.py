@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli.main import main
-from kvstore.flags.reasons import REASONS
+from kvstore.server.flags.reasons import REASONS
 
 USAGE_EXIT = 2
 CONFIG_EXIT = 1

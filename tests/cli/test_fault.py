@@ -18,11 +18,11 @@ from pathlib import Path
 import grpc
 import pytest
 
-from kvstore.certs import Folder
 from kvstore.cli import fault as command
+from kvstore.cli.local_cluster.fault_socket import SOCKET_FILE
 from kvstore.client import Client, Tls
-from kvstore.local.fault_socket import SOCKET_FILE
 from kvstore.pb import rpc_pb2
+from kvstore.testing.certs import Folder
 from kvstore.testing.faults.catalogue import CATALOGUE
 from kvstore.testing.processes import wait_until
 from kvstore.testing.security import User, enable_auth

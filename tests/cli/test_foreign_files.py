@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.cli.local_cluster.directory import SHAPE_FILE, claim_data_dir
+from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.main import main
-from kvstore.local.directory import SHAPE_FILE, claim_data_dir
-from kvstore.local.errors import LocalError
 from kvstore.testing.processes import PROGRAM
 from tests.harness.cluster import Cluster
 from tests.harness.snapshots import run

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.cli.history_output import MAX_LINES, Change, History, text_lines
-from kvstore.line_diff import MAX_COMPARED, MAX_LINE_CHARACTERS, line_diff
+from kvstore.text.line_diff import MAX_COMPARED, MAX_LINE_CHARACTERS, line_diff
 from kvstore.text.printable import as_text, printable
 
 PIECES = [b"\\", b"x", b"1b", b"\x1b", b"\n", b"\r", b"\xc2", b"\x9b", "\u202e".encode(), b" "]

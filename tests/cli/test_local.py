@@ -18,12 +18,12 @@ import grpc
 import pytest
 
 from kvstore.cli.local import MAX_SIZE, main
+from kvstore.cli.local_cluster.cluster import LocalCluster
+from kvstore.cli.local_cluster.directory import claim_data_dir
+from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local_cluster.output import Printer
+from kvstore.cli.local_cluster.ports import check_ports, client_ports
 from kvstore.client import Client
-from kvstore.local.cluster import LocalCluster
-from kvstore.local.directory import claim_data_dir
-from kvstore.local.errors import LocalError
-from kvstore.local.output import Printer
-from kvstore.local.ports import check_ports, client_ports
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
 from tests.cli.local_process import ROOT, local

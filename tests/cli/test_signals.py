@@ -94,7 +94,7 @@ def silent():
 
 
 @pytest.mark.parametrize("number", [SIGTERM, pytest.param(SIGINT, marks=LONG)])
-@pytest.mark.parametrize("module", ["kvstore.cli.main", "kvstore.server.process"])
+@pytest.mark.parametrize("module", ["kvstore.cli.main", "kvstore.server.main.process"])
 def test_a_member_that_is_still_importing_exits_with_0(pid_1, tmp_path, module, number):
     with running(tmp_path, *pid_1, *signalled_at_import(module, number), *member()) as process:
         assert ending(process) == 0

@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.cli.main import main
 from kvstore.cli.parser import Parser
-from kvstore.flags.sources import UsageError, parse_command_line
+from kvstore.server.flags.sources import UsageError, parse_command_line
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment
 
 ROOT = Path(__file__).parents[2]

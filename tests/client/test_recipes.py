@@ -1,4 +1,4 @@
-"""The queue, the semaphore, the barrier and registration. `tests/recipes` adds faults."""
+"""The queue, the semaphore, the barrier and registration. `tests/client/recipes` adds faults."""
 
 import pytest
 

@@ -10,11 +10,11 @@ from concurrent import futures
 import grpc
 import pytest
 
-from kvstore import errors
+from kvstore.api import errors
+from kvstore.api.errors import NOT_SUPPORTED_FOR_LEARNER
+from kvstore.api.rpcs import find_rpc
 from kvstore.client import Client, OutcomeUnknown, Tls, never_sent, open_channel, prefix_end
-from kvstore.errors import NOT_SUPPORTED_FOR_LEARNER
 from kvstore.pb import rpc_pb2
-from kvstore.rpcs import find_rpc
 from kvstore.testing.processes import free_ports
 
 TIMED_OUT = "etcdserver: request timed out"

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from kvstore import errors
-from kvstore.errors import Status
+from kvstore.api import errors
+from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
 from kvstore.pb.kv_pb2 import Event, KeyValue
 from kvstore.pb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse

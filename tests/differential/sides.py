@@ -17,8 +17,8 @@ from typing import Any, Self
 
 import grpc
 
+from kvstore.api.rpcs import find_rpc
 from kvstore.pb import rpc_pb2
-from kvstore.rpcs import find_rpc
 from kvstore.testing.processes import PROGRAM
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import distro_binary

@@ -10,11 +10,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvstore import errors
-from kvstore.errors import Status
-from kvstore.mvcc.keyvalue import varint
+from kvstore.api import errors
+from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
 from kvstore.pb.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
+from kvstore.server.mvcc.keyvalue import varint
 from tests.differential.runner import Runner
 from tests.differential.seeds import run_seed
 from tests.differential.sides import Failure

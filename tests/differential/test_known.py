@@ -8,8 +8,8 @@ from typing import Any
 import grpc
 import pytest
 
-from kvstore import errors
-from kvstore.errors import Status
+from kvstore.api import errors
+from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
 from kvstore.pb.kv_pb2 import Event, KeyValue
 from kvstore.pb.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse

@@ -6,25 +6,26 @@ from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
-from kvstore import descriptors, errors
-from kvstore.apply import checks, operations
-from kvstore.auth import passwords, records, tokens
-from kvstore.config.config import Config
-from kvstore.front import connection, http1, listener, secure, websocket, wire
-from kvstore.gateway import app, convert, json_in, json_stream
-from kvstore.http2 import calm, head, sending, unfinished
-from kvstore.lease import lessor
-from kvstore.membership import rules
-from kvstore.mvcc import steps
-from kvstore.mvcc.keyvalue import length_delimited
-from kvstore.mvcc.range import PART_BYTES
-from kvstore.node import conf_changes, member, proposals, request
+from kvstore.api import errors
 from kvstore.pb.rpc_pb2 import TxnRequest
-from kvstore.peer import streams
-from kvstore.rpc import auth, lanes, reader, snapshot
-from kvstore.scheduling import scheduler
-from kvstore.server import listeners
-from kvstore.watch import stream
+from kvstore.server import descriptors
+from kvstore.server.apply import checks, operations
+from kvstore.server.auth import passwords, records, tokens
+from kvstore.server.config.config import Config
+from kvstore.server.front import connection, http1, listener, secure, websocket, wire
+from kvstore.server.gateway import app, convert, json_in, json_stream
+from kvstore.server.http2 import calm, head, sending, unfinished
+from kvstore.server.lease import lessor
+from kvstore.server.main import listeners
+from kvstore.server.members import rules
+from kvstore.server.mvcc import steps
+from kvstore.server.mvcc.keyvalue import length_delimited
+from kvstore.server.mvcc.range import PART_BYTES
+from kvstore.server.node import conf_changes, member, proposals, request
+from kvstore.server.peer import streams
+from kvstore.server.rpc import auth, lanes, reader, snapshot
+from kvstore.server.scheduling import scheduler
+from kvstore.server.watch import stream
 
 PAGE = Path(__file__).parents[2] / "docs/reference/limits.md"
 

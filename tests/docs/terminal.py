@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from kvstore.local.ports import DEFAULT_BASE_PORT, client_ports
+from kvstore.cli.local_cluster.ports import DEFAULT_BASE_PORT, client_ports
 from kvstore.testing.processes import wait_until
 from tests.harness.ports import free_base_port
 

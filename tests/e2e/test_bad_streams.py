@@ -20,9 +20,9 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
-from tests.front.service import RawClient, frame
 from tests.harness.client import Client
 from tests.harness.cluster import Cluster, reference_under_test
+from tests.server.front.service import RawClient, frame
 
 SECONDS = 60.0
 WATCH = "/etcdserverpb.Watch/Watch"

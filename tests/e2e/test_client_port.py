@@ -15,11 +15,11 @@ import h2.connection
 import h2.events
 import pytest
 
-from kvstore.front.http1 import MAX_BODY_BYTES
-from kvstore.http2.connection import UNLIMITED
-from tests.auth.matrix_world import PASSWORD, World
+from kvstore.server.front.http1 import MAX_BODY_BYTES
+from kvstore.server.http2.connection import UNLIMITED
 from tests.e2e.certificates import Authority
 from tests.harness.cluster import Cluster, reference_under_test
+from tests.server.auth.matrix_world import PASSWORD, World
 
 WAIT_S = 60
 

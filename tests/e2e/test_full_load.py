@@ -13,7 +13,7 @@ from kvstore.testing.processes import PROGRAM, wait_until
 from tests.bench.floods import run_flood, write_keys
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.etcdctl import distro_binary
-from tests.http2.rules import RANGE_PATH, broken
+from tests.server.http2.rules import RANGE_PATH, broken
 
 pytestmark = [
     pytest.mark.long,

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from kvstore.testing.processes import free_ports, wait_until
-from tests.front.service import RawClient
 from tests.harness.cluster import OURS_ONLY, Cluster, reference_under_test
 from tests.harness.http_client import Answer, LineStream, ask
+from tests.server.front.service import RawClient
 
 CORS = "access-control-allow-origin"
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.peer import codec
-from kvstore.peer.handshake import (
+from kvstore.server.peer import codec
+from kvstore.server.peer.handshake import (
     Verdict,
     encode_answer,
 )

@@ -14,8 +14,8 @@ from typing import Any
 import grpc
 import pytest
 
-from kvstore.mvcc.keyvalue import length_delimited
 from kvstore.pb import rpc_pb2
+from kvstore.server.mvcc.keyvalue import length_delimited
 from tests.harness.client import Client, put_op
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.locks import status_of

@@ -9,10 +9,10 @@ from typing import Any
 import grpc
 import pytest
 
-from kvstore import errors
-from tests.auth.matrix_world import QUICK_LOGIN
+from kvstore.api import errors
 from tests.e2e.users import Users
 from tests.harness.cluster import Cluster, reference_under_test
+from tests.server.auth.matrix_world import QUICK_LOGIN
 
 pytestmark = pytest.mark.skipif(reference_under_test(), reason="etcd lets some of these in")
 

@@ -26,17 +26,17 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from kvstore import errors
-from kvstore.certs import PEER, SERVER, Folder
+from kvstore.api import errors
 from kvstore.client import Rpcs, open_channel
 from kvstore.pb import rpc_pb2
+from kvstore.testing.certs import PEER, SERVER, Folder
 from kvstore.testing.processes import START_S, wait_until
 from kvstore.tls.certificates import BOTH, CALLS, YEAR, Authority, Pair
-from tests.auth.matrix_world import QUICK_LOGIN
 from tests.harness.cluster import reference_under_test
 from tests.harness.etcdctl import distro_binary, error, ok
 from tests.harness.secure import HERE, PASSWORD, SecureCluster, make
 from tests.harness.snapshots import ETCDUTL, restore, restore_here, save
+from tests.server.auth.matrix_world import QUICK_LOGIN
 
 pytestmark = pytest.mark.skipif(reference_under_test(), reason="compares this project with etcd")
 

@@ -18,11 +18,11 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
-from tests.front.service import RawClient
 from tests.harness.client import Client, put_op
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.etcdctl import ok
 from tests.harness.prometheus import scrape
+from tests.server.front.service import RawClient
 
 PATIENCE_S = 60
 ESTABLISHED, KEEPALIVE_TIMER = "01", "02"

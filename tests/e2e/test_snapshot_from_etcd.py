@@ -10,8 +10,8 @@ from pathlib import Path
 import grpc
 import pytest
 
-from kvstore.bbolt.reader import Database
 from kvstore.cli.main import main
+from kvstore.server.bbolt.reader import Database
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.etcdctl import ok
 from tests.harness.snapshots import ETCD, View, fill, restore_here, save, view

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from kvstore.node.request import Kind, encode
-from kvstore.peer.codec import encode_message
+from kvstore.server.node.request import Kind, encode
+from kvstore.server.peer.codec import encode_message
 from kvstore.testing.processes import Member, wait_until
 from raft import NORMAL, Message, MessageKind
 from tests.harness.cluster import Cluster

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from kvstore.api.rpcs import find_rpc
 from kvstore.client import Rpcs
-from kvstore.rpcs import find_rpc
-from tests.auth.matrix_world import plain
 from tests.harness.cluster import Cluster
+from tests.server.auth.matrix_world import plain
 
 PATIENCE_S = 120
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from kvstore.storage.backend.contract import META, load_format
-from kvstore.storage.backend.lmdb import LmdbBackend
+from kvstore.server.storage.backend.contract import META, load_format
+from kvstore.server.storage.backend.lmdb import LmdbBackend
 
 
 def set_format(database: Path, version: int) -> int:

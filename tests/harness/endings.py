@@ -18,12 +18,12 @@ from itertools import zip_longest
 import grpc
 import pytest
 
+from kvstore.api.rpcs import find_rpc
 from kvstore.client import open_channel
-from kvstore.front.messages import MAX_RECV_BYTES, framed
-from kvstore.http2 import frames
-from kvstore.http2.hpack import literal
 from kvstore.pb import rpc_pb2
-from kvstore.rpcs import find_rpc
+from kvstore.server.front.messages import MAX_RECV_BYTES, framed
+from kvstore.server.http2 import frames
+from kvstore.server.http2.hpack import literal
 
 WAIT_S = 30
 LEASE, HOLDER, NO_LEASE = 1, 2, 3

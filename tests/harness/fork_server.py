@@ -15,14 +15,14 @@ import socket
 import sys
 from typing import Any
 
+from kvstore.api.version import own_version
 from kvstore.cli.main import GC_OBJECTS, main
-from kvstore.version import own_version
 
 MAX_REQUEST_BYTES = 1 << 20
 PRELOADED = (
-    *("importlib.metadata", "kvstore.cli.server", "kvstore.server.process"),
-    *("kvstore.front.http1", "encodings.idna"),
-    *("kvstore.tls.certificates", "kvstore.tls.trust", "kvstore.bootstrap.peer_pages"),
+    *("importlib.metadata", "kvstore.cli.server", "kvstore.server.main.process"),
+    *("kvstore.server.front.http1", "encodings.idna"),
+    *("kvstore.tls.certificates", "kvstore.tls.trust", "kvstore.server.bootstrap.peer_pages"),
 )
 """Importing these is most of a real start."""
 

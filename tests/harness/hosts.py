@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from kvstore.client import Client, ClientError
-from kvstore.peer.handshake import HISTORY_HEADER
+from kvstore.server.peer.handshake import HISTORY_HEADER
 from kvstore.testing.processes import PROGRAM, Member, Place, free_ports, wait_until
 from tests.harness.etcdctl import run_etcdctl
 

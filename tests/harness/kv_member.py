@@ -13,26 +13,26 @@ from typing import TypeVar
 import pytest
 from google.protobuf.message import Message
 
-from kvstore.apply.admission import admit_txn
-from kvstore.apply.checks import MAX_TXN_OPS, check_delete_range, check_put, check_range
-from kvstore.apply.operations import (
+from kvstore.pb import rpc_pb2
+from kvstore.server.apply.admission import admit_txn
+from kvstore.server.apply.checks import MAX_TXN_OPS, check_delete_range, check_put, check_range
+from kvstore.server.apply.operations import (
     apply_delete_keys,
     apply_delete_range,
     apply_put,
     range_body,
     whole,
 )
-from kvstore.apply.txn import (
+from kvstore.server.apply.txn import (
     read_only_answer_steps,
     txn_steps,
 )
-from kvstore.config.config import Config
-from kvstore.lease.lessor import Lessor
-from kvstore.mvcc.store import Event, Store
-from kvstore.pb import rpc_pb2
-from kvstore.storage.backend.contract import Backend
-from kvstore.storage.backend.lmdb import LmdbBackend
-from kvstore.storage.backend.memory import MemoryBackend
+from kvstore.server.config.config import Config
+from kvstore.server.lease.lessor import Lessor
+from kvstore.server.mvcc.store import Event, Store
+from kvstore.server.storage.backend.contract import Backend
+from kvstore.server.storage.backend.lmdb import LmdbBackend
+from kvstore.server.storage.backend.memory import MemoryBackend
 
 Response = TypeVar("Response", bound=Message)
 MAX_TXN_KEYS = Config().max_txn_keys

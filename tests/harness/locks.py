@@ -10,8 +10,8 @@ from typing import Any
 
 import grpc
 
+from kvstore.api.rpcs import find_rpc
 from kvstore.pb import election_pb2, rpc_pb2
-from kvstore.rpcs import find_rpc
 from kvstore.testing.processes import wait_until
 from tests.harness.client import Client
 

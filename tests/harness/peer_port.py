@@ -6,7 +6,7 @@ import json
 import socket
 import urllib.request
 
-from kvstore.peer.handshake import (
+from kvstore.server.peer.handshake import (
     PROTOCOL_VERSION,
     Answer,
     Handshake,

@@ -10,9 +10,9 @@ from typing import Any
 
 import grpc
 
-from kvstore.certs import Folder, make_certificates
+from kvstore.api.rpcs import find_rpc
 from kvstore.client import Tls, open_channel
-from kvstore.rpcs import find_rpc
+from kvstore.testing.certs import Folder, make_certificates
 from tests.harness.client import Calls, Client
 from tests.harness.cluster import Cluster
 

@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from google.protobuf.message import Message
 
 from jepsen.sim.calls import unary
-from kvstore.errors import Status
-from kvstore.front.messages import unframed
-from kvstore.node.proposals import Result
-from kvstore.node.request import Kind
+from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
-from kvstore.sim.node import Node
-from kvstore.watch.stream import WatchStream
+from kvstore.server.front.messages import unframed
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.request import Kind
+from kvstore.server.watch.stream import WatchStream
+from kvstore.testing.world.node import Node
 from tests.harness.story import Story
 from tests.harness.story_leases import renew as begin_renewal
 

@@ -8,14 +8,14 @@ import pytest
 
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Simulation
-from kvstore.errors import (
+from kvstore.api.errors import (
     Status,
 )
-from kvstore.node.proposals import Result
-from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
-from kvstore.sim.node import Node
-from kvstore.sim.surroundings import Surroundings
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.request import Kind
+from kvstore.testing.world.node import Node
+from kvstore.testing.world.surroundings import Surroundings
 
 STORIES: list[Story] = []
 """Those that the running test began."""

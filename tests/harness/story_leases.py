@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from kvstore.errors import Status
-from kvstore.lease.lessor import RENEW_EXPIRED
-from kvstore.node.proposals import Result
-from kvstore.node.request import Kind
+from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
-from kvstore.sim.node import (
+from kvstore.server.lease.lessor import RENEW_EXPIRED
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.request import Kind
+from kvstore.testing.world.node import (
     Node,
 )
-from kvstore.sim.rpc import Exchange
+from kvstore.testing.world.rpc import Exchange
 from tests.harness.story import Story
 
 LONG_S = 600

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from kvstore.apply.users import encode_login, encode_operation
-from kvstore.formats import USERS_LEVEL
-from kvstore.node.proposals import Result
-from kvstore.node.request import Kind
+from kvstore.api.rpcs import find_rpc
 from kvstore.pb import rpc_pb2
-from kvstore.rpcs import find_rpc
+from kvstore.server.apply.users import encode_login, encode_operation
+from kvstore.server.formats import USERS_LEVEL
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.request import Kind
 from tests.harness.story import Story
 
 KEY = b"key"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import Literal, TypeVar, get_args
 
-from kvstore.mvcc.keyvalue import varint
+from kvstore.server.mvcc.keyvalue import varint
 
 Choice = TypeVar("Choice")
 Encoding = Literal["canonical", "unusual", "damaged"]

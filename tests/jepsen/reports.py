@@ -10,8 +10,8 @@ from jepsen.checkers import linearizable, revisions
 from jepsen.history import Op, Outcome, Record
 from jepsen.report import html
 from jepsen.verdict import Finding, Verdict
-from kvstore.report.program_run import Call, Exit, Line, Process, ProgramRun, Shrunk
-from kvstore.report.records import Fault, Sample, Validity
+from kvstore.testing.report.program_run import Call, Exit, Line, Process, ProgramRun, Shrunk
+from kvstore.testing.report.records import Fault, Sample, Validity
 
 MS, S = 1_000_000, 1_000_000_000
 MARKUP = "</code></pre></title>\"'><img id=injected src=x onerror=alert(1)><script>x=1</script>"

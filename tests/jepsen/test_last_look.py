@@ -11,8 +11,8 @@ from jepsen.chaos.last_look import scan_logs
 from jepsen.chaos.recorder import Recorder, blank
 from jepsen.history import Outcome
 from jepsen.workloads.append import LAST_READS, Append
-from kvstore.report.records import Validity
 from kvstore.testing import Cluster
+from kvstore.testing.report.records import Validity
 
 
 def test_all_lists_are_read_at_the_end_however_many_there_are(tmp_path: Path) -> None:

@@ -15,9 +15,9 @@ from jepsen.chaos import arguments
 from jepsen.chaos.faults import ALL_FAULTS, FAULTS, PROGRAM_MIX
 from jepsen.chaos.program import schedule, shrink
 from jepsen.chaos.program.outcome import Outcome
-from kvstore.report.records import Fault
 from kvstore.testing import wait_until
 from kvstore.testing.faults.catalogue import CATALOGUE
+from kvstore.testing.report.records import Fault
 from tests.harness.etcdctl import distro_binary
 from tests.jepsen.programs import ENVIRONMENT, HANG_S, chaos, chaos_here, start
 

@@ -6,9 +6,9 @@ import re
 from dataclasses import replace
 from html import unescape
 
-from kvstore.report import program, program_log
-from kvstore.report.program_run import Call, Exit, Line, Process, ProgramRun, Shrunk
-from kvstore.report.records import Fault, Validity
+from kvstore.testing.report import program, program_log
+from kvstore.testing.report.program_run import Call, Exit, Line, Process, ProgramRun, Shrunk
+from kvstore.testing.report.records import Fault, Validity
 from tests.jepsen.reports import HOSTILE, MARKUP, MS, S, program_run
 
 BARE = ProgramRun(

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from jepsen.report import html
-from kvstore.report import program
+from kvstore.testing.report import program
 from tests.clients.browser import CHROMIUM, Browser
 from tests.jepsen.reports import HOSTILE, MARKUP, program_run, server_page
 

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from jepsen.chaos.torn_log import tear
-from kvstore.storage.wal.log import Batch, Wal
+from kvstore.server.storage.wal.log import Batch, Wal
 from raft import NORMAL, HardState
 
 

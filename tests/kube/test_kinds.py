@@ -9,8 +9,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from kvstore.field_diff import field_changes, path_text
-from kvstore.kube.objects import decode
+from kvstore.text.field_diff import field_changes, path_text
+from kvstore.text.kube.objects import decode
 from tests.kube.control_plane import ControlPlane, missing
 from tests.kube.plane import CRD
 from tests.kube.rest import Rest

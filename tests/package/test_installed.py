@@ -24,10 +24,10 @@ pytestmark = pytest.mark.long
 APPLICATION = Path(__file__).with_name("application.py").read_text()
 OLDEST_PYTEST = "pytest==7.0.1"
 LIBRARY_TESTS = (
-    "tests/apply/test_describe.py",
-    "tests/auth/test_jwt.py",
-    "tests/auth/test_passwords.py",
-    "tests/gateway/test_websocket.py",
+    "tests/server/apply/test_describe.py",
+    "tests/server/auth/test_jwt.py",
+    "tests/server/auth/test_passwords.py",
+    "tests/server/gateway/test_websocket.py",
     "tests/tls/test_certs.py",
 )
 """Tests that depend on details of a library."""

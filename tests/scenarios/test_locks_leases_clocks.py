@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.errors import Status
-from kvstore.node.request import Kind
+from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
-from kvstore.sim.node import ELECTION_S, MIN_TTL_S
-from kvstore.sim.outside import CHECKPOINT_INTERVAL_S
+from kvstore.server.node.request import Kind
+from kvstore.testing.world.node import ELECTION_S, MIN_TTL_S
+from kvstore.testing.world.outside import CHECKPOINT_INTERVAL_S
 from tests.harness import stories
 from tests.harness.sampling import rest_long
 from tests.harness.stories import begin_renewal, grant, guarded_put, leader_of, put, renewal

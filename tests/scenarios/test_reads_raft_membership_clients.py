@@ -14,11 +14,11 @@ from jepsen.history import Outcome
 from jepsen.hunts.base import Ground, Server
 from jepsen.hunts.processes import PATIENCE_S, Processes, until_answered
 from jepsen.hunts.reads import leader_paused_between_a_read_and_its_repetition
-from kvstore.errors import Status
+from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
-from kvstore.sim.node import ELECTION_S, Node
 from kvstore.testing.links import OUTSIDE, Link, Links
 from kvstore.testing.processes import wait_until
+from kvstore.testing.world.node import ELECTION_S, Node
 from tests.harness import stories
 from tests.harness.client import put_op
 from tests.harness.sampling import rest_long

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from kvstore.errors import Status
-from kvstore.node.member import load_applied
-from kvstore.node.request import Kind
+from kvstore.api.errors import Status
 from kvstore.pb import lock_pb2, rpc_pb2
-from kvstore.sim.node import Node
-from kvstore.sim.rpc import OK
+from kvstore.server.node.member import load_applied
+from kvstore.server.node.request import Kind
+from kvstore.testing.world.node import Node
+from kvstore.testing.world.rpc import OK
 from tests.harness import stories
 from tests.harness.story import Story
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.errors import EtcdError, Status
+from kvstore.api.errors import EtcdError, Status
 from kvstore.pb import rpc_pb2
 from tests.harness import stories
 from tests.harness.kv_member import KvMember, lmdb_member, memory_member, put_op, range_op

@@ -16,7 +16,7 @@ from jepsen.hunts.processes import PATIENCE_S, Processes, refusal, watch_call
 from jepsen.power import disk
 from jepsen.power.disk import PowerDisk
 from kvstore.pb import rpc_pb2
-from kvstore.server.process import FATAL_EXIT
+from kvstore.server.main.process import FATAL_EXIT
 from kvstore.testing.processes import wait_until
 from tests.harness.client import put_op
 

@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 
-from kvstore import errors
+from kvstore.api import errors
 from tests.harness import stories
 from tests.harness.sampling import rest_long
 from tests.harness.stories import Watch
 from tests.harness.story import Story
-from tests.watch.world import TERM, World, revisions, summary
+from tests.server.watch.world import TERM, World, revisions, summary
 
 ALL = b"\0"
 WRITES = 200

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.node.proposals import Result
-from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
-from kvstore.sim.node import COMPACT_BATCH
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.request import Kind
+from kvstore.testing.world.node import COMPACT_BATCH
 from tests.harness.story import Story
 
 WRITES = 10 * COMPACT_BATCH

@@ -9,8 +9,8 @@ import pytest
 
 from jepsen.sim.days import simulation_of
 from jepsen.sim.plan import Plan
-from kvstore.node.member import Member
-from kvstore.sim.loop import Violation
+from kvstore.server.node.member import Member
+from kvstore.testing.world.loop import Violation
 
 HOURS = Plan(0, members=3, days=0.05, chaos_s=5.0, changes=False)
 

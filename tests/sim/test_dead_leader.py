@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.membership.changes import encode_update
-from kvstore.node.proposals import Result
-from kvstore.node.request import Kind
-from kvstore.sim.node import ELECTION_S
-from kvstore.sim.surroundings import Surroundings
+from kvstore.server.members.changes import encode_update
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.request import Kind
+from kvstore.testing.world.node import ELECTION_S
+from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.story import Story
 
 

@@ -11,17 +11,14 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
-from kvstore.apply.operations import apply_delete_range
-from kvstore.auth.checks import RULES
-from kvstore.errors import (
+from kvstore.api.errors import (
     ELECTION_NO_LEADER,
     FUTURE_REV,
     REQUEST_TOO_MANY_REQUESTS,
     USER_EMPTY,
     Status,
 )
-from kvstore.front.calls import Call, Plan
-from kvstore.mvcc.steps import SLICE_KEYS, Steps
+from kvstore.api.rpcs import find_rpc
 from kvstore.pb.election_pb2 import LeaderRequest
 from kvstore.pb.rpc_pb2 import (
     DeleteRangeRequest,
@@ -32,12 +29,15 @@ from kvstore.pb.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
-from kvstore.rpc import lanes
-from kvstore.rpc.kv import QUICK_BYTES
-from kvstore.rpc.reader import PLACES_OF_A_CLIENT, Read
-from kvstore.rpcs import find_rpc
-from kvstore.scheduling.scheduler import BUDGET_S
-from kvstore.sim.rpc import OK
+from kvstore.server.apply.operations import apply_delete_range
+from kvstore.server.auth.checks import RULES
+from kvstore.server.front.calls import Call, Plan
+from kvstore.server.mvcc.steps import SLICE_KEYS, Steps
+from kvstore.server.rpc import lanes
+from kvstore.server.rpc.kv import QUICK_BYTES
+from kvstore.server.rpc.reader import PLACES_OF_A_CLIENT, Read
+from kvstore.server.scheduling.scheduler import BUDGET_S
+from kvstore.testing.world.rpc import OK
 from tests.harness.sampling import rest_long
 from tests.harness.story import Story
 from tests.harness.story_users import change

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from jepsen.sim.calls import call_to, unary
-from kvstore.errors import Code, Status
+from kvstore.api.errors import Code, Status
 from kvstore.pb import rpc_pb2
-from kvstore.sim.http2 import WINDOWS
-from kvstore.sim.rpc import OK, REFUSED
-from kvstore.sim.surroundings import Surroundings
+from kvstore.testing.world.http2 import WINDOWS
+from kvstore.testing.world.rpc import OK, REFUSED
+from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.story import Story
 
 RANGE, PUT, WATCH = (f"/etcdserverpb.{name}" for name in ("KV/Range", "KV/Put", "Watch/Watch"))
@@ -18,9 +18,9 @@ HTTP2 = Surroundings(http2=True)
 
 def test_a_bulk_load_waits_for_a_slow_log(monkeypatch: pytest.MonkeyPatch) -> None:
     """Through a follower, with three times as much as may wait for the log."""
-    monkeypatch.setattr("kvstore.node.proposals.MAX_WAITING_BYTES", 1_000_000)
-    monkeypatch.setattr("kvstore.node.proposals.RECOUNT_BYTES", 1)
-    monkeypatch.setattr("kvstore.http2.unfinished.BACKLOG_BYTES", 300_000)
+    monkeypatch.setattr("kvstore.server.node.proposals.MAX_WAITING_BYTES", 1_000_000)
+    monkeypatch.setattr("kvstore.server.node.proposals.RECOUNT_BYTES", 1)
+    monkeypatch.setattr("kvstore.server.http2.unfinished.BACKLOG_BYTES", 300_000)
     story = Story(0, around=HTTP2)
     nodes = story.simulation.nodes
     for node in nodes:

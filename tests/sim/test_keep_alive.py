@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.errors import NO_LEADER, TIMEOUT, Status
-from kvstore.front import pipelined
-from kvstore.rpc import renewals
-from kvstore.sim.node import ELECTION_S, MIN_TTL_S, REQUEST_TIMEOUT_S
-from kvstore.sim.rpc import OK, WINDOW
+from kvstore.api.errors import NO_LEADER, TIMEOUT, Status
+from kvstore.server.front import pipelined
+from kvstore.server.rpc import renewals
+from kvstore.testing.world.node import ELECTION_S, MIN_TTL_S, REQUEST_TIMEOUT_S
+from kvstore.testing.world.rpc import OK, WINDOW
 from tests.harness.story import Story
 from tests.harness.story_leases import PATH, KeepAlive, grant, grant_many, revoke
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError
-from kvstore.node.member import MAX_APPLY_LAG
-from kvstore.sim.surroundings import TICK_S
+from kvstore.api.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError
+from kvstore.server.node.member import MAX_APPLY_LAG
+from kvstore.testing.world.surroundings import TICK_S
 from tests.harness.story import Story
 
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.errors import Status
-from kvstore.lease import wire
-from kvstore.lease.lessor import SPREAD_MIN_LEASES, SPREAD_PER_SECOND, Lessor
-from kvstore.node.proposals import Result
-from kvstore.node.request import Kind
+from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
-from kvstore.sim.node import ELECTION_S, MIN_TTL_S, Node
-from kvstore.sim.outside import CHECKPOINT_INTERVAL_S
-from kvstore.sim.surroundings import TICK_S
+from kvstore.server.lease import wire
+from kvstore.server.lease.lessor import SPREAD_MIN_LEASES, SPREAD_PER_SECOND, Lessor
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.request import Kind
+from kvstore.testing.world.node import ELECTION_S, MIN_TTL_S, Node
+from kvstore.testing.world.outside import CHECKPOINT_INTERVAL_S
+from kvstore.testing.world.surroundings import TICK_S
 from tests.harness.story import Story
 from tests.harness.story_leases import LONG_S, grant, renew, revoke
 

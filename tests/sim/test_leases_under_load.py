@@ -3,13 +3,13 @@
 import pytest
 
 from jepsen.sim.lease_bounds import backlog, check_lease_bounds
-from kvstore.lease.lessor import EXPIRED_LIMIT
-from kvstore.node.as_user import SERVER, encode_as
-from kvstore.node.request import Kind
 from kvstore.pb import rpc_pb2
-from kvstore.sim.node import ELECTION_S, MIN_TTL_S
-from kvstore.sim.outside import CHECKPOINT_INTERVAL_S
-from kvstore.sim.surroundings import TICK_S
+from kvstore.server.lease.lessor import EXPIRED_LIMIT
+from kvstore.server.node.as_user import SERVER, encode_as
+from kvstore.server.node.request import Kind
+from kvstore.testing.world.node import ELECTION_S, MIN_TTL_S
+from kvstore.testing.world.outside import CHECKPOINT_INTERVAL_S
+from kvstore.testing.world.surroundings import TICK_S
 from tests.harness.story import Story
 from tests.harness.story_leases import LONG_S, KeepAlive, grant, grant_many, renew
 

@@ -15,12 +15,12 @@ from typing import Any
 import pytest
 
 from jepsen.sim.calls import unary
-from kvstore.errors import Status
+from kvstore.api.errors import Status
 from kvstore.pb import election_pb2, lock_pb2
-from kvstore.rpc import places
-from kvstore.scheduling.scheduler import BUDGET_S
-from kvstore.sim.node import REQUEST_TIMEOUT_S, Node
-from kvstore.sim.rpc import OK, Exchange
+from kvstore.server.rpc import places
+from kvstore.server.scheduling.scheduler import BUDGET_S
+from kvstore.testing.world.node import REQUEST_TIMEOUT_S, Node
+from kvstore.testing.world.rpc import OK, Exchange
 from tests.harness.story import Story
 from tests.harness.story_leases import grant, revoke
 

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from kvstore.sim.aio import SimThread, new_event_loop
-from kvstore.sim.loop import Loop, Process
+from kvstore.testing.world.aio import SimThread, new_event_loop
+from kvstore.testing.world.loop import Loop, Process
 
 
 def test_what_waits_for_a_paused_process_follows_at_once_when_it_resumes() -> None:

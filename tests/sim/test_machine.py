@@ -9,9 +9,9 @@ import pytest
 from jepsen.sim.draws import LARGEST_VALUE, MANY_LEASES
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Outcome, Simulation
-from kvstore.sim.surroundings import Surroundings
-from kvstore.sockets import PEER_TIMEOUT_S
-from kvstore.storage.room import MARGIN_BYTES
+from kvstore.server.sockets import PEER_TIMEOUT_S
+from kvstore.server.storage.room import MARGIN_BYTES
+from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.story import Story
 
 SMALL = Plan(1, members=3, clients=2, transactors=0, watchers=1, chaos_s=15.0, changes=False)
@@ -50,7 +50,7 @@ def test_each_link_has_a_length_of_its_own_in_either_direction() -> None:
 
 @pytest.mark.parametrize("streams", [False, True])
 def test_a_member_without_disk_space_takes_its_snapshot_later(streams: bool) -> None:
-    """With the rules of `kvstore.storage.room`: the sender needs none, and the receiver little."""
+    """With the rules of `server.storage.room`: the sender needs none, and the receiver little."""
     story = Story(0, around=Surroundings(streams=streams))
     behind, counts = story.followers[0], story.simulation.checks.counts
     story.leave_behind(behind)

@@ -10,12 +10,12 @@ from jepsen.sim.calm import Calm
 from jepsen.sim.membership import LOOK_S
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Simulation
-from kvstore.membership import changes
-from kvstore.membership.cluster import MemberInfo
-from kvstore.node.proposals import Result
-from kvstore.node.request import Kind
-from kvstore.node.retirement import Retirement
-from kvstore.sim.node import Node
+from kvstore.server.members import changes
+from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.request import Kind
+from kvstore.server.node.retirement import Retirement
+from kvstore.testing.world.node import Node
 
 
 class Two(Simulation):

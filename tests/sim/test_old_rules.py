@@ -10,9 +10,7 @@ from typing import Any
 import pytest
 
 from jepsen.sim.calls import unary
-from kvstore.auth.checks import RULES, Access
-from kvstore.auth.jwt_tokens import JwtTokens
-from kvstore.errors import (
+from kvstore.api.errors import (
     AUTH_FAILED,
     AUTH_OLD_REVISION,
     MEMBER_NOT_LEARNER,
@@ -21,10 +19,12 @@ from kvstore.errors import (
     USER_EMPTY,
     Status,
 )
+from kvstore.api.rpcs import find_rpc
 from kvstore.pb import rpc_pb2
-from kvstore.rpcs import find_rpc
-from kvstore.sim.node import Node
-from kvstore.sim.rpc import OK
+from kvstore.server.auth.checks import RULES, Access
+from kvstore.server.auth.jwt_tokens import JwtTokens
+from kvstore.testing.world.node import Node
+from kvstore.testing.world.rpc import OK
 from tests.harness.story import Story
 from tests.harness.story_users import KEY, change, log_in
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from jepsen.sim.calls import unary
-from kvstore.errors import STOPPED, Code, Status
-from kvstore.node.proposals import Result
+from kvstore.api.errors import STOPPED, Code, Status
 from kvstore.pb import rpc_pb2
-from kvstore.server.process import RECONNECT_S
-from kvstore.sim.node import ELECTION_S, Node
-from kvstore.sim.rpc import OK, REFUSED, Exchange
-from kvstore.sim.surroundings import Surroundings
+from kvstore.server.main.process import RECONNECT_S
+from kvstore.server.node.proposals import Result
+from kvstore.testing.world.node import ELECTION_S, Node
+from kvstore.testing.world.rpc import OK, REFUSED, Exchange
+from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.sampling import rest_long
 from tests.harness.story import Story
 

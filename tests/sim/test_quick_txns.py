@@ -12,22 +12,22 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.apply import quick
-from kvstore.apply.applier import Applier
-from kvstore.apply.users import encode_operation
-from kvstore.auth.tokens import Identity
-from kvstore.errors import PERMISSION_DENIED, Status
-from kvstore.mvcc.steps import SLICE_BYTES
-from kvstore.mvcc.store import Changes
-from kvstore.node import state_machine
-from kvstore.node.as_user import UNCHECKED, encode_as
-from kvstore.node.proposals import Result
-from kvstore.node.request import Kind
+from kvstore.api.errors import PERMISSION_DENIED, Status
 from kvstore.pb import rpc_pb2
 from kvstore.pb.auth_pb2 import Permission
-from kvstore.rpc import kv
-from kvstore.sim.surroundings import Surroundings
-from kvstore.storage.backend.contract import REVISIONS
+from kvstore.server.apply import quick
+from kvstore.server.apply.applier import Applier
+from kvstore.server.apply.users import encode_operation
+from kvstore.server.auth.tokens import Identity
+from kvstore.server.mvcc.steps import SLICE_BYTES
+from kvstore.server.mvcc.store import Changes
+from kvstore.server.node import state_machine
+from kvstore.server.node.as_user import UNCHECKED, encode_as
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.request import Kind
+from kvstore.server.rpc import kv
+from kvstore.server.storage.backend.contract import REVISIONS
+from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.kv_member import put_op, range_op
 from tests.harness.story import STORIES, Story
 from tests.harness.story_users import carry_out, change, log_in

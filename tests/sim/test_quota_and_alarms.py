@@ -8,11 +8,11 @@ import pytest
 
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Simulation
-from kvstore.errors import EtcdError
-from kvstore.node.proposals import Result
-from kvstore.node.quota import UNLIMITED
-from kvstore.node.request import Kind
+from kvstore.api.errors import EtcdError
 from kvstore.pb import rpc_pb2
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.quota import UNLIMITED
+from kvstore.server.node.request import Kind
 
 STRANGER = 0xDEAD
 CHAOS_S = 20.0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.errors import (
+from kvstore.api.errors import (
     STOPPED,
     TIMEOUT,
     TIMEOUT_DUE_TO_LEADER_FAIL,
@@ -12,10 +12,10 @@ from kvstore.errors import (
     EtcdError,
     Status,
 )
-from kvstore.node.member import Limits
-from kvstore.sim.node import ELECTION_S, REQUEST_TIMEOUT_S
-from kvstore.sim.outside import DIAL_S
-from kvstore.sim.surroundings import TICK_S
+from kvstore.server.node.member import Limits
+from kvstore.testing.world.node import ELECTION_S, REQUEST_TIMEOUT_S
+from kvstore.testing.world.outside import DIAL_S
+from kvstore.testing.world.surroundings import TICK_S
 from tests.harness.story import Story
 
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from kvstore.node import member, proposals, state_machine
 from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
-from kvstore.server.activity import QUIET_S
-from kvstore.sim.rpc import OK
+from kvstore.server.main.activity import QUIET_S
+from kvstore.server.node import member, proposals, state_machine
+from kvstore.testing.world.rpc import OK
 from raft import Raft
 from tests.harness.stories import Watch, call
 from tests.harness.story import Story

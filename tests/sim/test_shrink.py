@@ -10,8 +10,8 @@ import pytest
 from jepsen.sim.cli import main, plans, run_one
 from jepsen.sim.plan import Plan
 from jepsen.sim.shrink import Failed, shrink
-from kvstore.node.member import Member
-from kvstore.node.reads import ReadDone
+from kvstore.server.node.member import Member
+from kvstore.server.node.reads import ReadDone
 
 WHOLE = Plan(7, members=5, clients=6, watchers=4, chaos_s=20.0, changes=True)
 

@@ -6,12 +6,12 @@ import asyncio
 
 import pytest
 
-from kvstore.node.member import load_applied
-from kvstore.sim import aio
-from kvstore.sim.node import COMMIT_INTERVALS_S, Node
-from kvstore.storage.backend.contract import META
-from kvstore.storage.errors import SnapshotRejected, WrongFormat
-from kvstore.storage.snapshot_stream import OutgoingSnapshot
+from kvstore.server.node.member import load_applied
+from kvstore.server.storage.backend.contract import META
+from kvstore.server.storage.errors import SnapshotRejected, WrongFormat
+from kvstore.server.storage.snapshot_stream import OutgoingSnapshot
+from kvstore.testing.world import aio
+from kvstore.testing.world.node import COMMIT_INTERVALS_S, Node
 from raft import Message, MessageKind, SnapshotMeta
 from tests.harness.story import Story
 

@@ -6,10 +6,10 @@ import asyncio
 
 import pytest
 
-from kvstore.sim.node import Node
-from kvstore.sim.streams import End
-from kvstore.sim.surroundings import Surroundings
-from kvstore.sockets import PEER_TIMEOUT_S
+from kvstore.server.sockets import PEER_TIMEOUT_S
+from kvstore.testing.world.node import Node
+from kvstore.testing.world.streams import End
+from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.story import Story
 
 SENT = [b"%d " % number * (number % 7 + 1) for number in range(200)]

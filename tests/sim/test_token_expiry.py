@@ -7,11 +7,11 @@ from typing import cast
 import pytest
 
 from jepsen.sim.calls import unary
-from kvstore.errors import INVALID_AUTH_TOKEN, EtcdError, Status
-from kvstore.front.calls import Call, Plan
+from kvstore.api.errors import INVALID_AUTH_TOKEN, EtcdError, Status
+from kvstore.api.rpcs import find_rpc
 from kvstore.pb import rpc_pb2
-from kvstore.rpcs import find_rpc
-from kvstore.sim.rpc import OK
+from kvstore.server.front.calls import Call, Plan
+from kvstore.testing.world.rpc import OK
 from tests.harness.story import Story
 from tests.harness.story_users import change, log_in
 

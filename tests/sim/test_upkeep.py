@@ -7,13 +7,13 @@ import pytest
 
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Simulation
-from kvstore.config.config import PERIODIC, AutoCompaction
-from kvstore.errors import Code
-from kvstore.membership.cluster import MemberInfo
-from kvstore.membership.joining import Add, Replace, Start, next_step
-from kvstore.node.request import Kind
+from kvstore.api.errors import Code
 from kvstore.pb import rpc_pb2
-from kvstore.sim.rpc import Exchange
+from kvstore.server.config.config import PERIODIC, AutoCompaction
+from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.members.joining import Add, Replace, Start, next_step
+from kvstore.server.node.request import Kind
+from kvstore.testing.world.rpc import Exchange
 from tests.harness.story import Story
 
 QUOTA = 100_000

@@ -11,11 +11,11 @@ from jepsen.sim.calls import unary
 from jepsen.sim.plan import Plan
 from jepsen.sim.rights import needs
 from jepsen.sim.simulator import Simulation
-from kvstore.errors import PERMISSION_DENIED, REQUEST_TOO_MANY_REQUESTS, EtcdError, Status
+from kvstore.api.errors import PERMISSION_DENIED, REQUEST_TOO_MANY_REQUESTS, EtcdError, Status
 from kvstore.pb import rpc_pb2
-from kvstore.sim.node import Node
-from kvstore.sim.rpc import OK
-from kvstore.sim.surroundings import Surroundings
+from kvstore.testing.world.node import Node
+from kvstore.testing.world.rpc import OK
+from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.story import Story
 from tests.harness.story_users import KEY, change, log_in
 
@@ -124,7 +124,7 @@ def test_the_judge_knows_what_a_request_needs(
 def test_connections_take_turns_to_hash_passwords(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the connection with too many is refused, and cancelled calls free their places."""
     limit = 20
-    monkeypatch.setattr("kvstore.rpc.auth.MAX_WAITING", limit)
+    monkeypatch.setattr("kvstore.server.rpc.auth.MAX_WAITING", limit)
     story = Story(1)
     ends: list[str] = []
 

@@ -7,8 +7,8 @@ from itertools import pairwise
 import pytest
 
 from kvstore.pb import rpc_pb2
-from kvstore.sim.rpc import Exchange
-from kvstore.sim.surroundings import Surroundings
+from kvstore.testing.world.rpc import Exchange
+from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.story import Story
 
 PATH = "/etcdserverpb.Watch/Watch"

@@ -8,10 +8,10 @@ from jepsen.sim.checks import Checks
 from jepsen.sim.clients import SHARED
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Outcome, run
-from kvstore.node.member import Member
-from kvstore.node.reads import ReadDone
-from kvstore.server.corruption import CorruptionChecker
-from kvstore.sim.loop import Violation
+from kvstore.server.main.corruption import CorruptionChecker
+from kvstore.server.node.member import Member
+from kvstore.server.node.reads import ReadDone
+from kvstore.testing.world.loop import Violation
 from tests.harness.sampling import rest_long
 
 

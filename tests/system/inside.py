@@ -17,7 +17,7 @@ import pytest
 
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
-from kvstore.storage.ring import open_ring
+from kvstore.server.storage.ring import open_ring
 from kvstore.system import procfs
 from kvstore.testing import Cluster, wait_until
 from kvstore.testing.processes import PROGRAM

@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvstore.sockets import peer_sockets, tune
+from kvstore.server.sockets import peer_sockets, tune
 from kvstore.system import files
 from kvstore.system.libc import remove_lmdb_semaphores
 

@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[2]
 LINUX_ONLY = {
     "jepsen/chaos/faults/shim.py",
     "jepsen/power/disk.py",
-    "kvstore/storage/ring.py",
+    "kvstore/server/storage/ring.py",
     "kvstore/testing/namespaces.py",
     "kvstore/testing/unshare.py",
 }

@@ -106,7 +106,7 @@ def test_the_soft_limit_rises_where_the_hard_one_is_refused() -> None:
 def test_keepalive_has_its_idle_time() -> None:
     script = """
 import socket
-from kvstore.sockets import peer_sockets, tune
+from kvstore.server.sockets import peer_sockets, tune
 tune(sock := socket.socket(), peer_sockets(21))
 print(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPALIVE))
 """

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 import pytest
 
-from kvstore import errors
+from kvstore.api import errors
 from kvstore.client import Rpcs, open_channel
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, FaultMissed, FaultUnavailable, wait_until

@@ -12,8 +12,8 @@ import pytest
 import wsproto
 from wsproto import events
 
+from kvstore.api.errors import Code
 from kvstore.client import ClientError, Rpcs, Tls, open_channel
-from kvstore.errors import Code
 from kvstore.pb import rpc_pb2
 from kvstore.testing import CLIENTS, Cluster, User, wait_until
 from kvstore.tls.certificates import CALLS

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvstore.peer.handshake import PROTOCOL_VERSION, Handshake
+from kvstore.server.peer.handshake import PROTOCOL_VERSION, Handshake
 from kvstore.testing.greeting import Greeting
 from kvstore.testing.links import CLIENTS, OUTSIDE, Link, Links
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from kvstore.local.ports import client_ports
+from kvstore.cli.local_cluster.ports import client_ports
 from kvstore.testing.processes import PORTS_OF_A_PROCESS, free_ports
 from tests.harness.ports import free_base_port
 

@@ -16,21 +16,21 @@ from pathlib import Path
 import grpc
 import pytest
 
-from kvstore.descriptors import raise_limit
-from kvstore.front.exchange import Exchange
-from kvstore.front.listener import Listener
-from kvstore.front.secure import HANDSHAKE_S, Door
-from kvstore.front.site import Site
-from kvstore.front.turn import Turn
 from kvstore.pb import rpc_pb2
-from kvstore.scheduling.scheduler import Scheduler
-from kvstore.sockets import SocketOptions, listen_tcp
+from kvstore.server.descriptors import raise_limit
+from kvstore.server.front.exchange import Exchange
+from kvstore.server.front.listener import Listener
+from kvstore.server.front.secure import HANDSHAKE_S, Door
+from kvstore.server.front.site import Site
+from kvstore.server.front.turn import Turn
+from kvstore.server.scheduling.scheduler import Scheduler
+from kvstore.server.sockets import SocketOptions, listen_tcp
 from kvstore.testing.processes import START_S, wait_until
 from kvstore.tls.certificates import CALLED
 from kvstore.tls.contexts import ServerTls
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import error, ok
-from tests.scheduling.processor import always_late
+from tests.server.scheduling.processor import always_late
 from tests.tls.authority import HERE, Certificates
 
 WAIT_S = 30.0

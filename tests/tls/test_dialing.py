@@ -15,8 +15,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvstore.bootstrap import join
-from kvstore.peer.transport import PeerTransport
+from kvstore.server.bootstrap import join
+from kvstore.server.peer.transport import PeerTransport
 from kvstore.testing.processes import START_S
 from kvstore.tls.certificates import BOTH, Authority
 from kvstore.tls.contexts import with_own_certificate

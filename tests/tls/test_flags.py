@@ -14,13 +14,13 @@ import grpc
 import jwt
 import pytest
 
-from kvstore import errors
+from kvstore.api import errors
 from kvstore.client import Client, Tls
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import wait_until
 from kvstore.tls.certificates import BOTH, CALLED, CALLS, CLOCK_SKEW
-from tests.auth.matrix_world import PASSWORD, World, plain
 from tests.harness.cluster import Cluster
+from tests.server.auth.matrix_world import PASSWORD, World, plain
 from tests.tls.authority import HERE, Certificates
 from tests.tls.members import PATIENCE_S, call, client, client_port, launch, let_in
 

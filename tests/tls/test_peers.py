@@ -15,11 +15,11 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.certs import PEER, Folder, make_certificates
-from kvstore.peer.handshake import Verdict, encode_answer
-from kvstore.peer.resolver import Resolver
-from kvstore.peer.secure import PeerTls
-from kvstore.peer.transport import MAX_BUFFERED_BYTES, PeerTransport
+from kvstore.server.peer.handshake import Verdict, encode_answer
+from kvstore.server.peer.resolver import Resolver
+from kvstore.server.peer.secure import PeerTls
+from kvstore.server.peer.transport import MAX_BUFFERED_BYTES, PeerTransport
+from kvstore.testing.certs import PEER, Folder, make_certificates
 from kvstore.testing.processes import START_S, free_ports, wait_until
 from kvstore.tls.certificates import BOTH, Authority, Pair
 from kvstore.tls.contexts import ServerTls
@@ -28,7 +28,7 @@ from kvstore.tls.verify import Refused
 from raft import NORMAL, Message, MessageKind
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import ok
-from tests.peer.transports import Recorder, until
+from tests.server.peer.transports import Recorder, until
 from tests.tls.authority import Certificates
 from tests.tls.kinds import RECIPE, Maker
 

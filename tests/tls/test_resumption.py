@@ -14,12 +14,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvstore.front.exchange import Exchange
-from kvstore.front.listener import Listener
-from kvstore.front.site import Site
-from kvstore.front.turn import Turn
-from kvstore.peer.transport import PeerTransport
-from kvstore.sockets import SocketOptions, listen_tcp
+from kvstore.server.front.exchange import Exchange
+from kvstore.server.front.listener import Listener
+from kvstore.server.front.site import Site
+from kvstore.server.front.turn import Turn
+from kvstore.server.peer.transport import PeerTransport
+from kvstore.server.sockets import SocketOptions, listen_tcp
 from kvstore.testing.processes import START_S, free_ports, wait_until
 from kvstore.tls import trust
 from kvstore.tls.contexts import ServerTls

@@ -8,9 +8,10 @@ import os
 import signal
 import sys
 
-from kvstore.cli.main import main
 from kvstore.server.process import Server
 from kvstore.storage.wal import Wal
+
+from kvstore.cli.main import main
 
 if __name__ == "__main__":
     for method in (Wal.create, Wal.open):

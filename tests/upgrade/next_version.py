@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import sys
 
-from kvstore import formats
+from kvstore.server import formats
 
 # Before anything else is imported: other modules copy these names.
 formats.LEVEL += 1  # type: ignore[misc]
 formats.LEVELS = {**formats.LEVELS, formats.LEVEL: "3.99.0"}  # type: ignore[misc]
 
 from kvstore.cli.main import main  # noqa: E402
-from kvstore.node.request import NEEDS, Kind  # noqa: E402
+from kvstore.server.node.request import NEEDS, Kind  # noqa: E402
 
 NEEDS[Kind.COMPACT] = formats.LEVEL
 

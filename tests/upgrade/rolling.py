@@ -15,8 +15,8 @@ from jepsen.chaos.faults.base import Done, Fault
 from jepsen.chaos.faults.processes import GRACEFUL
 from jepsen.chaos.runner import Plan, run
 from jepsen.verdict import Finding
-from kvstore.report.records import Validity
 from kvstore.testing import Cluster
+from kvstore.testing.report.records import Validity
 from tests.upgrade.versions import Version
 
 Steps = Sequence[tuple[int, Version]]

@@ -21,8 +21,8 @@ from pathlib import Path
 
 import grpc
 
-from kvstore.gateway.routes import ROUTES
 from kvstore.pb import election_pb2, health_pb2, lock_pb2, rpc_pb2
+from kvstore.server.gateway.routes import ROUTES
 from kvstore.testing import Cluster
 from tests.upgrade.versions import RELEASES, Version, unpack
 

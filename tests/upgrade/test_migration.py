@@ -18,23 +18,23 @@ import grpc
 import pytest
 
 from jepsen.client import Client
-from kvstore.bootstrap import migration
-from kvstore.bootstrap.datadir import DataDirError
-from kvstore.bootstrap.format1 import convert_entry
 from kvstore.cli.defrag import defragment
-from kvstore.config.config import Config
-from kvstore.node.request import HEADER_SIZE
 from kvstore.pb.rpc_pb2 import LeaseGrantRequest
-from kvstore.server.outside import FATAL_EXIT
-from kvstore.storage.backend.contract import META, TABLES
-from kvstore.storage.backend.lmdb import LmdbBackend
-from kvstore.storage.backend.readonly import LmdbFile
-from kvstore.storage.errors import StorageError
-from kvstore.storage.wal import Wal
+from kvstore.server.bootstrap import migration
+from kvstore.server.bootstrap.datadir import DataDirError
+from kvstore.server.bootstrap.format1 import convert_entry
+from kvstore.server.config.config import Config
+from kvstore.server.main.outside import FATAL_EXIT
+from kvstore.server.node.request import HEADER_SIZE
+from kvstore.server.storage.backend.contract import META, TABLES
+from kvstore.server.storage.backend.lmdb import LmdbBackend
+from kvstore.server.storage.backend.readonly import LmdbFile
+from kvstore.server.storage.errors import StorageError
+from kvstore.server.storage.wal import Wal
 from kvstore.testing import Cluster, membership
 from kvstore.testing.processes import wait_until
 from raft import NORMAL
-from tests.storage.disks import mounted_tmpfs
+from tests.server.storage.disks import mounted_tmpfs
 from tests.upgrade.contents import (
     CALM,
     LEASE,

@@ -12,8 +12,8 @@ import pytest
 
 from jepsen.client import Client
 from jepsen.workloads import WORKLOADS
-from kvstore.formats import LEVEL
-from kvstore.server.outside import FATAL_EXIT
+from kvstore.server.formats import LEVEL
+from kvstore.server.main.outside import FATAL_EXIT
 from kvstore.testing import Cluster
 from kvstore.testing.processes import wait_until
 from tests.upgrade.rolling import roll

@@ -21,12 +21,12 @@ from jepsen.chaos.program.outcome import Outcome, judge, with_need
 from jepsen.chaos.program.schedule import Step
 from jepsen.chaos.progress import LinesOnly, Progress
 from jepsen.report import glossary, html
-from kvstore.report import program
-from kvstore.report.key_history import KeyHistory, Notice
-from kvstore.report.program_run import ProgramRun, Shrunk
-from kvstore.report.records import Validity
-from kvstore.report.words import count, printable, without_ansi
 from kvstore.testing.kube.programs import ControlPlaneError
+from kvstore.testing.report import program
+from kvstore.testing.report.key_history import KeyHistory, Notice
+from kvstore.testing.report.program_run import ProgramRun, Shrunk
+from kvstore.testing.report.records import Validity
+from kvstore.testing.report.words import count, printable, without_ansi
 
 LAST_LINES: Final = 10
 

@@ -14,12 +14,12 @@ from datetime import datetime
 from http import HTTPStatus
 from typing import Any, Final
 
-from kvstore.errors import Code, Status
-from kvstore.report.program_run import Call
+from kvstore.api.errors import Code, Status
 from kvstore.testing import Cluster
 from kvstore.testing.calls.record import Record
 from kvstore.testing.kube.control_plane import ControlPlane, store_flags
 from kvstore.testing.kube.programs import APISERVER
+from kvstore.testing.report.program_run import Call
 
 POLL_S: Final = 0.05
 

@@ -11,12 +11,12 @@ from typing import Final
 from jepsen.chaos.faults import ALL_FAULTS
 from jepsen.chaos.program.copies import Copy
 from jepsen.chaos.program.schedule import Step
-from kvstore.report import causes, records
-from kvstore.report.program_run import Call, Change, Process
-from kvstore.report.records import Validity
-from kvstore.report.words import count
 from kvstore.testing.calls.record import Record
 from kvstore.testing.kube.programs import APISERVER
+from kvstore.testing.report import causes, records
+from kvstore.testing.report.program_run import Call, Change, Process
+from kvstore.testing.report.records import Validity
+from kvstore.testing.report.words import count
 
 ANY_COPY: Final = "any copy"
 MAX_CALLS: Final = 200_000

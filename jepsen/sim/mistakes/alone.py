@@ -9,8 +9,8 @@ from jepsen.sim.mistakes.episodes import ACT_S, begin_anew, grow_to
 from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.site import Site, set_flags
 from jepsen.sim.mistakes.truth import History
-from kvstore.sim.loop import Violation
-from kvstore.sockets import PEER_TIMEOUT_S
+from kvstore.server.sockets import PEER_TIMEOUT_S
+from kvstore.testing.world.loop import Violation
 
 
 async def _expect_refusal(site: Site, host: Host) -> None:

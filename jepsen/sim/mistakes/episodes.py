@@ -11,10 +11,10 @@ from jepsen.sim.mistakes import upkeep
 from jepsen.sim.mistakes.host import SMALL_QUOTA, Host
 from jepsen.sim.mistakes.site import Site, initial_cluster, set_flags
 from jepsen.sim.mistakes.truth import Directory
-from kvstore.bootstrap.self_join import CONTACT_S
-from kvstore.config.config import DEFAULT_QUOTA_BACKEND_BYTES
-from kvstore.node.request import Kind
-from kvstore.peer.processes import HEAD_START_S
+from kvstore.server.bootstrap.self_join import CONTACT_S
+from kvstore.server.config.config import DEFAULT_QUOTA_BACKEND_BYTES
+from kvstore.server.node.request import Kind
+from kvstore.server.peer.processes import HEAD_START_S
 from raft import Message
 
 ACT_S: Final = 6.0

@@ -23,22 +23,22 @@ from jepsen.sim.mistakes.truth import (
     check_applied,
     check_revision,
 )
-from kvstore.bootstrap.datadir import State
-from kvstore.config.config import Config
-from kvstore.mvcc.store import Changes
-from kvstore.node.bootstrap import FIRST_INDEX
 from kvstore.pb import rpc_pb2
-from kvstore.peer.streams import Incoming
-from kvstore.peer.transport import PeerTransport
-from kvstore.server.assembly import Parts, PeerEvents
-from kvstore.server.process import Server
-from kvstore.sim.aio import SimThread, new_event_loop
-from kvstore.sim.disk import Disk, DiskWriter
-from kvstore.sim.loop import Loop, Process, Violation
-from kvstore.sim.node import COMMIT_S, Node
-from kvstore.sim.rpc import Exchange, SimPort
-from kvstore.storage.wal.log import Batch, Wal
-from kvstore.storage.wal.replay import LogState
+from kvstore.server.bootstrap.datadir import State
+from kvstore.server.config.config import Config
+from kvstore.server.main.assembly import Parts, PeerEvents
+from kvstore.server.main.process import Server
+from kvstore.server.mvcc.store import Changes
+from kvstore.server.node.bootstrap import FIRST_INDEX
+from kvstore.server.peer.streams import Incoming
+from kvstore.server.peer.transport import PeerTransport
+from kvstore.server.storage.wal.log import Batch, Wal
+from kvstore.server.storage.wal.replay import LogState
+from kvstore.testing.world.aio import SimThread, new_event_loop
+from kvstore.testing.world.disk import Disk, DiskWriter
+from kvstore.testing.world.loop import Loop, Process, Violation
+from kvstore.testing.world.node import COMMIT_S, Node
+from kvstore.testing.world.rpc import Exchange, SimPort
 from raft import Message
 
 SMALL_QUOTA: Final = 8192

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from jepsen.sim.mistakes.network import UNREACHABLE, call
+from kvstore.api.errors import UNHEALTHY, Code, EtcdError
 from kvstore.client import ClientError, OutcomeUnknown, Unreachable
-from kvstore.errors import UNHEALTHY, Code, EtcdError
 from kvstore.pb import rpc_pb2
-from kvstore.sim.loop import Violation
+from kvstore.testing.world.loop import Violation
 
 if TYPE_CHECKING:
     from jepsen.sim.mistakes.host import Host

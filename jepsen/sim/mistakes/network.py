@@ -8,14 +8,14 @@ import io
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from kvstore.errors import Code, EtcdError, Status
-from kvstore.sim.aio import fail, succeed
-from kvstore.sim.loop import Loop
-from kvstore.sim.network import Network
-from kvstore.sim.node import Node
-from kvstore.sim.rpc import REFUSED, Exchange
-from kvstore.sim.streams import End, Streams
-from kvstore.sim.surroundings import Surroundings
+from kvstore.api.errors import Code, EtcdError, Status
+from kvstore.testing.world.aio import fail, succeed
+from kvstore.testing.world.loop import Loop
+from kvstore.testing.world.network import Network
+from kvstore.testing.world.node import Node
+from kvstore.testing.world.rpc import REFUSED, Exchange
+from kvstore.testing.world.streams import End, Streams
+from kvstore.testing.world.surroundings import Surroundings
 
 if TYPE_CHECKING:
     from jepsen.sim.mistakes.host import Host

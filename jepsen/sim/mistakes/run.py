@@ -15,9 +15,9 @@ from jepsen.sim.mistakes.start import simulated_starts
 from jepsen.sim.mistakes.truth import Truth
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Outcome, failure
-from kvstore.sim.aio import new_event_loop
-from kvstore.sim.loop import Loop, Process, Violation
 from kvstore.system.files import memory_directory
+from kvstore.testing.world.aio import new_event_loop
+from kvstore.testing.world.loop import Loop, Process, Violation
 
 EPISODES: Final[dict[str, Callable[[Site], Awaitable[None]]]] = {
     episode.__name__.replace("_", "-"): episode

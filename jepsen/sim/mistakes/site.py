@@ -15,11 +15,11 @@ from jepsen.sim.mistakes import refusals
 from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.network import Hosts, call
 from jepsen.sim.mistakes.truth import Directory, History, Truth, check_read
-from kvstore.bootstrap.restore import Restore, restore_member
-from kvstore.config.config import Config, InitialCluster, Join
-from kvstore.errors import EtcdError
+from kvstore.api.errors import EtcdError
 from kvstore.pb import rpc_pb2
-from kvstore.sim.loop import Loop, Violation
+from kvstore.server.bootstrap.restore import Restore, restore_member
+from kvstore.server.config.config import Config, InitialCluster, Join
+from kvstore.testing.world.loop import Loop, Violation
 
 PATIENCE_S: Final = 60.0
 """Time for whatever must succeed once nothing is wrong."""

@@ -17,11 +17,18 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from unittest.mock import patch
 
 from jepsen.sim.mistakes.join_client import JoinClient
-from kvstore.bootstrap import datadir, first_start, flags, identity_file, peer_pages, self_join
-from kvstore.config import urls
-from kvstore.sim.files import MAP_BYTES, SEGMENT_BYTES
-from kvstore.storage.backend.lmdb import LmdbBackend
-from kvstore.storage.wal.log import Wal
+from kvstore.server.bootstrap import (
+    datadir,
+    first_start,
+    flags,
+    identity_file,
+    peer_pages,
+    self_join,
+)
+from kvstore.server.config import urls
+from kvstore.server.storage.backend.lmdb import LmdbBackend
+from kvstore.server.storage.wal.log import Wal
+from kvstore.testing.world.files import MAP_BYTES, SEGMENT_BYTES
 
 if TYPE_CHECKING:
     from jepsen.sim.mistakes.host import Host

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from kvstore.sim.loop import Violation
+from kvstore.testing.world.loop import Violation
 from raft import Message
 
 EMPTY: Final = "no data"

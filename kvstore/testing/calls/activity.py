@@ -15,9 +15,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kvstore.report.program_run import Change
 from kvstore.testing.calls import summaries
 from kvstore.testing.calls.record import Record
+from kvstore.testing.report.program_run import Change
 
 RELATED_S: Final = 2.0
 """Two writes of a caller that are further apart are not taken for parts of one piece of work."""

@@ -6,8 +6,8 @@ import itertools
 from collections.abc import Callable
 from typing import Final
 
-from kvstore.report.words import quoted
 from kvstore.testing.calls.activity import Breakpoint, Claim, Write
+from kvstore.testing.report.words import quoted
 
 AIM_S: Final = 2.0
 """Longest wait for a write to stop."""

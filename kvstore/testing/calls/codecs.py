@@ -13,12 +13,12 @@ from urllib.parse import unquote
 
 from google.protobuf.message import DecodeError
 
-from kvstore.errors import Code, Status
-from kvstore.gateway import json_in, json_out
-from kvstore.gateway.json_stream import Splitter, TooLong
-from kvstore.gateway.routes import find_route
-from kvstore.gateway.status import HTTP_STATUS, error_body, error_headers, error_line
-from kvstore.rpcs import Rpc, find_rpc
+from kvstore.api.errors import Code, Status
+from kvstore.api.rpcs import Rpc, find_rpc
+from kvstore.server.gateway import json_in, json_out
+from kvstore.server.gateway.json_stream import Splitter, TooLong
+from kvstore.server.gateway.routes import find_route
+from kvstore.server.gateway.status import HTTP_STATUS, error_body, error_headers, error_line
 from kvstore.testing.calls.streams import End, Head, Part
 
 OK: Final = Status(Code.OK, "")

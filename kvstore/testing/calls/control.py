@@ -7,12 +7,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
 
-from kvstore.report.program_run import Change
 from kvstore.testing.calls.activity import Activity, Breakpoint
 from kvstore.testing.calls.call import Shared
 from kvstore.testing.calls.record import Record
 from kvstore.testing.calls.rules import Rule, touches
 from kvstore.testing.calls.watches import Watch
+from kvstore.testing.report.program_run import Change
 
 T = TypeVar("T")
 

@@ -13,8 +13,8 @@ import struct
 import time
 from typing import Final
 
-from kvstore.http2 import frames
-from kvstore.http2.hpack import BadBlock, Decoder, literal
+from kvstore.server.http2 import frames
+from kvstore.server.http2.hpack import BadBlock, Decoder, literal
 from kvstore.testing.calls.streams import (
     READ_BYTES,
     End,

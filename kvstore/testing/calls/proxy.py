@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from kvstore.http2.frames import PREFACE
+from kvstore.server.http2.frames import PREFACE
 from kvstore.system.limits import OPEN_MAX, raise_open_files
 from kvstore.system.tcp import reset_on_close
 from kvstore.testing.calls import http1, http2

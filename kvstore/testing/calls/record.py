@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.errors import Code, Status
-from kvstore.report.program_run import Call
+from kvstore.api.errors import Code, Status
+from kvstore.testing.report.program_run import Call
 
 _GAVE_UP: Final = Status(Code.CANCELLED, "the client stopped waiting")
 

@@ -11,9 +11,9 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from kvstore import errors
+from kvstore.api import errors
+from kvstore.api.rpcs import rpcs_of
 from kvstore.client import prefix_end
-from kvstore.rpcs import rpcs_of
 
 Range = tuple[bytes, bytes]
 """A key and a range_end, as in etcd's requests."""

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from kvstore.client import prefix_end
 from kvstore.pb import rpc_pb2
-from kvstore.report.words import count, quoted, value_words
+from kvstore.testing.report.words import count, quoted, value_words
 
 MAX_ITEMS: Final = 4
 """Compares, operations or keys that are spelled out in one list."""

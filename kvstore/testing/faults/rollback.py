@@ -110,7 +110,7 @@ def _restore(cluster: Cluster, number: int, snapshot: Path, directory: Path) -> 
 
 def _restore_tool(member: Member, program: Sequence[str]) -> Sequence[str]:
     """Return the tool that writes the kind of data directory that a member has."""
-    from kvstore.snapshot.file import is_etcd_database  # it imports most of the server
+    from kvstore.server.snapshot.file import is_etcd_database  # it imports most of the server
 
     if not is_etcd_database(member.data_dir / "member" / "snap" / "db"):
         return PROGRAM[:-1]

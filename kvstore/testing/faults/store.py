@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
-from kvstore import errors
+from kvstore.api import errors
 from kvstore.client import prefix_end
 from kvstore.pb import rpc_pb2
 from kvstore.testing.faults.injection import FaultMissed, Injection

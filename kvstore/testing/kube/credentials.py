@@ -12,7 +12,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from kvstore.certs import AUTHORITY, DEFAULT_HOSTS, MAX_YEARS, SERVER, Folder, make_certificates
+from kvstore.testing.certs import (
+    AUTHORITY,
+    DEFAULT_HOSTS,
+    MAX_YEARS,
+    SERVER,
+    Folder,
+    make_certificates,
+)
 
 ADMIN: Final = "admin"
 _SIGNER: Final = "service-accounts"

@@ -7,6 +7,6 @@ chaos        the faults that a seed draws
 process      a user's function, which can be paused, killed and cut off
 channel      what grpc.aio is to that function
 relay        carries a call through the proxy of `kvstore.testing.calls` to a member
-members      three members of `kvstore.sim`, and the links between them
+members      three members of `kvstore.testing.world`, and the links between them
 sandbox      virtual clocks and chance, and errors for all that would escape
 """

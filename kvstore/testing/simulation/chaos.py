@@ -18,7 +18,6 @@ from typing import Final, cast
 
 import grpc
 
-from kvstore.sim.aio import succeed
 from kvstore.testing.calls import aims
 from kvstore.testing.calls.activity import Write
 from kvstore.testing.cluster import Cluster
@@ -29,6 +28,7 @@ from kvstore.testing.simulation.event_loop import running
 from kvstore.testing.simulation.faults import SimulatedCluster
 from kvstore.testing.simulation.process import Process
 from kvstore.testing.simulation.world import World
+from kvstore.testing.world.aio import succeed
 
 GAP_S: Final = 2.0
 """Mean time between the beginnings of two faults."""

@@ -16,9 +16,9 @@ from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
 
-from kvstore.sim.aio import SimEventLoop, SimHandle, SimTask
-from kvstore.sim.loop import Loop, Process
 from kvstore.testing.simulation.frames import passed_through_users
+from kvstore.testing.world.aio import SimEventLoop, SimHandle, SimTask
+from kvstore.testing.world.loop import Loop, Process
 
 T = TypeVar("T")
 

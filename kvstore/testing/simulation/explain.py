@@ -11,14 +11,14 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import Final
 
-from kvstore.report import causes, program
-from kvstore.report.key_history import KeyHistory
-from kvstore.report.program_log import Entry, Kind, Log, describe
-from kvstore.report.program_run import Call, Line, ProgramRun
-from kvstore.report.records import NS_PER_S, Validity
-from kvstore.report.words import count, printable, without_ansi
+from kvstore.api.version import own_version
+from kvstore.testing.report import causes, program
+from kvstore.testing.report.key_history import KeyHistory
+from kvstore.testing.report.program_log import Entry, Kind, Log, describe
+from kvstore.testing.report.program_run import Call, Line, ProgramRun
+from kvstore.testing.report.records import NS_PER_S, Validity
+from kvstore.testing.report.words import count, printable, without_ansi
 from kvstore.testing.simulation.trial import Outcome
-from kvstore.version import own_version
 
 REPLAY: Final = "KVSTORE_REPLAY"
 MAX_ROWS: Final = 24

@@ -15,25 +15,25 @@ from typing import Any, cast
 
 import grpc
 
-from kvstore.errors import Code, Status
-from kvstore.node.member import load_applied
+from kvstore.api.errors import Code, Status
+from kvstore.api.rpcs import find_rpc
 from kvstore.pb import rpc_pb2
-from kvstore.report.records import Fault
-from kvstore.rpcs import find_rpc
-from kvstore.sim.node import Node
-from kvstore.sim.rpc import Exchange
-from kvstore.snapshot.export import export
+from kvstore.server.node.member import load_applied
+from kvstore.server.snapshot.export import export
 from kvstore.testing.admin import CALL_S, Admin
 from kvstore.testing.cluster import Cluster
 from kvstore.testing.faults.injection import FaultMissed, Injection, Injections, Target
 from kvstore.testing.faults.links import LinkFaults, partition
 from kvstore.testing.faults.targets import resolve
 from kvstore.testing.processes import START_S, NotInTime
+from kvstore.testing.report.records import Fault
 from kvstore.testing.security import ROOT, User
 from kvstore.testing.simulation.channel import rpc_error
 from kvstore.testing.simulation.event_loop import SimulationError, running
 from kvstore.testing.simulation.process import Process
 from kvstore.testing.simulation.world import World
+from kvstore.testing.world.node import Node
+from kvstore.testing.world.rpc import Exchange
 
 
 def _block(seconds: float, done: Callable[[], bool]) -> bool:

@@ -8,26 +8,26 @@ from functools import partial
 from itertools import permutations
 from typing import Final
 
-from kvstore.auth.passwords import MIN_COST
-from kvstore.bbolt.errors import BoltDamaged
-from kvstore.bbolt.reader import Database
-from kvstore.config.config import Config
-from kvstore.membership.ids import compute_member_id
-from kvstore.mvcc.store import Event
 from kvstore.pb.kv_pb2 import Event as EventMessage
 from kvstore.pb.kv_pb2 import KeyValue
-from kvstore.report.program_run import Change
-from kvstore.report.records import Sample
-from kvstore.server.assembly import limits_of
-from kvstore.sim.disk import Disk
-from kvstore.sim.loop import Loop
-from kvstore.sim.network import Network
-from kvstore.sim.node import UNHURRIED_COMMIT_S, Node, Observer, bootstrapped
-from kvstore.sim.surroundings import Surroundings
-from kvstore.snapshot.errors import SnapshotError
-from kvstore.snapshot.load import load
-from kvstore.storage.backend.memory import MemoryBackend
+from kvstore.server.auth.passwords import MIN_COST
+from kvstore.server.bbolt.errors import BoltDamaged
+from kvstore.server.bbolt.reader import Database
+from kvstore.server.config.config import Config
+from kvstore.server.main.assembly import limits_of
+from kvstore.server.members.ids import compute_member_id
+from kvstore.server.mvcc.store import Event
+from kvstore.server.snapshot.errors import SnapshotError
+from kvstore.server.snapshot.load import load
+from kvstore.server.storage.backend.memory import MemoryBackend
 from kvstore.testing.links import Link
+from kvstore.testing.report.program_run import Change
+from kvstore.testing.report.records import Sample
+from kvstore.testing.world.disk import Disk
+from kvstore.testing.world.loop import Loop
+from kvstore.testing.world.network import Network
+from kvstore.testing.world.node import UNHURRIED_COMMIT_S, Node, Observer, bootstrapped
+from kvstore.testing.world.surroundings import Surroundings
 from raft import Message
 
 ENDPOINTS: Final = ("127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379")

@@ -10,11 +10,11 @@ from collections import deque
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.report.program_run import Exit, Line
-from kvstore.sim.aio import succeed
+from kvstore.testing.report.program_run import Exit, Line
 from kvstore.testing.simulation import fibers
 from kvstore.testing.simulation.event_loop import ProgramLoop, running
 from kvstore.testing.simulation.relay import Link, Sender
+from kvstore.testing.world.aio import succeed
 
 if TYPE_CHECKING:
     from kvstore.testing.simulation.world import World

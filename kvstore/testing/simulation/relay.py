@@ -13,14 +13,14 @@ from functools import partial
 from typing import Final, Protocol
 from urllib.parse import quote, unquote
 
-from kvstore.errors import Code, Status
-from kvstore.sim.node import Node
-from kvstore.sim.rpc import DELAY_S, LOST, OK, REFUSED, Exchange
+from kvstore.api.errors import Code, Status
 from kvstore.testing.calls.call import Call
 from kvstore.testing.calls.control import Control, T
 from kvstore.testing.calls.record import Record
 from kvstore.testing.calls.streams import End, Head, Part, Reset, Stream
 from kvstore.testing.simulation.event_loop import ProgramLoop
+from kvstore.testing.world.node import Node
+from kvstore.testing.world.rpc import DELAY_S, LOST, OK, REFUSED, Exchange
 
 RETRY_S: Final = 0.1
 """Between two attempts to connect, for a call that waits until it can."""

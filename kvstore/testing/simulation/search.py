@@ -12,7 +12,7 @@ import os
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Concatenate, Final, NoReturn, ParamSpec
 
-from kvstore.report.words import count
+from kvstore.testing.report.words import count
 from kvstore.testing.security import User, parse_users
 from kvstore.testing.simulation import explain
 from kvstore.testing.simulation.chaos import KINDS

@@ -14,9 +14,9 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 from unittest import mock
 
-from kvstore.report import causes, program_run
-from kvstore.report.program_run import Call, ProgramRun
-from kvstore.report.records import Fault, Validity
+from kvstore.testing.report import causes, program_run
+from kvstore.testing.report.program_run import Call, ProgramRun
+from kvstore.testing.report.records import Fault, Validity
 from kvstore.testing.security import ROOT, User
 from kvstore.testing.simulation import output
 from kvstore.testing.simulation.api import Simulation

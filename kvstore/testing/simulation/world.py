@@ -6,14 +6,14 @@ import itertools
 from collections import deque
 from typing import Final
 
-from kvstore.report.program_run import Change
-from kvstore.sim.loop import Loop
 from kvstore.testing.calls.activity import Activity
 from kvstore.testing.calls.record import Record
+from kvstore.testing.report.program_run import Change
 from kvstore.testing.simulation.event_loop import ProgramLoop
 from kvstore.testing.simulation.members import Members
 from kvstore.testing.simulation.process import Process
 from kvstore.testing.simulation.relay import Proxy
+from kvstore.testing.world.loop import Loop
 
 MAX_RECORDS: Final = 200_000
 FIRST_PID: Final = 5_000_000

@@ -1,0 +1,1 @@
+"""What etcd's API defines beside its messages: the RPCs, the errors and the version."""

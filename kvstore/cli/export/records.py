@@ -1,0 +1,99 @@
+"""A key as a line of JSON:
+
+    {"key": "greeting", "value": "hello"}
+    {"key": "logo", "value_base64": "iVBORw==", "lease": "694d7a3b1c0e"}
+
+Bytes that are not UTF-8 are in base64, under the longer name. A record of ``etcdctl get -w json``
+has revisions, and there both are always in base64.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Iterator
+from typing import Any, BinaryIO, Final, NamedTuple
+
+from kvstore.cli.export.json_objects import BadFile as BadFile
+from kvstore.cli.export.json_objects import Reader
+from kvstore.client import Entry
+from kvstore.text.spelling import did_you_mean, meant
+
+_FIELDS: Final = frozenset({"key", "key_base64", "value", "value_base64", "lease"})
+_READABLE: Final = json.JSONEncoder(ensure_ascii=False).encode
+
+
+class Record(NamedTuple):
+    """A key of a file.
+
+    Attributes:
+        omitted: etcdctl printed no value. It is empty, or ``--keys-only`` was given.
+        listing: the same for all records of one response or array.
+    """
+
+    key: bytes
+    value: bytes
+    leased: bool
+    line: int
+    omitted: bool = False
+    listing: int = 0
+
+
+def line_of(entry: Entry[bytes]) -> bytes:
+    """Return the line of a key."""
+    record = {}
+    for name, data in (("key", entry.key), ("value", entry.value)):
+        try:
+            record[name] = data.decode()
+        except UnicodeDecodeError:
+            record[f"{name}_base64"] = base64.b64encode(data).decode()
+    if entry.lease:
+        record["lease"] = f"{entry.lease:x}"
+    line = _READABLE(record)
+    if not line.isprintable():  # editors break lines at some of these, and terminals obey others
+        line = "".join(each if each.isprintable() else json.dumps(each)[1:-1] for each in line)
+    return f"{line}\n".encode()
+
+
+def read_records(file: BinaryIO, *, allow_empty: bool = True) -> Iterator[Record]:
+    """Yield the keys of a file. Raises BadFile."""
+    reader = Reader(file)
+    if reader.at_end() and not allow_empty:
+        raise BadFile(
+            "it is empty, as after an export that failed. If there were no keys to export, pass"
+            " --allow-empty"
+        )
+    for listing, line, found in reader.records():
+        try:
+            converted = _converted(found)
+        except ValueError as error:
+            raise BadFile(f"line {line}: {error}") from None
+        yield Record(*converted, line, not found.keys() & {"value", "value_base64"}, listing)
+
+
+def _converted(found: Any) -> tuple[bytes, bytes, bool]:
+    if not isinstance(found, dict):
+        raise ValueError('expected an object such as {"key": "a", "value": "1"}')
+    leased = found.get("lease") not in (None, 0, "", "0")
+    if "mod_revision" in found or "create_revision" in found:  # etcdctl omits an empty value
+        found = {f"{name}_base64": found.get(name, "") for name in ("key", "value")}
+    elif unknown := found.keys() - _FIELDS:
+        name = min(unknown)
+        raise ValueError(f"there is no field {name!r}{did_you_mean(meant(name, _FIELDS))}")
+    if not (key := _data(found, "key")):
+        raise ValueError("the key is empty")
+    return key, _data(found, "value"), leased
+
+
+def _data(found: dict[str, Any], name: str) -> bytes:
+    encoded = f"{name}_base64"
+    if (name in found) == (encoded in found):
+        raise ValueError(f'expected either "{name}" or "{encoded}"')
+    text = found[name] if name in found else found[encoded]
+    if not isinstance(text, str):
+        raise ValueError(f"the {name} must be a string: put it in quotes")
+    try:
+        return text.encode() if name in found else base64.b64decode(text, validate=True)
+    except ValueError:
+        why = "has half of a surrogate pair" if name in found else "is not base64"
+        raise ValueError(f"the {name} {why}") from None

@@ -1,0 +1,78 @@
+"""The data directory of a local cluster."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import json
+import shutil
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.testing.watchdog import WATCHDOG
+
+SHAPE_FILE: Final = "local.json"
+"""File in the data directory that records the options it was made with."""
+CERTS_DIR: Final = "certs"
+"""Where in the data directory the certificates of ``--tls`` are."""
+
+
+def claim_data_dir(data_dir: Path, size: int, base_port: int, *, tls: bool = False) -> None:
+    """Create the directory, or check that it holds a cluster made with the same options.
+
+    The data contains the members' peer URLs, so with other ones the members would wait for each
+    other forever.
+
+    Raises:
+        LocalError: the directory cannot be written, or holds a different cluster.
+    """
+    path, shape = data_dir / SHAPE_FILE, {"size": size, "base_port": base_port}
+    if tls:
+        shape["tls"] = True
+    try:
+        data_dir.mkdir(parents=True, exist_ok=True)
+        if not path.exists():
+            path.write_text(json.dumps(shape) + "\n")
+            return
+        found = json.loads(path.read_text())
+    except (OSError, ValueError) as error:
+        raise LocalError(f"--data-dir {data_dir}: {error}") from error
+    if not isinstance(found, dict) or "size" not in found:
+        raise LocalError(f"{path} was not written by kvstore local: use another --data-dir")
+    if found != shape:
+        options = " ".join(
+            f"--{key.replace('_', '-')}" + ("" if value is True else f" {value}")
+            for key, value in found.items()
+        )
+        options += "" if "tls" in found else " without --tls"
+        raise LocalError(
+            f"--data-dir {data_dir} holds a cluster made with {options}: use the same options, "
+            f"use another --data-dir, or remove the directory"
+        )
+
+
+@contextlib.contextmanager
+def locked(data_dir: Path) -> Iterator[None]:
+    """Keep other runs out of a directory. Free ports prove nothing: all members may be down."""
+    with (data_dir / SHAPE_FILE).open("r+") as shape:
+        try:
+            fcntl.flock(shape, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise LocalError(
+                f"another kvstore local is using {data_dir}: stop it, or use another --data-dir"
+            ) from None
+        yield
+
+
+@contextlib.contextmanager
+def temporary_directory() -> Iterator[Path]:
+    path = tempfile.mkdtemp(prefix="kvstore-")
+    WATCHDOG.add(path)
+    try:
+        yield Path(path)
+    finally:
+        shutil.rmtree(path, ignore_errors=True)
+        WATCHDOG.discard(path)

@@ -1,0 +1,175 @@
+"""Carries out the requests of ``kvstore fault`` inside ``kvstore local``."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import threading
+import time
+import warnings
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+import grpc
+
+from kvstore.api import errors
+from kvstore.cli.local_cluster.cluster import LocalCluster
+from kvstore.cli.local_cluster.fault_socket import Answer, Request
+from kvstore.testing.faults.catalogue import CATALOGUE
+from kvstore.testing.faults.injection import HIT_S, FaultMissed, FaultUnavailable, Injection
+from kvstore.testing.rpc_errors import needs_login
+from kvstore.text.table import table
+
+MAX_ENDED: Final = 20
+"""Ended faults that ``list`` and ``heal`` still report."""
+_FAILURES: Final = (AssertionError, RuntimeError, ValueError, TypeError, OSError, grpc.RpcError)
+
+
+class LocalFaults:
+    """The faults of a running cluster. `write` prints on the cluster's terminal."""
+
+    def __init__(self, cluster: LocalCluster, write: Callable[[str], None]) -> None:
+        self._cluster, self._write = cluster, write
+        self._active: dict[Injection, threading.Timer | None] = {}
+        self._heals_at: dict[Injection, float] = {}
+        self._ended: deque[Injection] = deque(maxlen=MAX_ENDED)
+        """Since the last ``heal``."""
+        warnings.filterwarnings("ignore", ".* affects no link")  # the caller gets an error instead
+
+    def answer(self, request: Request) -> Answer:
+        """Carry out a request. Faults take turns, while ``list`` is answered at once."""
+        cluster = self._cluster
+        if request.name == "list":
+            return Answer(self._list())
+        if request.name == "state":
+            return Answer(json.dumps(self._state()))
+        with cluster.busy:
+            if cluster.stopping:
+                return Answer(error="the cluster is stopping")
+            known = cluster.root_password  # a timer may need it later
+            cluster.root_password = request.root_password or known
+            try:
+                return self._heal() if request.name == "heal" else self._inject(request)
+            except _FAILURES as error:
+                cluster.root_password = known
+                return Answer(error=_explain(request.name, error))
+
+    def report(self) -> None:
+        """Print the faults that have ended. The caller holds ``cluster.busy``."""
+        for injection in [each for each in self._active if not each.active]:
+            if timer := self._active.pop(injection):
+                timer.cancel()
+                del self._heals_at[injection]
+            self._ended.append(injection)
+            self._write(f"Healed: {_with_proof(injection)}\n")
+
+    def killed(self) -> set[str]:
+        """Return the names of the members that an active fault has killed."""
+        faults = self._cluster.faults
+        return {name for fault in faults if fault.name == "kill" for name in fault.targets}
+
+    def heal_at_exit(self) -> None:
+        """Heal what can be healed without starting members."""
+        with contextlib.suppress(*_FAILURES):
+            self._cluster.heal()
+
+    def _inject(self, request: Request) -> Answer:
+        if request.name not in CATALOGUE:
+            raise ValueError("the cluster runs a version of kvstore without this fault")
+        injection = CATALOGUE[request.name](self._cluster, *request.arguments, **request.keywords)
+        heals_at = time.monotonic() + (request.for_s or 0)
+        if injection.unit == "byte" and not injection.active:
+            raise FaultMissed(
+                f"{injection} affects no link: it needs two different members or groups"
+            )
+        # Members talk all the time, but a fault on calls has to wait for the user's program.
+        if injection.unit == "byte" or not injection.active:
+            try:
+                injection.wait(min(HIT_S, request.for_s or HIT_S))
+            except FaultMissed as error:
+                injection.heal()
+                raise FaultMissed(f"{error}, so nothing is injected") from None
+        text = f"Injected: {_with_proof(injection)}"
+        if injection.active or injection.unit == "call":  # it may have reached its count by now
+            self._active[injection] = None
+            if request.for_s:
+                text += f"; heals after {request.for_s:g} s"
+                self._heal_at(injection, heals_at)
+        self._write(f"{text}\n")
+        return Answer(f"{text}\n")
+
+    def _heal_at(self, injection: Injection, when: float) -> None:
+        def heal() -> None:
+            # Only starting members must take its turn. Another fault may be waiting for this heal.
+            with self._cluster.busy if injection.name == "kill" else contextlib.nullcontext():
+                try:
+                    injection.heal()
+                except _FAILURES as error:
+                    if not self._cluster.stopping:
+                        self._write(f"{_explain(f'healing {injection}', error)}\n")
+
+        timer = threading.Timer(min(when - time.monotonic(), threading.TIMEOUT_MAX), heal)
+        timer.daemon = True
+        self._active[injection], self._heals_at[injection] = timer, when
+        timer.start()
+
+    def _heal(self) -> Answer:
+        members = self._cluster.members
+        down = [members[i].name for i in self._cluster.numbers if not members[i].running]
+        active = self._cluster.faults
+        self._cluster.heal(members=True)
+        self.report()
+        ended = list(self._ended)
+        self._ended.clear()
+        lines = [
+            f"{'Healed' if each in active else 'Ended earlier'}: {_with_proof(each)}"
+            for each in ended
+        ]
+        lines += [f"Started: {' '.join(down)}"] if down else []
+        missed = "; ".join(f"{each} hit no {each.unit}" for each in ended if not each.hits)
+        output = "\n".join(lines or ["No fault was active."]) + "\n"
+        return Answer(output, missed and f"all faults are healed, but {missed}")
+
+    def _state(self) -> dict[str, object]:
+        cluster = self._cluster
+        return {
+            "links": cluster.links is not None,
+            "running": [member.name for member in cluster.members if member.running],
+            "faults": [
+                {"name": fault.name, "targets": fault.targets, "text": str(fault)}
+                for fault in cluster.faults
+            ],
+        }
+
+    def _list(self) -> str:
+        rows = []
+        for injection in dict.fromkeys([*self._ended.copy(), *self._active.copy()]):
+            state = "active" if injection.active else "healed"
+            if injection.active and (when := self._heals_at.get(injection)):
+                state += f", {max(0, when - time.monotonic()):.0f} s left"
+            rows.append((str(injection), state, injection.proof))
+        if not rows:
+            return "No fault is active.\n"
+        return table([("FAULT", "STATE", "HITS"), *rows]) + "\n"
+
+
+def _with_proof(injection: Injection) -> str:
+    if injection.hits:
+        return f"{injection} (hit {injection.proof})"
+    return f"{injection} (hit no {injection.unit}{' yet' if injection.active else ''})"
+
+
+def _explain(action: str, error: Exception) -> str:
+    if isinstance(error, FaultUnavailable):
+        return (
+            f"{action} needs proxies, and this cluster has none."
+            " Start it with kvstore local --faults, or make cluster ARGS=--faults"
+        )
+    if not isinstance(error, grpc.RpcError):
+        return str(error) if isinstance(error, FaultMissed) else f"{action}: {error}"
+    if needs_login(error):
+        return f"{action} needs root, because authentication is enabled: pass --user root:PASSWORD"
+    if error.details() == errors.AUTH_FAILED.message:
+        return f"{action}: root's password is wrong"
+    return f"{action}: {error.details()}"

@@ -1,0 +1,57 @@
+"""The control plane of ``kvstore local --kubernetes``."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+
+from kvstore.cli.local_cluster.cluster import LocalCluster
+from kvstore.testing.kube.control_plane import ControlPlane
+from kvstore.testing.kube.programs import CONTROLLER_MANAGER, KUBECTL, find
+
+
+class LocalControlPlane(ControlPlane):
+    """A control plane that says what happens to it."""
+
+    def __init__(self, cluster: LocalCluster) -> None:
+        super().__init__(cluster)
+        self._cluster = cluster
+        self._expected: list[str] = []
+
+    def start_and_greet(self) -> str:
+        """Start it, and return how to use it. Raises ControlPlaneError, InterruptedError."""
+        self._start(lambda: self._cluster.stopping)
+        if self._cluster.stopping:
+            raise InterruptedError
+        self._expected = list(self._components)
+        exports = " ".join(f"{name}={shlex.quote(path)}" for name, path in self.environment.items())
+        kubectl = find(KUBECTL)
+        lines = [
+            f"Kubernetes runs at {self.url}, with {', '.join(self._components)}.",
+            "There are no nodes, so pods stay pending.",
+        ]
+        if CONTROLLER_MANAGER not in self._components:
+            lines += [f"Without {CONTROLLER_MANAGER}, a Deployment gets no pods at all."]
+        if kubectl is None:
+            lines += ["kubectl is not installed; conda-forge has it in kubernetes-client."]
+        word = KUBECTL if kubectl is None or shutil.which(KUBECTL) else shlex.quote(kubectl)
+        lines += ["", f"  export {exports}", f"  {word} create deployment web --image=nginx"]
+        return "\n".join(lines) + "\n\n"
+
+    def report_ends(self) -> str:
+        """Return a line for each program that has ended since the last call."""
+        ended = [self._components[name] for name in self._expected]
+        ended = [component for component in ended if not component.running]
+        for component in ended:
+            self._expected.remove(component.name)
+        advice = f"Start it again: kill -USR1 {os.getpid()}"
+        return "".join(f"{c.name} has ended; see {c.log_path}. {advice}\n" for c in ended)
+
+    def restart_ended(self) -> str:
+        """Start the programs that have ended, without waiting; return a line for each."""
+        ended = [component for component in self._components.values() if not component.running]
+        for component in ended:
+            component.start()
+        self._expected = list(self._components)
+        return "".join(f"{component.name} runs again\n" for component in ended)

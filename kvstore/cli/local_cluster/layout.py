@@ -1,0 +1,84 @@
+"""The names, ports, certificates and flags of the members of ``kvstore local``.
+
+The public addresses are the same with and without proxies, so a data directory works both ways.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from kvstore.testing.certs import AUTHORITY, SERVER, Folder
+from kvstore.testing.layout import Layout
+from kvstore.testing.processes import Member, free_ports
+from kvstore.testing.security import ROOT, Certificates
+from kvstore.tls.certificates import Authority, Pair
+
+HOST: Final = "127.0.0.1"
+LOCAL_HOSTS: Final = "127.0.0.1,localhost"
+"""Host names by which a browser may call a member."""
+
+
+def member_name(number: int) -> str:
+    """Return the name of a member, as in etcd's own example."""
+    return f"infra{number + 1}"
+
+
+class _FolderCertificates(Certificates):
+    """The certificates of ``kvstore certs``, which all members share and later runs reuse."""
+
+    def __init__(self, folder: Folder) -> None:
+        self._folder = folder
+        self.client = folder.of_user(ROOT)
+        self.authority = Authority(Pair(*(path.read_bytes() for path in folder.files(AUTHORITY))))
+
+    def issue_to_member(self, name: str, host: str) -> list[str]:
+        return []  # `Folder.server_flags` are among the cluster's flags
+
+    def member_files(self, name: str) -> tuple[str, str]:
+        cert, key = self._folder.files(SERVER)
+        return str(cert), str(key)
+
+
+class LocalLayout(Layout):
+    """Members on fixed client ports, in a directory that may hold an earlier run's data."""
+
+    def __init__(self, ports: Sequence[int], folder: Folder | None, *arguments: Any) -> None:
+        self._ports, self._folder = ports, folder
+        super().__init__(*arguments)
+
+    def flags(self, member: Member, cluster: Sequence[Member]) -> list[str]:
+        return [
+            *super().flags(member, cluster),
+            "--initial-cluster-token=kvstore-local",
+            # A page in the developer's browser reaches these ports, too, and must not write there.
+            f"--cors={self.scheme}://{member.endpoint}",
+            f"--host-whitelist={LOCAL_HOSTS}",
+            "--log-format=console",
+            "--log-outputs=stderr",
+        ]
+
+    def _require_unused(self, directory: Path) -> None:
+        """Accept earlier data: `claim_data_dir` has checked that its addresses are the same."""
+
+    def _name(self, number: int) -> str:
+        return member_name(number)
+
+    def _certificates(self, *, mutual: bool) -> Certificates:
+        assert self._folder is not None
+        return _FolderCertificates(self._folder)
+
+    def _public_ports(self, number: int) -> tuple[int, int]:
+        return self._ports[number], self._ports[number] + 1
+
+    def _private_ports(self, count: int) -> list[int]:
+        if self.links is None:
+            return [0] * count  # the members listen on the public ports
+        with contextlib.ExitStack() as occupied:
+            for port in (client + offset for client in self._ports for offset in (0, 1)):
+                with contextlib.suppress(OSError):  # its proxy has it already
+                    occupied.enter_context(socket.create_server((HOST, port)))
+            return free_ports(count)

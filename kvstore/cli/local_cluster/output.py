@@ -1,0 +1,121 @@
+"""What ``kvstore local`` prints: the greeting, log lines, and hints about ended members."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shlex
+import signal
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final, TextIO
+
+from kvstore.cli.local_cluster.cluster import LocalCluster, has_data
+from kvstore.cli.local_cluster.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR
+from kvstore.testing.certs import Folder
+from kvstore.testing.processes import Member
+from kvstore.testing.security import ROOT
+from kvstore.text.table import table
+
+LOG_TAIL_LINES: Final = 3
+
+_COLOURS: Final = ("36", "33", "35", "32", "34", "31", "96", "93", "95")
+
+
+class Printer:
+    """Writes whole lines of several members to one stream, each after its member's name.
+
+    Lines are coloured on a terminal or if ``FORCE_COLOR`` is set, but never if ``NO_COLOR`` is.
+    """
+
+    def __init__(self, out: TextIO, width: int, environment: Mapping[str, str]) -> None:
+        self._out = out
+        self._width = width
+        forced = bool(environment.get("FORCE_COLOR"))
+        self._coloured = (forced or out.isatty()) and not environment.get("NO_COLOR")
+        self._seen: dict[str, str] = {}
+
+    def line(self, name: str, text: str) -> None:
+        """Write one line of member ``name``."""
+        colour = self._seen.setdefault(name, _COLOURS[len(self._seen) % len(_COLOURS)])
+        prefix = f"{name.ljust(self._width)} |"
+        if self._coloured:
+            prefix = f"\x1b[{colour}m{prefix}\x1b[0m"
+        self.write(f"{prefix} {text}\n")
+
+    def write(self, text: str) -> None:
+        """Write ``text`` unchanged. Ignore a reader that has gone."""
+        with contextlib.suppress(BrokenPipeError):
+            self._out.write(text)
+            self._out.flush()
+
+
+def pid(member: Member) -> int:
+    """Return the id of a member's latest process; 0 before the start."""
+    return member.process.pid if member.process else 0
+
+
+def greeting(cluster: LocalCluster, roles: Sequence[str]) -> str:
+    """Return the table of members, and commands to try."""
+    command, scheme = _command(), "https" if cluster.folder else "http"
+    urls = [f"{scheme}://{member.endpoint}" for member in cluster.members]
+    rows = [("NAME", "CLIENT URL", "PEER URL", "PID", "ROLE")]
+    rows += [
+        (member.name, url, member.peer_url, str(pid(member)), role)
+        for member, url, role in zip(cluster.members, urls, roles, strict=True)
+    ]
+    if cluster.folder is None:
+        endpoints = ",".join(member.endpoint for member in cluster.members)
+        more = ""
+    else:
+        folder = Folder(cluster.folder.path.absolute())  # the other terminal may be anywhere
+        endpoints, variables = ",".join(urls), folder.client_variables(ROOT)
+        more = "".join(f"  export ETCDCTL_{shlex.quote(variable)}\n" for variable in variables)
+    default = cluster.directory in (DEFAULT_DATA_DIR, DEFAULT_TLS_DIR)
+    data_dir = "" if default else f" --data-dir={shlex.quote(str(cluster.directory))}"
+    return f"""{table(rows)}
+
+Try it in another terminal:
+
+  export ETCDCTL_ENDPOINTS={endpoints}
+{more}  {command} put greeting hello
+  {command} get greeting
+  {command} fault{data_dir} list
+
+"""
+
+
+def log_tail(cluster: LocalCluster, member: Member) -> str:
+    """Return the last lines of a member's log, indented."""
+    return "".join(f"\n  {line}" for line in cluster.last_lines(member, LOG_TAIL_LINES))
+
+
+def how_it_ended(cluster: LocalCluster, member: Member) -> str:
+    """Say how a member has ended, and how to bring it back."""
+    start = f"kill -USR1 {os.getpid()}"
+    if has_data(member) and not cluster.was_removed(member):
+        code = member.process.returncode if member.process else 0
+        how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"ended with {code}"
+        return f"{member.name} (pid {pid(member)}) {how}. Start it again: {start}\n"
+    if has_data(member):
+        why = "was removed from the cluster"
+        remove = f"  rm -r {shlex.quote(str(member.data_dir))}\n"
+    else:
+        why, remove = f"could not join the cluster{log_tail(cluster, member)}\nIt has no data", ""
+    return f"""{member.name} {why}. To replace it:
+{remove}  {_command()} member add {member.name} --peer-urls={member.peer_url}
+  {start}
+"""
+
+
+def _command() -> str:
+    """Return the command that runs this program in another terminal, in the same directory."""
+    script = Path(sys.executable).with_name("kvstore")
+    if not script.exists():
+        return shlex.join([sys.executable, "-m", "kvstore"])
+    if str(script.parent) in ("/usr/bin", "/usr/local/bin"):
+        return "kvstore"
+    # A virtual or conda environment that is active here may not be active there.
+    here = Path.cwd()
+    return shlex.quote(str(script.relative_to(here) if here in script.parent.parents else script))

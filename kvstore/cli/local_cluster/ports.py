@@ -1,0 +1,69 @@
+"""The members' ports.
+
+Up to three members with the default base port use the client ports of etcd's own example: 2379,
+22379 and 32379. All other clusters use base, base + 10, base + 20 and so on. (The example continues
+with 42379, but Linux takes ports from there for outgoing connections, so a start would fail now and
+then.) A member's peer port is its client port plus 1.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Sequence
+from typing import Final
+
+from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local_cluster.layout import HOST, member_name
+
+DEFAULT_BASE_PORT: Final = 2379
+EXAMPLE_PORT_STEP: Final = 10_000
+EXAMPLE_MAX_SIZE: Final = 3
+PORT_STEP: Final = 10
+MAX_PORT: Final = 65_535
+
+
+def client_ports(size: int, base_port: int) -> list[int]:
+    """Return the members' client ports; see the module docstring for the rule.
+
+    Raises:
+        LocalError: a port would be above 65535.
+    """
+    if base_port == DEFAULT_BASE_PORT and size <= EXAMPLE_MAX_SIZE:
+        return [base_port, *(base_port + EXAMPLE_PORT_STEP * i for i in range(2, size + 1))]
+    ports = [base_port + PORT_STEP * i for i in range(size)]
+    if ports[-1] + 1 > MAX_PORT:
+        raise LocalError(
+            f"--base-port {base_port}: {size} members need ports up to {ports[-1] + 1}, "
+            f"above {MAX_PORT}"
+        )
+    return ports
+
+
+def check_ports(ports: Sequence[int]) -> None:
+    """Raise `LocalError` naming each client port, or its peer port, that is not available."""
+    problems = []
+    for number, client_port in enumerate(ports):
+        for port, use in ((client_port, "client"), (client_port + 1, "peer")):
+            try:
+                with socket.socket() as probe:
+                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    probe.bind((HOST, port))
+                    probe.listen()
+            except OSError as error:
+                reason = _holder(port) if error.errno == errno.EADDRINUSE else error.strerror
+                problems.append(f"port {port} ({use} port of {member_name(number)}): {reason}")
+    if problems:
+        raise LocalError(
+            "\n  ".join(["cannot listen", *problems])
+            + "\nIs a cluster running already? Stop it, try again, or choose another --base-port."
+        )
+
+
+def _holder(port: int) -> str:
+    """Say what is using a port."""
+    with socket.socket() as probe:
+        probe.settimeout(1)
+        if probe.connect_ex((HOST, port)) == 0:
+            return "another program listens there"
+    return "an outgoing connection is using it for the moment"

@@ -1,0 +1,67 @@
+"""Changes keys. A change names the revision that the user saw, and fails if that is outdated."""
+
+from __future__ import annotations
+
+from kvstore.client import Delete, Key, Put
+from kvstore.dashboard.arguments import Arguments, Json, Refused, text
+from kvstore.dashboard.keys import describe
+from kvstore.dashboard.monitor import commands
+from kvstore.dashboard.store import Store
+
+
+async def put(store: Store, arguments: Arguments) -> Json:
+    """Write a key that is still at `expected` (0: missing). It keeps its lease."""
+    key, value = arguments.key(), arguments.data("value", required=True)
+    expected = arguments.number("expected", required=True)
+    revision = await _guarded(store, key, expected, Put(key, value, ignore_lease=bool(expected)))
+    return {"revision": revision} | await put_command(arguments)
+
+
+async def put_command(arguments: Arguments) -> Json:
+    """Return the command for `put`, and write nothing."""
+    key, value = text(arguments.key()), text(arguments.data("value"))
+    expected = arguments.number("expected")
+    return {"command": commands.guarded_put(key, value, expected, keep_lease=bool(expected))}
+
+
+async def delete(store: Store, arguments: Arguments) -> Json:
+    """Delete a key that is still at `expected`."""
+    key, expected = arguments.key(), arguments.number("expected", required=True)
+    revision = await _guarded(store, key, expected, Delete(key))
+    return {"revision": revision} | await delete_command(arguments)
+
+
+async def delete_command(arguments: Arguments) -> Json:
+    """Return the command for `delete`, and delete nothing."""
+    return {"command": commands.guarded_delete(text(arguments.key()), arguments.number("expected"))}
+
+
+async def _guarded(store: Store, key: bytes, expected: int, change: Put | Delete) -> int:
+    if result := await store.txn(Key(key).mod_revision == expected, then=change):
+        return result.revision
+    kvs = (await store.get(key)).kvs
+    what = "deleted" if not kvs else "changed" if expected else "created"
+    message = f"Someone else has {what} this key, so nothing was written."
+    raise Refused(409, message, entry=describe(kvs[0]) if kvs else None)
+
+
+async def count(store: Store, arguments: Arguments) -> Json:
+    """Count the keys that `delete_prefix` would delete."""
+    prefix = arguments.key("prefix")
+    answer = await store.get(prefix, prefix=True, count_only=True)
+    return {
+        "count": answer.count,
+        "revision": answer.header.revision,
+        "command": commands.on_key("del", text(prefix), "--prefix"),
+    }
+
+
+async def delete_prefix(store: Store, arguments: Arguments) -> Json:
+    """Delete the keys under a prefix, unless one was created after they were counted."""
+    prefix, counted_at = arguments.key("prefix"), arguments.number("counted_at", required=True)
+    no_new_key = Key(prefix, prefix=True).create_revision <= counted_at
+    result = await store.txn(no_new_key, then=Delete(prefix, prefix=True))
+    if not result:
+        raise Refused(409, "Keys were added after the count, so nothing was deleted.")
+    command = commands.on_key("del", text(prefix), "--prefix")
+    return {"revision": result.revision, "deleted": result.results[0], "command": command}

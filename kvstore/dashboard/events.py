@@ -1,0 +1,81 @@
+"""Live events for one page, a few times a second. Of a burst, it gets the newest and a count."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import AsyncGenerator, Sequence
+from typing import Final
+
+from kvstore.client import ClientError
+from kvstore.client.values import with_range
+from kvstore.client.watch import Watch, checked
+from kvstore.dashboard.arguments import Arguments, Json, text
+from kvstore.dashboard.monitor.commands import on_key
+from kvstore.dashboard.objects import summary
+from kvstore.dashboard.store import Store
+from kvstore.pb import kv_pb2
+from kvstore.text.kube.objects import decode
+
+BATCH_EVENTS: Final = 25
+BATCH_S: Final = 0.25
+OLD_VALUE_S: Final = 5.0
+"""After this wait, a changed Kubernetes object is shown by its name, without the fields."""
+
+
+class Batch:
+    """The events since the last message to the page."""
+
+    def __init__(self) -> None:
+        self._newest: deque[kv_pb2.Event] = deque(maxlen=BATCH_EVENTS)
+        self._total = self._deletes = 0
+
+    def add(self, events: Sequence[kv_pb2.Event]) -> None:
+        self._total += len(events)
+        self._deletes += sum(event.type for event in events)
+        self._newest.extend(events[-BATCH_EVENTS:])
+
+    async def take(self, store: Store) -> Json:
+        """Return the newest events and the numbers of older ones, and start afresh."""
+        shown = [event.kv for event in self._newest]
+        deletes = self._deletes - sum(not kv.version for kv in shown)
+        skipped = {"puts": self._total - len(shown) - deletes, "deletes": deletes}
+        self._newest.clear()
+        self._total = self._deletes = 0
+        rows = await asyncio.gather(*(_row(store, kv) for kv in shown))
+        return {"events": rows, "skipped": skipped}
+
+
+async def _row(store: Store, kv: kv_pb2.KeyValue) -> Json:
+    row = {"key": text(kv.key), "revision": kv.mod_revision, "version": kv.version}
+    old = None if kv.version == 1 else b""
+    if kv.version > 1 and decode(kv.key, kv.value):
+        # With prev_kv, the watch would bring the old value of every key, even in a large deletion.
+        with contextlib.suppress(ClientError, TimeoutError):
+            async with asyncio.timeout(OLD_VALUE_S):
+                found = await store.get(kv.key, revision=kv.mod_revision - 1, serializable=True)
+            old = found.kvs[0].value if found.kvs else b""
+    return row | {"preview": summary(kv.key, old, kv.value)}
+
+
+async def live(store: Store, arguments: Arguments) -> AsyncGenerator[Json, None]:
+    """Yield the changes under a prefix from now on. Empty messages show a closed page."""
+    prefix, batch = arguments.data("prefix"), Batch()
+    watch = store.new_watch(progress_notify=True, **with_range(prefix, True, {}))
+    checked(await watch.open())
+    reading = asyncio.create_task(_read(watch, batch))
+    try:
+        yield {"command": on_key("watch", text(prefix), "--prefix"), "connected": True}
+        while not reading.done():
+            await asyncio.wait([reading], timeout=BATCH_S)
+            yield await batch.take(store) | {"connected": watch.connected}
+        reading.result()
+    finally:
+        reading.cancel()
+        watch.close()
+
+
+async def _read(watch: Watch, batch: Batch) -> None:
+    while True:
+        batch.add(checked(await watch.read()).events)

@@ -1,0 +1,121 @@
+"""Earlier versions of a key, and deleted keys.
+
+Versions are read backwards, one request each, so a long history costs only what is shown. A
+deletion leaves nothing to read: finding one makes the server replay its history.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import OrderedDict, deque
+from collections.abc import AsyncIterator
+from itertools import pairwise
+from typing import Final
+
+from kvstore.dashboard.arguments import Arguments, Json, Refused, text
+from kvstore.dashboard.monitor.commands import on_key
+from kvstore.dashboard.objects import summary
+from kvstore.dashboard.store import Store, View
+
+VERSIONS: Final = 20
+CHEAP_REVISIONS: Final = 20_000
+"""A longer history is searched for deletions only if the user asks."""
+REPLAY_S: Final = 60.0
+DELETED_KEYS: Final = 500
+_CONCURRENT_READS: Final = 50
+
+
+async def versions(store: Store, arguments: Arguments) -> Json:
+    """List a key's versions and deletions, newest first, from revision `cursor` (0: now) back."""
+    key = arguments.key()
+    view = await store.view(key)
+    at = min(arguments.number("cursor") or view.newest, view.newest)
+    rows: list[Json] = []
+    deletions: deque[int] | None = None
+    needs_replay = False
+    values: list[bytes] = []
+    while at >= view.oldest and len(rows) < VERSIONS:
+        if kvs := (await view.get(key, revision=at)).kvs:
+            at, value = kvs[0].mod_revision, kvs[0].value
+            row = {"version": kvs[0].version, "size": len(value)}
+        else:
+            if deletions is None:
+                cheap = at - view.oldest <= CHEAP_REVISIONS and not view.stale
+                if needs_replay := not (cheap or arguments.flag("replay")):
+                    break
+                deletions = await _deletions_of(store, key, view.oldest, at)
+            if not deletions:
+                at = 0
+                break
+            at, value, row = deletions.pop(), b"", {"version": 0}
+        values.append(value)
+        # A value that outlived the compaction can be read only from the boundary on.
+        rows.append(row | {"revision": at, "read_at": max(at, view.oldest)})
+        at -= 1
+    await asyncio.to_thread(_add_previews, key, rows, values)
+    return {
+        "view": view.json(),
+        "rows": rows,
+        "cursor": at if at >= view.oldest else None,
+        "needs_replay": needs_replay,
+        "command": on_key("watch", text(key), f"--rev={view.oldest}"),
+    }
+
+
+def _add_previews(key: bytes, rows: list[Json], values: list[bytes]) -> None:
+    for row, (value, earlier) in zip(rows, pairwise([*values, b""]), strict=True):
+        if row["version"]:
+            row["preview"] = summary(key, earlier if row["version"] > 1 else None, value)
+
+
+async def _deletions_of(store: Store, key: bytes, after: int, until: int) -> deque[int]:
+    found: deque[int] = deque(maxlen=VERSIONS)
+    replay = store.deletions(key, after, until, prefix=False)
+    async with _limit(), contextlib.aclosing(replay):
+        async for kv in replay:
+            found.append(kv.mod_revision)
+    return found
+
+
+async def deleted_keys(store: Store, arguments: Arguments) -> Json:
+    """List the most recently deleted keys under a prefix that contain a text and are still gone."""
+    prefix, wanted = arguments.data("prefix"), text(arguments.data("text")).casefold()
+    view = await store.view(prefix, arguments.number("revision"))
+    found: OrderedDict[bytes, int] = OrderedDict()
+    complete = True
+    replay = store.deletions(prefix, view.oldest, view.revision, prefix=True)
+    async with _limit(), contextlib.aclosing(replay):
+        async for kv in replay:
+            if wanted in text(kv.key).casefold():
+                found[kv.key] = kv.mod_revision
+                found.move_to_end(kv.key)
+            if len(found) > DELETED_KEYS:
+                found.popitem(last=False)
+                complete = False
+    gone = await _missing(view, list(reversed(found)))
+    return {
+        "view": view.json(),
+        "rows": [{"key": text(key), "revision": found[key]} for key in gone],
+        "complete": complete,
+        "command": on_key("watch", text(prefix), "--prefix", f"--rev={view.oldest}"),
+    }
+
+
+async def _missing(view: View, keys: list[bytes]) -> list[bytes]:
+    missing: list[bytes] = []
+    for start in range(0, len(keys), _CONCURRENT_READS):
+        batch = keys[start : start + _CONCURRENT_READS]
+        answers = await asyncio.gather(*(view.get(key, count_only=True) for key in batch))
+        missing += (key for key, answer in zip(batch, answers, strict=True) if not answer.count)
+    return missing
+
+
+@contextlib.asynccontextmanager
+async def _limit() -> AsyncIterator[None]:
+    try:
+        async with asyncio.timeout(REPLAY_S):
+            yield
+    except TimeoutError:
+        message = f"The cluster did not replay its history within {REPLAY_S:g} s."
+        raise Refused(504, message) from None

@@ -1,0 +1,112 @@
+"""Finds all members from some endpoints, and keeps asking them."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from time import monotonic
+from typing import Final
+
+from kvstore.client import Endpoint, parse_endpoints
+from kvstore.client.settings import Settings
+from kvstore.dashboard.monitor.comparison import Replica, compare
+from kvstore.dashboard.monitor.member import MemberMonitor
+from kvstore.dashboard.monitor.state import ClusterState, Comparison
+from kvstore.dashboard.monitor.survey import Answer, Survey
+
+FRESH_S: Final = 0.3
+"""Callers within this time share one result."""
+PATIENCE_S: Final = 0.1
+"""Wait for members that failed last time. A later answer counts in the next round."""
+COMPARE_S: Final = 60.0
+"""Time between comparisons of the data in the background."""
+RECOMPARE_S: Final = 10.0
+"""The same after a comparison that found a difference, or compared nothing."""
+
+
+class ClusterMonitor:
+    """Asks only when it is asked, so a dashboard that nobody looks at costs the cluster nothing.
+
+    Attributes:
+        endpoints: the given endpoints, as etcdctl takes them.
+    """
+
+    def __init__(self, settings: Settings) -> None:
+        """Raises InvalidSetting or OSError, as a client does."""
+        self._settings = settings
+        self._timeout_s = settings.dial_timeout_s or settings.timeout_s
+        self._given = [self._monitor(each) for each in parse_endpoints(settings.endpoints)]
+        self._discovered: dict[str, MemberMonitor] = {}
+        self.endpoints = ",".join(monitor.url for monitor in self._given)
+        self._lock = asyncio.Lock()
+        self._last: ClusterState | None = None
+        self._last_at = self._compare_at = 0.0
+        self._comparison = Comparison(reason="the first comparison has not ended")
+        self._comparing: asyncio.Task[ClusterState] | None = None
+
+    def recent(self, max_age_s: float) -> ClusterState | None:
+        """Return the last state, unless it is older than this."""
+        return self._last if monotonic() - self._last_at < max_age_s else None
+
+    async def state(self) -> ClusterState:
+        """Return the present state. It never raises: silence is a state, too."""
+        async with self._lock:
+            if state := self.recent(FRESH_S):
+                return state
+            await _refresh([*self._given, *self._discovered.values()])
+            await _refresh(await self._discover())
+            state, now = self._survey().combined(self._comparison), monotonic()
+            if self._last and 0 < self._last.revision <= state.revision:
+                state.writes_per_s = (state.revision - self._last.revision) / (now - self._last_at)
+            self._last, self._last_at = state, now
+            return state
+
+    async def compare(self) -> ClusterState:
+        """Compare the data of the members that answered last. Later states keep the result."""
+        monitors = {m.url: m for m in [*self._given, *self._discovered.values()]}
+        members = self._survey().comparable()
+        found = await compare([Replica(each, monitors[each.endpoint]) for each in members])
+        agreed = found.members and not found.groups
+        self._compare_at = monotonic() + (COMPARE_S if agreed else RECOMPARE_S)
+        self._comparison = found
+        rate = self._last.writes_per_s if self._last else None
+        return replace(self._survey().combined(found), writes_per_s=rate)
+
+    def compare_if_due(self) -> None:
+        """Start a comparison in the background, unless one is running or recent."""
+        idle = self._comparing is None or self._comparing.done()
+        if idle and monotonic() >= self._compare_at:
+            self._comparing = asyncio.create_task(self.compare())
+
+    async def close(self) -> None:
+        if self._comparing is not None:
+            self._comparing.cancel()
+        for monitor in [*self._given, *self._discovered.values()]:
+            await monitor.close()
+
+    def _monitor(self, endpoint: Endpoint) -> MemberMonitor:
+        return MemberMonitor(endpoint, self._settings, self._timeout_s)
+
+    def _survey(self) -> Survey:
+        given, discovered = (
+            [Answer(monitor.state, monitor.members) for monitor in monitors if monitor.state]
+            for monitors in (self._given, self._discovered.values())
+        )
+        return Survey(given, discovered, secure=self._given[0].url.startswith(("https:", "unixs:")))
+
+    async def _discover(self) -> list[MemberMonitor]:
+        """Monitor the members that no given endpoint covers; return the new monitors."""
+        wanted = self._survey().uncovered()
+        for url in self._discovered.keys() - wanted.keys():
+            await self._discovered.pop(url).close()
+        new = {url: self._monitor(wanted[url]) for url in wanted if url not in self._discovered}
+        self._discovered |= new
+        return list(new.values())
+
+
+async def _refresh(monitors: list[MemberMonitor]) -> None:
+    awaited = [m.refresh() for m in monitors if m.state is None or m.state.serves]
+    others = [m.refresh() for m in monitors if m.state is not None and not m.state.serves]
+    if others:
+        await asyncio.wait(others, timeout=PATIENCE_S)
+    await asyncio.gather(*map(asyncio.shield, awaited))

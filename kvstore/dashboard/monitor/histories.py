@@ -1,0 +1,109 @@
+"""Tells apart endpoints whose data has different histories, and words what members refuse.
+
+Two histories may share the cluster id and the member ids. The monitor shows the one with the most
+members, but only the operator knows which one is right.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from kvstore.dashboard.monitor.commands import shell_word
+from kvstore.dashboard.monitor.state import MemberState, Problem
+from kvstore.dashboard.monitor.words import listing
+
+OTHER_HISTORY: Final = "its data has another history"
+REPLACE: Final = "empty its data directory, and start it with --join and --join-replace"
+_REMEDY: Final = (
+    f"Stop the wrong one and check that its disk is mounted. If its data is not needed, {REPLACE}."
+)
+_CAUSES: Final = (
+    "A member was founded anew on an empty disk, or not all were restored, or an old member has"
+    " returned after --force-new-cluster."
+)
+_REASONS: Final[Mapping[str, str]] = {
+    "history": f"their data has different histories. {_CAUSES}",
+    "snapshot": (
+        "they would begin with different data. One was restored from another snapshot, or was not"
+        " restored."
+    ),
+    "directory": (
+        "the member id belongs to another data directory or running process. A directory is empty,"
+        " copied or rolled back, or a command was run twice."
+    ),
+}
+
+
+def main_history(answers: Sequence[tuple[MemberState, int]]) -> str:
+    """Return the history that most members have, or "" if none has one.
+
+    Args:
+        answers: each endpoint's state, and the length of its member list.
+    """
+    known = [(state, listed) for state, listed in answers if state.history]
+
+    def weight(answer: tuple[MemberState, int]) -> tuple[int, int, bool]:
+        state, listed = answer
+        return len({s.id for s, _ in known if s.history == state.history}), listed, state.serves
+
+    return max(known, key=weight)[0].history if known else ""
+
+
+def is_foreign(state: MemberState, history: str) -> bool:
+    """Return whether an endpoint is known to have a history other than `history`."""
+    return bool(history) and state.history not in ("", history)
+
+
+def history_problems(endpoints: Sequence[MemberState], names: Mapping[str, str]) -> list[Problem]:
+    """Return the problems of differing histories and of refusals.
+
+    Args:
+        endpoints: all that were asked, including those that share a member id.
+        names: the members' names by id.
+    """
+    return [*_of_histories(endpoints, names), *_of_refusals(endpoints, names)]
+
+
+def _label(state: MemberState, names: Mapping[str, str]) -> str:
+    name = names.get(state.id, state.endpoint)
+    return name if name == state.endpoint else f"{name} at {state.endpoint}"
+
+
+def _of_histories(endpoints: Sequence[MemberState], names: Mapping[str, str]) -> Iterator[Problem]:
+    groups = defaultdict[str, list[MemberState]](list)
+    for state in endpoints:
+        if state.history:
+            groups[state.history].append(state)
+    if len(groups) < 2:
+        return
+    sides = "; ".join(
+        f"{history} on {listing([_label(state, names) for state in states])}"
+        for history, states in sorted(groups.items(), key=lambda pair: -len(pair[1]))
+    )
+    text = f"These are separate clusters, whose data has different histories: {sides}."
+    urls = shell_word(",".join(state.endpoint for state in endpoints if state.history))
+    command = f"ETCDCTL_ENDPOINTS={urls} kvstore endpoint status -w table"
+    yield Problem("history", f"{text} {_CAUSES} {_REMEDY}", command)
+
+
+def _of_refusals(endpoints: Sequence[MemberState], names: Mapping[str, str]) -> Iterator[Problem]:
+    """Yield one problem for all ids that the same members refuse for the same reason."""
+    refusers = defaultdict[tuple[str, str], set[str]](set)
+    for state in endpoints:
+        foreign = {other.id for other in endpoints if is_foreign(other, state.history)}
+        for id_, reason in state.refused_peers:
+            if reason != "history" or id_ not in foreign:  # or else `_of_histories` has said it
+                refusers[reason, id_].add(names.get(state.id, state.endpoint))
+    groups = defaultdict[tuple[str, tuple[str, ...]], list[str]](list)
+    for (reason, id_), refusing in sorted(refusers.items()):
+        groups[reason, tuple(sorted(refusing))].append(id_)
+    for (reason, who), ids in groups.items():
+        whom = listing([names.get(id_, f"member {id_}") for id_ in ids])
+        processes = "a process that claims" if len(ids) == 1 else "processes that claim"
+        why = _REASONS.get(reason, f"the reason given is {reason}.")
+        text = f"{listing(who)} refuse{'s' * (len(who) == 1)} {processes} to be {whom}: {why}"
+        if reason != "directory" and len(ids) >= len(who):
+            text += f" The wrong one may be {listing(who)}."
+        yield Problem("refused", f"{text} {_REMEDY}", "kvstore member list -w table")

@@ -1,0 +1,234 @@
+"""Asks one endpoint how it is doing, without writing to the Raft log.
+
+Three sources are combined, because each can be missing. Status may need root or a login, which
+needs a leader. ``/metrics`` may be on another port. Only a read proves that the member serves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+from time import monotonic
+from typing import Any, Final
+
+from kvstore.api.errors import NOT_SUPPORTED_FOR_LEARNER
+from kvstore.client import (
+    AsyncClient,
+    AuthenticationFailed,
+    ClientError,
+    Compacted,
+    PermissionDenied,
+)
+from kvstore.client.endpoints import Endpoint
+from kvstore.client.history import replay
+from kvstore.client.settings import Settings
+from kvstore.dashboard.monitor.metrics import Metrics, Scraper
+from kvstore.dashboard.monitor.silence import TIMED_OUT, reason_of
+from kvstore.dashboard.monitor.state import MemberState
+from kvstore.pb import rpc_pb2
+
+HEALTH_KEY: Final = b"health"
+"""The key that ``etcdctl endpoint health`` reads."""
+SCRAPE_S: Final = 3.0
+"""A scrape keeps a member busy for milliseconds, so a healthy one gets few."""
+_ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
+_FSYNC: Final = "etcd_disk_wal_fsync_duration_seconds"
+
+
+def url_of(endpoint: Endpoint, *, tls: bool) -> str:
+    """Return an endpoint as etcdctl takes it."""
+    secure = endpoint.secure or (tls and endpoint.secure is None)
+    if endpoint.target.startswith("unix:"):
+        return f"{'unixs' if secure else 'unix'}://{endpoint.target.removeprefix('unix:')}"
+    return f"{'https' if secure else 'http'}://{endpoint.target}"
+
+
+class MemberMonitor:
+    """The connections to one endpoint, and its last answers.
+
+    Attributes:
+        state: None before the first answer or timeout.
+        members: the member list as this endpoint last gave it.
+    """
+
+    def __init__(self, endpoint: Endpoint, settings: Settings, timeout_s: float) -> None:
+        self.url = url_of(endpoint, tls=settings.tls is not None)
+        self._client = AsyncClient(
+            self.url,
+            tls=settings.tls,
+            user=settings.user,
+            password=settings.password,
+            timeout_s=timeout_s,
+            dial_timeout_s=0,  # a refused connection is an answer
+        )
+        self._scraper = Scraper(endpoint, settings.tls, timeout_s)
+        self._task: asyncio.Task[None] | None = None
+        self._logs_in, self._timeout_s = bool(settings.user), timeout_s
+        self._metrics = Metrics()
+        self._scraped_at = self._scrape_at = 0.0
+        self._own_reads = self._term = 0
+        self._rates: tuple[float | None, float | None] = (None, None)
+        self.state: MemberState | None = None
+        self.members: list[rpc_pb2.Member] = []
+
+    def refresh(self) -> asyncio.Task[None]:
+        """Ask the endpoint, unless an earlier question is still open."""
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._ask())
+        return self._task
+
+    async def close(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+        await self._client.close()
+        await self._scraper.close()
+
+    async def call(self, name: str, request: Any) -> Any:
+        """Call a unary RPC, which does not count in the rate of reads. Raises ClientError."""
+        self._own_reads += name == "KV/Range"
+        return await self._client.call(name, request)
+
+    async def changed_keys(self, after: int, until: int, most: int) -> list[bytes]:
+        """Return up to `most` keys that changed between two revisions, as far as the member says.
+
+        A compaction, a missing permission or a timeout shortens the list.
+        """
+        keys: dict[bytes, None] = {}
+        with contextlib.suppress(ClientError, TimeoutError):
+            async with asyncio.timeout(self._timeout_s):
+                while after < until:
+                    events = replay(self._client._connection, b"", after, until, prefix=True)
+                    try:
+                        async with contextlib.aclosing(events):
+                            async for event in events:
+                                keys[event.kv.key] = None
+                                if len(keys) >= most:
+                                    break
+                        break
+                    except Compacted as error:
+                        after = max(error.compact_revision, after + 1)
+        return list(keys)
+
+    async def _ask(self) -> None:
+        state = MemberState(endpoint=self.url)
+        _, status, members = await asyncio.gather(
+            self._read(state),
+            self._try("Maintenance/Status", rpc_pb2.StatusRequest()),
+            self._try("Cluster/MemberList", rpc_pb2.MemberListRequest()),
+        )
+        if state.serves and status and (not status.leader or status.raftTerm < state.term):
+            # The read has waited for an election.
+            status = await self._try("Maintenance/Status", rpc_pb2.StatusRequest())
+        self._own_reads += 1
+        if state.error == TIMED_OUT and status is None and not self._logs_in:
+            self._metrics = Metrics()  # a scrape would only time out as well
+        elif not state.serves or state.term != self._term or monotonic() >= self._scrape_at:
+            self._term = state.term
+            await self._scrape()
+        take_metrics(state, self._metrics)
+        state.reads_per_s, state.fsync_ms = self._rates if state.answers else (None, None)
+        if members is not None:
+            self.members = list(members.members)
+            _take_header(state, members.header)
+        if status is not None:
+            _take_status(state, status)
+        if self.state is not None and not state.id:
+            state.id, state.cluster_id = self.state.id, self.state.cluster_id
+        self.state = state
+
+    async def _try(self, name: str, request: Any) -> Any:
+        try:
+            return await self.call(name, request)
+        except ClientError:
+            return None
+
+    async def _read(self, state: MemberState, *, serializable: bool = False) -> None:
+        began = monotonic()
+        try:
+            answer = await self._client.get(HEALTH_KEY, count_only=True, serializable=serializable)
+            _take_header(state, answer.header)
+        except PermissionDenied:
+            pass  # permissions are checked after the leader has confirmed the read
+        except AuthenticationFailed as error:
+            state.login_error = error.details()
+        except ClientError as error:
+            if error.details() == NOT_SUPPORTED_FOR_LEARNER.message and not serializable:
+                return await self._read(state, serializable=True)
+            state.error = reason_of(error)
+            return None
+        state.answers = state.serves = True
+        state.read_ms = 1000 * (monotonic() - began)
+        return None
+
+    async def _scrape(self) -> None:
+        before, self._metrics = self._metrics, await self._scraper.scrape()
+        metrics, now = self._metrics, monotonic()
+
+        def growth(name: str) -> float | None:
+            old, new = before.value(name), metrics.value(name)
+            return None if old is None or new is None or new < old else new - old
+
+        reads_per_s = fsync_ms = None
+        if (ranges := growth("etcd_mvcc_range_total")) is not None:
+            reads_per_s = max(ranges - self._own_reads, 0) / (now - self._scraped_at)
+        seconds, count = growth(f"{_FSYNC}_sum"), growth(f"{_FSYNC}_count")
+        if not count:  # an idle member: the mean since its start
+            seconds, count = metrics.value(f"{_FSYNC}_sum"), metrics.value(f"{_FSYNC}_count")
+        if count and seconds is not None:
+            fsync_ms = 1000 * seconds / count
+        self._rates, self._scraped_at, self._own_reads = (reads_per_s, fsync_ms), now, 0
+        self._scrape_at = now if reads_per_s is None else now + SCRAPE_S  # a rate needs two
+
+
+def _take_header(state: MemberState, header: rpc_pb2.ResponseHeader) -> None:
+    state.answers = True
+    state.id, state.cluster_id = f"{header.member_id:x}", f"{header.cluster_id:x}"
+    state.term = max(state.term, header.raft_term)
+    state.revision = max(state.revision, header.revision)
+
+
+def _take_status(state: MemberState, status: rpc_pb2.StatusResponse) -> None:
+    _take_header(state, status.header)
+    state.version, state.term, state.learner = status.version, status.raftTerm, status.isLearner
+    state.claims_to_lead = status.leader == status.header.member_id
+    state.commit_index, state.applied_index = status.raftIndex, status.raftAppliedIndex
+    state.db_bytes, state.db_in_use_bytes = status.dbSize, status.dbSizeInUse
+    state.quota_bytes = max(status.dbSizeQuota, 0) or state.quota_bytes
+    alarms = _ALARM.findall(" ".join(status.errors))
+    state.alarms = [(kind, f"{int(member or 0):x}") for member, kind in alarms]
+
+
+def take_metrics(state: MemberState, metrics: Metrics) -> None:
+    """Fill in what a scrape says about a member."""
+
+    def present(name: str) -> list[dict[str, str]]:
+        return [labels for labels, value in metrics.series(name) if value]
+
+    def whole(name: str) -> int | None:
+        value = metrics.value(name)
+        return None if value is None else int(value)
+
+    for labels, _ in metrics.series("etcd_server_id"):
+        state.answers, state.id = True, labels.get("server_id", "")
+        if started_at := metrics.value("process_start_time_seconds"):
+            state.uptime_s = max(metrics.taken_at - started_at, 0)
+    state.claims_to_lead = bool(whole("etcd_server_is_leader"))
+    state.learner = bool(whole("etcd_server_is_learner"))
+    state.commit_index = whole("etcd_server_proposals_committed_total")
+    state.applied_index = whole("etcd_server_proposals_applied_total")
+    state.watchers = whole("etcd_debugging_mvcc_watcher_total")
+    state.keys = whole("etcd_debugging_mvcc_keys_total")
+    state.is_kvstore = whole("kvstore_reads_refused_total") is not None
+    state.db_bytes = whole("etcd_mvcc_db_total_size_in_bytes")
+    state.quota_bytes = max(whole("etcd_server_quota_backend_bytes") or 0, 0) or None
+    for labels in present("etcd_debugging_server_alarms"):
+        state.alarms.append((labels.get("alarm_type", ""), labels.get("server_id", "")))
+    for labels, value in metrics.series("etcd_network_active_peers"):
+        state.peers[labels.get("Remote", "")] = value > 0
+    for labels in present("kvstore_server_history"):
+        state.history = labels.get("history", "")
+    for labels in present("kvstore_network_peer_unreachable"):
+        state.unreachable_peers.append(labels.get("Remote", ""))
+    for labels in present("kvstore_network_peer_refused"):
+        state.refused_peers.append((labels.get("Remote", ""), labels.get("reason", "")))

@@ -1,0 +1,141 @@
+"""Combines the answers of endpoints into the state of one cluster. It asks nothing itself."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import combinations
+from typing import Final, NamedTuple
+
+from kvstore.client import Endpoint, InvalidSetting
+from kvstore.client.endpoints import parse_endpoint
+from kvstore.dashboard.monitor.diagnosis import comparison_of, problems_of, summary_of
+from kvstore.dashboard.monitor.histories import OTHER_HISTORY, is_foreign, main_history
+from kvstore.dashboard.monitor.member import url_of
+from kvstore.dashboard.monitor.state import ClusterState, Comparison, Link, MemberState
+from kvstore.pb import rpc_pb2
+
+CONNECT_S: Final = 5.0
+"""Time after its start in which a member may not have connected to all peers yet."""
+
+
+class Answer(NamedTuple):
+    """An endpoint's state, and the member list as it last gave it."""
+
+    state: MemberState
+    members: Sequence[rpc_pb2.Member]
+
+
+class Survey:
+    """One round of answers. The first given endpoint with a member list decides the cluster id."""
+
+    def __init__(
+        self, given: Sequence[Answer], discovered: Sequence[Answer], *, secure: bool = False
+    ) -> None:
+        """`secure`: the given endpoints use TLS, so the password must go to no plain URL."""
+        answers = [*given, *discovered]
+        self._secure = secure
+        self._given = [answer.state for answer in given]
+        self._states = [answer.state for answer in answers]
+        cluster_id = next((state.cluster_id for state, members in given if members), "")
+        if cluster_id:
+            answers = [answer for answer in answers if answer.state.cluster_id == cluster_id]
+        self._history = main_history([(state, len(members)) for state, members in answers])
+        newest = max(
+            (answer for answer in answers if answer.members and not self._foreign(answer.state)),
+            key=lambda answer: (answer.state.serves, answer.state.applied_index or 0),
+            default=None,
+        )
+        self._member_list = newest.members if newest else []
+
+    def uncovered(self) -> dict[str, Endpoint]:
+        """Return the client URLs of the members that no given endpoint covers."""
+        urls = {state.endpoint for state in self._given}
+        ids = {state.id for state in self._given if not self._foreign(state)}
+        wanted: dict[str, Endpoint] = {}
+        for member in self._member_list:
+            advertised = self._advertised(member)
+            if urls.isdisjoint(advertised) and f"{member.ID:x}" not in ids:
+                wanted |= advertised
+        return wanted
+
+    def comparable(self) -> list[MemberState]:
+        """Return the members that answer and should have the same data."""
+        members, _ = self._members()
+        own = [m for m in members if m.answers and m.cluster_id and not self._foreign(m)]
+        return list({m.id: m for m in own if m.cluster_id == own[0].cluster_id}.values())
+
+    def combined(self, comparison: Comparison) -> ClusterState:
+        """Return the cluster's state, with its summary and problems."""
+        members, strays = self._members()
+        state = ClusterState(members, [_link(*pair) for pair in combinations(members, 2)])
+        own = [member for member in members if not self._foreign(member)]
+        state.quorum = any(member.serves and not member.learner for member in own)
+        state.term = max((member.term for member in own), default=0)
+        state.revision = max((member.revision for member in own), default=0)
+        leaders = [member for member in own if member.claims_to_lead and member.serves]
+        if leader := max(leaders, key=lambda member: member.term, default=None):
+            state.leader, state.term = leader.id, leader.term
+            for member in own:
+                if leader.commit_index is not None and member.applied_index is not None:
+                    member.lag = max(leader.commit_index - member.applied_index, 0)
+        names = {member.endpoint: member.name for member in members}
+        foreign = [names.get(s.endpoint, s.endpoint) for s in self._states if self._foreign(s)]
+        state.comparison = replace(comparison)
+        state.comparison.text = comparison_of(state)
+        state.summary = summary_of(state, foreign)
+        state.problems = problems_of(state, strays, self._states)
+        return state
+
+    def _foreign(self, state: MemberState) -> bool:
+        return is_foreign(state, self._history)
+
+    def _advertised(self, member: rpc_pb2.Member) -> dict[str, Endpoint]:
+        """Return those of a member's client URLs that may be used."""
+        found = {}
+        for url in member.clientURLs:
+            with contextlib.suppress(InvalidSetting):
+                endpoint = parse_endpoint(url)
+                if endpoint.secure or not self._secure:
+                    found[url_of(endpoint, tls=False)] = endpoint
+        return found
+
+    def _members(self) -> tuple[list[MemberState], list[MemberState]]:
+        """Return the members, and the given endpoints that belong to none of them."""
+        members, strays = [], self._given
+        for member in self._member_list:
+            id_, urls = f"{member.ID:x}", self._advertised(member)
+            own = [
+                s
+                for s in self._states
+                if s.id == id_ or (s.endpoint in urls and (not s.answers or self._foreign(s)))
+            ]
+            strays = [s for s in strays if s not in own]
+            if own:
+                state = max(own, key=lambda s: (s.answers, not self._foreign(s), s.serves))
+            else:
+                url = next(iter(member.clientURLs), "")
+                error = "another member answers there" if urls else "it has no TLS address"
+                state = MemberState(endpoint=url, error=error if url else "")
+            state = replace(state, id=id_, name=member.name or id_, learner=member.isLearner)
+            members.append(replace(state, peer_urls=list(member.peerURLs)))
+        strays = [replace(state, name=state.endpoint) for state in strays]
+        members, strays = (
+            (sorted(members, key=lambda m: m.name), strays) if members else (strays, [])
+        )
+        for state in filter(self._foreign, members):
+            state.serves, state.error = False, OTHER_HISTORY
+        return members, strays
+
+
+def _link(one: MemberState, other: MemberState) -> Link:
+    """A link is down if either end says so, or if the ends have had time and never connected."""
+    ends = one.id, other.id
+    if OTHER_HISTORY in (one.error, other.error):
+        return Link(ends, False)
+    if reports := {one.peers.get(other.id), other.peers.get(one.id)} - {None}:
+        return Link(ends, all(reports))
+    # Only listed members have peer URLs. Other endpoints may be one member, or of two clusters.
+    settled = all(m.serves and m.peer_urls and (m.uptime_s or 0) >= CONNECT_S for m in (one, other))
+    return Link(ends, False if settled else None)

@@ -1,0 +1,131 @@
+"""Writes one key after the other while faults happen, and checks that none is lost.
+
+A write is repeated until it is acknowledged. So the acknowledged keys are exactly the first n, and
+counting that range shows how many are missing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+from collections import deque
+from time import monotonic
+from typing import Final
+
+from kvstore.client import AsyncClient, ClientError
+from kvstore.client.settings import Settings
+from kvstore.dashboard.arguments import Json
+from kvstore.dashboard.monitor.silence import reason_of
+
+PREFIX: Final = "kvstore-probe/"
+INTERVAL_S: Final = 0.05
+TIMEOUT_S: Final = 1.0
+"""After this time the probe tries another member. It is part of the gap that a pause causes."""
+CHECK_S: Final = 0.5
+MAX_S: Final = 1800.0
+"""A forgotten probe switches itself off."""
+WINDOW_S: Final = 60.0
+"""The time that the page's chart covers."""
+CLEAN_UP_S: Final = 2.0
+
+
+class Probe:
+    """One run, which starts at once.
+
+    Attributes:
+        lost: None before the first check.
+    """
+
+    def __init__(self, settings: Settings) -> None:
+        self._client = AsyncClient(
+            settings.endpoints,
+            tls=settings.tls,
+            user=settings.user,
+            password=settings.password,
+            timeout_s=TIMEOUT_S,
+            dial_timeout_s=TIMEOUT_S,
+        )
+        self.prefix = f"{PREFIX}{secrets.token_hex(4)}/"
+        self.acknowledged = self.checked = 0
+        self.lost: int | None = None
+        self.error = ""
+        self.left_keys = False
+        self._last_at = self._began = monotonic()
+        self._times: deque[float] = deque(maxlen=int(WINDOW_S / INTERVAL_S))
+        self._longest_s = 0.0
+        self._stopping = asyncio.Event()
+        self._task = asyncio.create_task(self._run())
+
+    @property
+    def running(self) -> bool:
+        return not self._task.done()
+
+    def longest_gap_s(self, *, reset: bool = False) -> float:
+        """Return the longest time without an acknowledgement since the last reset."""
+        longest = max(self._longest_s, monotonic() - self._last_at if self.running else 0)
+        if reset:
+            self._longest_s = 0
+        return longest
+
+    async def stop(self) -> None:
+        """Stop writing, check once more, and delete the keys."""
+        self._stopping.set()
+        await asyncio.shield(self._task)
+
+    def json(self) -> Json:
+        now = monotonic()
+        return {
+            "running": self.running,
+            "prefix": self.prefix,
+            "acknowledged": self.acknowledged,
+            "checked": self.checked,
+            "lost": self.lost,
+            "error": self.error,
+            "left_keys": self.left_keys,
+            "gap_s": now - self._last_at if self.running else 0,
+            "age_s": now - self._began,
+            "ages_s": [round(now - at, 2) for at in self._times if now - at < WINDOW_S],
+        }
+
+    def _key(self, number: int) -> str:
+        return f"{self.prefix}{number:08}"
+
+    async def _run(self) -> None:
+        async with self._client:
+            checking = asyncio.create_task(self._keep_checking())
+            try:
+                await self._write()
+            finally:
+                checking.cancel()
+            self.left_keys = True
+            with contextlib.suppress(ClientError, TimeoutError):
+                async with asyncio.timeout(CLEAN_UP_S):
+                    await self._check()
+                    await self._client.delete(self.prefix, prefix=True)
+                    self.left_keys = False
+
+    async def _write(self) -> None:
+        while not self._stopping.is_set() and monotonic() < self._began + MAX_S:
+            try:
+                await self._client.put(self._key(self.acknowledged), "probe")
+            except ClientError as error:
+                self.error = reason_of(error)
+            else:
+                now = monotonic()
+                self._longest_s = max(self._longest_s, now - self._last_at)
+                self._times.append(now)
+                self._last_at, self.error = now, ""
+                self.acknowledged += 1
+            await asyncio.sleep(INTERVAL_S)
+
+    async def _keep_checking(self) -> None:
+        while True:
+            await asyncio.sleep(CHECK_S)
+            with contextlib.suppress(ClientError):
+                await self._check()
+
+    async def _check(self) -> None:
+        count = self.acknowledged
+        found = await self._client.get(self.prefix, range_end=self._key(count), count_only=True)
+        self.checked, self.lost = count, count - found.count

@@ -1,0 +1,110 @@
+"""The dashboard's client: reads at one revision, which go on without a quorum."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncGenerator, Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from kvstore.client import AsyncClient, Compacted, Unavailable
+from kvstore.client.history import REPLAY_OPTIONS, replay
+from kvstore.client.settings import Settings
+from kvstore.client.watch import IDLE_S, Watch
+from kvstore.dashboard.arguments import Json, Refused
+from kvstore.pb import kv_pb2, rpc_pb2
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """The store at one revision."""
+
+    client: AsyncClient
+    revision: int
+    newest: int
+    oldest: int
+    """The revision of the last compaction, or 1."""
+    stale: bool
+    """No quorum has confirmed `newest`."""
+
+    async def get(self, key: bytes, **fields: Any) -> rpc_pb2.RangeResponse:
+        fields.setdefault("revision", self.revision)
+        return await self.client.get(key, serializable=self.stale, **fields)
+
+    def json(self) -> Json:
+        return {name: getattr(self, name) for name in ("revision", "newest", "oldest", "stale")}
+
+
+class Store(AsyncClient):
+    """A client with what the pages need beyond the public methods."""
+
+    def __init__(self, settings: Settings, has_quorum: Callable[[], bool]) -> None:
+        super().__init__(
+            settings.endpoints,
+            tls=settings.tls,
+            user=settings.user,
+            password=settings.password,
+            timeout_s=settings.timeout_s,
+            dial_timeout_s=settings.dial_timeout_s,
+            options=REPLAY_OPTIONS,
+        )
+        self.has_quorum = has_quorum
+        self._oldest = 1
+
+    async def view(self, key: bytes, revision: int = 0) -> View:
+        """Return the store at a revision (0: now). The user must be allowed to read `key`."""
+        read, stale = partial(self.get, key or b"\0", count_only=True), not self.has_quorum()
+        try:
+            newest = (await read(serializable=stale)).header.revision
+        except Unavailable:
+            if stale:
+                raise
+            newest, stale = (await read(serializable=True)).header.revision, True
+        oldest = await self._find_oldest(key or b"\0", newest, stale)
+        view = View(self, revision or newest, newest, oldest, stale)
+        if view.revision < oldest:
+            text = f"Revision {revision:,} was compacted. The oldest one is {oldest:,}."
+            raise Refused(410, text, view=view.json())
+        if view.revision > newest:
+            text = f"There is no revision {revision:,} yet. The newest one is {newest:,}."
+            raise Refused(400, text, view=view.json())
+        return view
+
+    async def _find_oldest(self, key: bytes, newest: int, stale: bool) -> int:
+        """Bisect with reads: only a watch names the boundary, and it would replay the history."""
+
+        async def readable(revision: int) -> bool:
+            try:
+                await self.get(key, revision=revision, count_only=True, serializable=stale)
+            except Compacted:
+                return False
+            return True
+
+        low, high = min(self._oldest, newest), newest
+        if await readable(low):
+            if low == 1 or not await readable(low - 1):
+                return low
+            low, high = 1, low - 1  # the cluster was restored
+        while low < high:
+            middle = (low + high) // 2
+            low, high = (low, middle) if await readable(middle) else (middle + 1, high)
+        self._oldest = low
+        return low
+
+    def new_watch(self, idle_s: float = IDLE_S, **fields: Any) -> Watch:
+        """Return a watch that is not open yet. It gets all events of a revision at once.
+
+        Fragments would save memory, but etcd 3.5 takes a minute of CPU to cut 75,000 events.
+        """
+        return Watch(self._connection, idle_s, **fields)
+
+    async def deletions(
+        self, key: bytes, after: int, until: int, *, prefix: bool
+    ) -> AsyncGenerator[kv_pb2.KeyValue, None]:
+        """Yield the deletions of a key or prefix between two revisions, oldest first."""
+        events = replay(self._connection, key, after, until, prefix=prefix, filters=["NOPUT"])
+        async with contextlib.aclosing(events):
+            async for event in events:
+                if event.type:
+                    yield event.kv

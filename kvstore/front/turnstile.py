@@ -1,5 +1,0 @@
-"""The former name of what lets tasks take turns: see `Scheduler.turn`."""
-
-from kvstore.scheduling.scheduler import Scheduler as Turnstile
-
-__all__ = ["Turnstile"]

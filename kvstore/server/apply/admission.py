@@ -1,0 +1,66 @@
+"""Decide whether a transaction is accepted, and whether it needs the log.
+
+This runs on the member that the client called, before anything is proposed. Its limits come from
+that member's flags, so applying must never depend on it.
+"""
+
+from __future__ import annotations
+
+from operator import itemgetter
+from typing import NamedTuple
+
+from kvstore.api import errors
+from kvstore.api.errors import EtcdError
+from kvstore.pb.rpc_pb2 import TxnRequest
+from kvstore.server.apply.checks import survey_txn
+from kvstore.server.apply.simple import SimpleTxn
+from kvstore.server.apply.work import count_keys
+from kvstore.server.mvcc.index import KeyIndex
+
+_serializable = itemgetter(2)
+
+
+class Admitted(NamedTuple):
+    """The properties of an accepted transaction."""
+
+    read_only: bool
+    """Both branches hold only ranges, so it does not enter the log (TXN-21, TXN-23)."""
+    serializable: bool
+    """It is read-only, has operations, and all of them are serializable (TXN-22)."""
+    operations: int
+    """Number of operations and compares, including nested ones."""
+
+
+def admit_txn(request: TxnRequest, index: KeyIndex, max_ops: int, max_keys: int) -> Admitted:
+    """Check and measure a transaction.
+
+    Args:
+        max_ops: `--max-txn-ops`.
+        max_keys: `--max-txn-keys`; 0 means no limit. See `count_keys` for what counts.
+
+    Raises:
+        EtcdError: the errors of `check_txn`; otherwise TOO_MANY_KEYS.
+    """
+    read_only, serializable, operations, intervals = survey_txn(request, max_ops)
+    # Keys are counted only if the limit is within reach: no interval holds more than the index.
+    if (
+        intervals
+        and 0 < max_keys < intervals * len(index.records)
+        and count_keys(index, request, read_only=read_only) > max_keys
+    ):
+        raise EtcdError(errors.TOO_MANY_KEYS)
+    # Twice as fast as the constructor of a named tuple, which is written in Python.
+    return tuple.__new__(Admitted, (read_only, serializable, operations))
+
+
+def admit_simple(txn: SimpleTxn, max_ops: int) -> Admitted | None:
+    """Do `admit_txn` for a simple transaction. Returns None if that would refuse it."""
+    compares, puts, gets, otherwise = txn
+    tests, thens, elses = len(compares), len(puts or gets), len(otherwise)
+    if tests > max_ops or thens > max_ops or elses > max_ops:
+        return None
+    if len(puts) > 1 and len({put[0] for put in puts}) < len(puts):
+        return None
+    reads = None if puts else gets + otherwise
+    serializable = all(map(_serializable, reads)) if reads else False
+    return tuple.__new__(Admitted, (not puts, serializable, tests + thens + elses))

@@ -1,0 +1,160 @@
+"""The lives of members: replicated state that keeps a repeated proposal from being applied twice.
+
+A member that sends a proposal to a leader which then fails cannot know whether the next leader has
+it. So it sends the proposal again, and the log may contain it twice (Raft thesis 6.3). Each entry
+therefore names its proposer's life and a number:
+
+- A life begins with an entry of its own, once for each start of a member, and is identified by the
+  index of that entry. It ends the member's previous life. No life ever comes back.
+- Within a life, numbers count up. `Window` remembers which of the last `WINDOW` numbers have not
+  been applied. An older number is refused, because nobody remembers whether it was applied.
+
+All members decide alike, because only log entries change this state. It is stored with each commit
+of the backend, and it moves with snapshots between members. Exported snapshots leave it out.
+"""
+
+from __future__ import annotations
+
+import json
+import struct
+from collections import OrderedDict
+from collections.abc import Iterable
+from typing import Final
+
+from kvstore.server.storage.backend.contract import META, Backend
+
+WINDOW: Final = 16_384
+"""How far a number may lie behind the highest one of its life. All members must use the same."""
+
+NO_LIFE: Final = 0
+"""The life of entries that are never repeated, such as a leader's own decisions."""
+
+_BEGIN: Final = struct.Struct(">QQQ")
+
+_LIVES: Final = b"lives"
+
+
+def encode_begin(member: int, mark: int, first: int) -> bytes:
+    """Return the body of the entry that begins a life; see `Lives.begin`."""
+    return _BEGIN.pack(member, mark, first)
+
+
+def decode_begin(body: bytes) -> tuple[int, int, int]:
+    """Reverse `encode_begin`. Raises struct.error."""
+    member, mark, first = _BEGIN.unpack(body)
+    return member, mark, first
+
+
+class Window:
+    """The numbers of one life that were applied.
+
+    Attributes:
+        next: one more than the highest applied number.
+        missing: lower numbers that were not applied and still may be, ascending.
+    """
+
+    __slots__ = ("missing", "next")
+
+    def __init__(self, first: int, missing: Iterable[int] = ()) -> None:
+        self.next = first
+        self.missing: OrderedDict[int, None] = OrderedDict.fromkeys(missing)
+
+    def take(self, number: int) -> bool:
+        """Note that `number` is applied. Returns False if it was before, or is too old."""
+        if number == self.next and not self.missing:
+            self.next = number + 1
+            return True
+        if number < self.next:
+            if number not in self.missing:
+                return False
+            del self.missing[number]
+            return True
+        if number > self.next:
+            gap = range(max(self.next, number - WINDOW + 1), number)
+            self.missing.update(OrderedDict.fromkeys(gap))
+        self.next = number + 1
+        while self.missing and next(iter(self.missing)) < self.next - WINDOW:
+            self.missing.popitem(last=False)
+        return True
+
+    def is_open(self, number: int) -> bool:
+        """Whether an entry with this number would still be applied."""
+        return number >= self.next or number in self.missing
+
+    def gaps(self) -> list[tuple[int, int]]:
+        """Return `missing` as ranges (first, last)."""
+        found: list[tuple[int, int]] = []
+        for number in self.missing:
+            if found and found[-1][1] == number - 1:
+                found[-1] = (found[-1][0], number)
+            else:
+                found.append((number, number))
+        return found
+
+
+class Lives:
+    """The current life of each member; see the module docstring."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._of: dict[int, tuple[int, int]] = {}
+        """Member id -> (life, mark)."""
+        self._windows: dict[int, Window] = {}
+        """Life -> what of it was applied."""
+        self.restore(backend)
+
+    def begin(self, member: int, mark: int, life: int, first: int) -> None:
+        """Begin a life and end the member's previous one.
+
+        Args:
+            mark: a random number drawn by the process. It tells a repeated entry from a new start.
+            life: the index of the entry.
+            first: the first number of the new life.
+        """
+        current, known = self._of.get(member, (NO_LIFE, -1))
+        if known != mark:
+            self._windows.pop(current, None)
+            self._of[member] = (life, mark)
+            self._windows[life] = Window(first)
+
+    def end(self, member: int) -> None:
+        """End the life of a removed member."""
+        life, _ = self._of.pop(member, (NO_LIFE, 0))
+        self._windows.pop(life, None)
+
+    def window(self, life: int) -> Window | None:
+        """Return what of a life was applied, None if it has not begun or has ended."""
+        return self._windows.get(life)
+
+    def take(self, life: int, number: int) -> bool:
+        """Return whether to apply an entry, and note that it is applied."""
+        window = self._windows.get(life)
+        return life == NO_LIFE if window is None else window.take(number)
+
+    def is_current(self, life: int) -> bool:
+        """Whether a life has begun and not ended."""
+        return life in self._windows
+
+    def find(self, member: int, mark: int) -> tuple[int, Window] | None:
+        """Return the life that a process has begun, unless another one has ended it."""
+        life, known = self._of.get(member, (NO_LIFE, -1))
+        return (life, self._windows[life]) if known == mark else None
+
+    def store(self, backend: Backend) -> None:
+        """Write the state, in the same commit as the data that it belongs to."""
+        backend.put(META, _LIVES, json.dumps(self.dump()).encode())
+
+    def dump(self) -> list[list[object]]:
+        """Return the state as [member, life, mark, next, gaps] of each member, by member id."""
+        dumped: list[list[object]] = []
+        for member, (life, mark) in sorted(self._of.items()):
+            window = self._windows[life]
+            dumped.append([member, life, mark, window.next, window.gaps()])
+        return dumped
+
+    def restore(self, backend: Backend) -> None:
+        """Load the state, also after a snapshot has replaced the backend."""
+        self._of, self._windows = {}, {}
+        for member, life, mark, after, gaps in json.loads(backend.get(META, _LIVES) or b"[]"):
+            missing = (number for first, last in gaps for number in range(first, last + 1))
+            self._of[member] = (life, mark)
+            self._windows[life] = Window(after, missing)

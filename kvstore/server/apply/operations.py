@@ -1,0 +1,334 @@
+"""Range, Put and DeleteRange: from a request message to the bytes of its response.
+
+A body is the response message without its header field. The caller puts its own header in front,
+which is valid because protobuf fields can be concatenated. Nothing here waits, proposes or knows
+about transactions. The trade-off: joining stored bytes is fast, but leaves no message to inspect.
+
+Every EtcdError is raised before anything changes, with one exception: ANSWER_TOO_LARGE comes after
+the last write. Only the member that the client called builds an answer, and its writes must still
+happen as on all members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from typing import Final
+
+from kvstore.api import errors
+from kvstore.api.errors import EtcdError
+from kvstore.pb.kv_pb2 import KeyValue
+from kvstore.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
+from kvstore.server.apply.ports import Lessor
+from kvstore.server.mvcc.keyvalue import length_delimited, range_pieces, varint, without_value
+from kvstore.server.mvcc.range import Range, Room, interval, is_filtered, range_steps
+from kvstore.server.mvcc.steps import SLICE_KEYS, Slice, Steps, drain, join_steps
+from kvstore.server.mvcc.store import Store, WriteTxn
+
+Answer = tuple[int, bytes]
+"""(header revision, body)."""
+
+Pieces = tuple[int, list[bytes]]
+"""An `Answer` whose body may be long, in pieces of up to a slice each (see `join_steps`)."""
+
+MAX_ANSWER_BYTES: Final = 256 << 20
+"""Maximum size of the answer to a write or a transaction. A hundred ranges over 20 MB of values
+would need 2 GB, which can exhaust a member's memory."""
+
+DELETE_COST: Final = 3
+"""Deleting a key takes as long as looking at so many."""
+
+
+def room_for(answered: bool) -> Room:
+    """Return the space for the answer to a write: none if no caller on this member waits for it."""
+    return Room(MAX_ANSWER_BYTES if answered else 0)
+
+
+def whole(steps: Steps[Pieces]) -> Answer:
+    """Run all steps without pausing, and join the answer."""
+    revision, pieces = drain(steps)
+    return revision, b"".join(pieces)
+
+
+# Range.
+
+
+def range_body(store: Store, request: RangeRequest, room: Room | None = None) -> Answer:
+    """Answer a Range in one go. Raises the errors of `range_body_steps`."""
+    return drain(range_body_steps(store, request, room))
+
+
+def range_body_steps(
+    store: Store, request: RangeRequest, room: Room | None = None
+) -> Steps[Answer]:
+    """Answer a Range in slices (see `kvstore.server.mvcc.steps`), all from one revision (RNG-29).
+
+    The first slice does all checks, and all the work of a short range.
+
+    Raises:
+        EtcdError: FUTURE_REV, COMPACTED; ANSWER_TOO_LARGE if there is not enough `room`.
+    """
+    revision, pieces = yield from range_answer_steps(store, request, room)
+    return revision, (yield from join_steps(pieces))
+
+
+def range_answer_steps(
+    store: Store, request: RangeRequest, room: Room | None = None, now: int | None = None
+) -> Steps[Pieces]:
+    """Do the same as `range_body_steps`, in pieces. `now`: see `range_steps`."""
+    store.ranges += 1
+    body = None
+    if now is None or now == store.newest:
+        body = _at_once(store, request)
+    if body is None:
+        found = yield from range_steps(store, request, now, room)
+        return found.revision, (yield from _encode_steps(found))
+    if room is not None and not room.take(len(body)):
+        raise EtcdError(errors.ANSWER_TOO_LARGE)
+    return store.newest, [body]
+
+
+def _at_once(store: Store, request: RangeRequest) -> bytes | None:
+    """Return the body for a single key or a short plain range; None for all others."""
+    current = request.revision <= 0 and store.newest == store.revision and not store.half_written
+    if request.range_end:
+        return _latest(store, request) if current and _is_plain(request) else None
+    if request.count_only or is_filtered(request):
+        return None
+    key = request.key
+    if current and not request.keys_only:
+        field = store.fields.kept.get(key)
+        if field is not None:
+            return field + b"\x20\x01"
+        record = store.index.records.get(key)
+        fields = store.live_fields([key]) if record is not None and record.version else None
+        return b"" if fields is None else fields[0] + b"\x20\x01"
+    key_value = store.get(key, request.revision)
+    if key_value is None:
+        return b""
+    if request.keys_only:
+        key_value = without_value(key_value)
+    return b"".join((b"\x12", varint(len(key_value)), key_value, b"\x20\x01"))
+
+
+def _is_plain(request: RangeRequest) -> bool:
+    """Whether a range asks for all of its keys as they are now, in their order."""
+    return not (
+        request.revision > 0
+        or request.sort_order
+        or request.sort_target
+        or request.count_only
+        or is_filtered(request)
+    )
+
+
+def _latest(store: Store, request: RangeRequest) -> bytes | None:
+    """Answer a plain range from what is kept. Returns None if it is too long for one slice."""
+    start, end = interval(request.key, request.range_end)
+    if end is not None and end <= start:
+        return b""
+    limit, live = max(request.limit, 0), store.index.live
+    if limit > SLICE_KEYS:
+        return None
+    keys = list(islice(live.irange(start, end, (True, False)), limit or SLICE_KEYS + 1))
+    if len(keys) > SLICE_KEYS:
+        return None
+    count = len(keys)
+    parts = store.live_fields(keys, bare=request.keys_only)
+    if parts is None:
+        return None
+    if limit and count == limit:
+        count += store.index.count_live(keys[-1] + b"\0", end)
+        if count > limit:
+            parts.append(b"\x18\x01")
+    if count:
+        parts.append(b"\x20" + varint(count))
+    return b"".join(parts)
+
+
+def _encode_steps(found: Range) -> Steps[list[bytes]]:
+    """Return `encode_range` in pieces. Takes the KeyValues out of `found`."""
+    key_values, pieces, first, work = found.key_values, [], 0, Slice()
+    for last, key_value in enumerate(key_values, 1):
+        if work.fills(1, len(key_value)):
+            pieces.append(b"".join(range_pieces(key_values[first:last])))
+            key_values[first:last] = [b""] * (last - first)  # frees them bit by bit
+            first = last
+            yield
+    return [*pieces, encode_range(Range(key_values[first:], found.more, found.count, 0))]
+
+
+def encode_range(found: Range) -> bytes:
+    """Return a RangeResponse without its header."""
+    parts: list[bytes] = []
+    for key_value in found.key_values:
+        parts += (b"\x12", varint(len(key_value)), key_value)
+    if found.more:
+        parts.append(b"\x18\x01")
+    if found.count:
+        parts += (b"\x20", varint(found.count))
+    return b"".join(parts)
+
+
+# Put.
+
+
+def apply_put(store: Store, lessor: Lessor, request: PutRequest, answered: bool = True) -> Answer:
+    """Write one key. Raises LEASE_NOT_FOUND (PUT-05) or KEY_NOT_FOUND (PUT-08).
+
+    Args:
+        answered: whether a caller on this member waits for the answer; otherwise the body is empty.
+    """
+    check_put_state(store, lessor, request)
+    txn = store.begin()
+    body = put_in(txn, store, lessor, request, answered)
+    return txn.commit(), body
+
+
+def check_put_state(store: Store, lessor: Lessor, request: PutRequest) -> None:
+    """Check a Put against leases and store. Raises LEASE_NOT_FOUND, KEY_NOT_FOUND."""
+    if request.lease and not lessor.exists(request.lease):
+        raise EtcdError(errors.LEASE_NOT_FOUND)
+    if request.ignore_value or request.ignore_lease:
+        record = store.index.records.get(request.key)
+        if record is None or not record.version:
+            raise EtcdError(errors.KEY_NOT_FOUND)
+
+
+def put_in(
+    txn: WriteTxn, store: Store, lessor: Lessor, request: PutRequest, answered: bool
+) -> bytes:
+    """Write a checked Put in an open transaction. Return the PutResponse without its header."""
+    key, value, lease = request.key, request.value, request.lease
+    body = b""
+    if request.ignore_value or (answered and request.prev_kv):
+        previous = store.get(key)
+        if previous is not None:
+            if request.prev_kv and answered:
+                body = length_delimited(b"\x12", previous)
+            if request.ignore_value:
+                value = KeyValue.FromString(previous).value
+    if request.ignore_lease:
+        # Do not use the lease in the stored value: after restoring a snapshot it may not exist.
+        lease = lessor.lease_of(key)
+    txn.put(key, value, lease)
+    if lease:
+        lessor.attach(lease, key)
+    else:
+        lessor.detach(key)
+    return body
+
+
+# DeleteRange.
+
+
+def apply_delete_range(
+    store: Store, lessor: Lessor, request: DeleteRangeRequest, answered: bool = True
+) -> Answer:
+    """Delete all keys of an interval in one revision. Without keys there is none (DEL-02).
+
+    Raises:
+        EtcdError: ANSWER_TOO_LARGE, after the deletion.
+    """
+    return whole(delete_range_steps(store, lessor, request, answered))
+
+
+def delete_range_steps(
+    store: Store, lessor: Lessor, request: DeleteRangeRequest, answered: bool
+) -> Steps[Pieces]:
+    """Do `apply_delete_range` in steps. Nothing else may write between them."""
+    txn, room = store.begin(), room_for(answered)
+    pieces = yield from delete_range_in(txn, store, lessor, request, room, Slice(store.slice_keys))
+    return finish(txn, room, answered), pieces
+
+
+def finish(txn: WriteTxn, room: Room, answered: bool) -> int:
+    """Commit and return the revision. Raises ANSWER_TOO_LARGE if the answer is incomplete."""
+    revision = txn.commit()
+    if answered and not room.left:
+        raise EtcdError(errors.ANSWER_TOO_LARGE)
+    return revision
+
+
+def delete_range_in(
+    txn: WriteTxn,
+    store: Store,
+    lessor: Lessor,
+    request: DeleteRangeRequest,
+    room: Room,
+    work: Slice,
+) -> Steps[list[bytes]]:
+    """Delete in an open transaction. Return the DeleteRangeResponse without its header.
+
+    Previous values are included as far as there is `room` for them.
+    """
+    store.deletes += 1
+    start, end = interval(request.key, request.range_end)
+    pieces: list[bytes] = []
+    deleted, most = 0, work.keys // DELETE_COST or 1
+    while keys := list(islice(store.index.live.irange(start, end, (True, False)), most)):
+        if request.prev_kv:
+            yield from _previous(store, keys, room, work, pieces)
+        _delete(txn, lessor, keys)
+        deleted += len(keys)
+        if work.fills(DELETE_COST * len(keys)):
+            yield
+        if len(keys) < most:
+            break
+    return [b"\x10" + varint(deleted), *pieces] if deleted else []
+
+
+def _previous(
+    store: Store, keys: Sequence[bytes], room: Room, work: Slice, pieces: list[bytes]
+) -> Steps[None]:
+    """Append the field `prev_kvs` for live keys."""
+    parts: list[bytes] = []
+    for key in keys:
+        if not room.left:
+            break
+        previous = store.get(key) or b""
+        if room.take(len(previous)):
+            parts += (b"\x1a", varint(len(previous)), previous)
+        if work.fills(1, len(previous)):
+            pieces.append(b"".join(parts))
+            parts.clear()
+            yield
+    pieces.append(b"".join(parts))
+
+
+def _delete(txn: WriteTxn, lessor: Lessor, keys: Sequence[bytes]) -> None:
+    txn.delete_many(keys)
+    lessor.detach_many(keys)
+
+
+def apply_delete_keys(store: Store, lessor: Lessor, sorted_keys: Iterable[bytes]) -> int:
+    """Delete the keys of a revoked lease in one revision, in the given order (LSE-12).
+
+    Args:
+        sorted_keys: ascending, so that all members assign the same sub-revisions. Missing keys are
+            skipped.
+
+    Returns:
+        The new revision, or the unchanged one if nothing was deleted.
+    """
+    txn = store.begin()
+    drain(delete_keys_in(txn, store, lessor, sorted_keys))
+    return txn.commit()
+
+
+def delete_keys_in(
+    txn: WriteTxn, store: Store, lessor: Lessor, sorted_keys: Iterable[bytes]
+) -> Steps[None]:
+    """Do `apply_delete_keys` in steps, in an open transaction."""
+    records, rest, most = (
+        store.index.records,
+        iter(sorted_keys),
+        store.slice_keys // DELETE_COST or 1,
+    )
+    while keys := list(islice(rest, most)):
+        live = [key for key in keys if (record := records.get(key)) and record.version]
+        if live:
+            store.deletes += len(live)
+            _delete(txn, lessor, live)
+        if len(keys) == most:
+            yield

@@ -1,0 +1,87 @@
+"""Parse transactions, after counting their operations.
+
+Protobuf's parser cannot be interrupted, and 2 MB of empty operations keep it busy for 0.1 s. So the
+fields of a long request are first counted in the raw bytes, stopping at the limit.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvstore.api.errors import TOO_MANY_OPS, EtcdError
+from kvstore.pb.rpc_pb2 import TxnRequest
+from kvstore.server.apply.checks import MAX_TXN_OPS, most_operations
+
+LONG_TXN_BYTES: Final = 65_536
+"""Transactions up to this size are parsed within 4 ms, whatever they contain."""
+
+FIELDS_OF_OP: Final = 2
+"""An operation is one field of its transaction, and has one field itself."""
+
+_TRANSACTION: Final = frozenset({2 << 3 | 2, 3 << 3 | 2})
+_OPERATION: Final = frozenset({4 << 3 | 2})
+"""Tags of fields that contain more operations: ``success`` and ``failure`` of TxnRequest, and
+``request_txn`` of RequestOp."""
+
+
+def parse_txn(data: bytes, max_txn_ops: int = MAX_TXN_OPS) -> TxnRequest:
+    """Parse a transaction.
+
+    Raises:
+        EtcdError: TOO_MANY_OPS. A short request, or one slightly above the limit, can pass;
+            `check_txn` refuses those.
+        DecodeError: the bytes are not a transaction.
+    """
+    if len(data) > LONG_TXN_BYTES:
+        limit = FIELDS_OF_OP * most_operations(max_txn_ops)
+        if _has_more_fields(data, limit):
+            raise EtcdError(TOO_MANY_OPS)
+    return TxnRequest.FromString(data)
+
+
+def _has_more_fields(data: bytes, limit: int) -> bool:
+    """Return whether transactions and operations have more than ``limit`` fields in total.
+
+    Malformed bytes end the count: the parser will refuse them, and stop at the same place.
+    """
+    rest = [(len(data), _TRANSACTION)]
+    at = 0
+    try:
+        while rest:
+            end, leading = rest[-1]
+            if at >= end:
+                rest.pop()
+                continue
+            limit -= 1
+            if limit < 0:
+                return True
+            tag, at = _varint(data, at)
+            match tag & 7:
+                case 0:
+                    _, at = _varint(data, at)
+                case 1:
+                    at += 8
+                case 2:
+                    size, at = _varint(data, at)
+                    if tag in leading:
+                        other = _OPERATION if leading is _TRANSACTION else _TRANSACTION
+                        rest.append((at + size, other))
+                    else:
+                        at += size
+                case 5:
+                    at += 4
+    except IndexError:
+        pass
+    return False
+
+
+def _varint(data: bytes, at: int) -> tuple[int, int]:
+    """Return the number at a position, and the position after it. Raises IndexError."""
+    number = 0
+    for shift in range(0, 70, 7):
+        byte = data[at]
+        at += 1
+        number |= (byte & 0x7F) << shift
+        if byte < 0x80:
+            return number, at
+    raise IndexError("a varint has ten bytes at most")

@@ -1,0 +1,119 @@
+"""The quick path of simple transactions (`apply.simple`): permissions, compares, reads, answers.
+
+It needs no messages, plan or steps, and its results are those of `apply.txn`, byte for byte. It has
+no errors of its own: a transaction that would fail or have to pause is left to `apply.txn`, before
+anything has changed. The trade-off: a change to the meaning of a transaction must cover both paths.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvstore.pb.rpc_pb2 import Compare
+from kvstore.server.apply.simple import Comparison, Get, SimpleTxn
+from kvstore.server.apply.txn import SUCCEEDED, inner_header
+from kvstore.server.auth.checks import Leases, may_attach
+from kvstore.server.auth.permissions import Grants
+from kvstore.server.mvcc.index import KeyIndex
+from kvstore.server.mvcc.keyvalue import length_delimited, varint
+from kvstore.server.mvcc.steps import SLICE_BYTES
+from kvstore.server.mvcc.store import Store
+
+_CREATE, _MOD = Compare.CREATE, Compare.MOD
+_EQUAL, _GREATER, _LESS = Compare.EQUAL, Compare.GREATER, Compare.LESS
+
+_ONE: Final = b"\x20\x01"
+"""The field `count` of a RangeResponse, if it is 1."""
+_PUT_HEADS: Final = [
+    bytes((0x1A, size + 5, 0x12, size + 3, 0x0A, size + 1, 0x18)) for size in range(11)
+]
+"""A put's field `responses`, up to the revision in its header, by the size of that revision."""
+
+
+def is_permitted(txn: SimpleTxn, grants: Grants, leases: Leases) -> bool:
+    """Return `auth.checks.may_txn` (AUT-25, AUT-26)."""
+    if grants.root:
+        return True
+    compares, puts, gets, otherwise = txn
+    read, write = grants.read, grants.write
+    for reads in (compares, gets, otherwise):
+        for item in reads:
+            if not read.covers(item[0]):
+                return False
+    checked = {0}  # many puts may have the same lease
+    for key, _, lease in puts:
+        if not write.covers(key):
+            return False
+        if lease not in checked:
+            if not may_attach(grants, lease, leases):
+                return False
+            checked.add(lease)
+    return True
+
+
+def all_hold(compares: list[Comparison], index: KeyIndex) -> bool:
+    """Evaluate compares for the newest revisions. A missing key's numbers are 0 (TXN-04)."""
+    for key, target, result, wanted in compares:
+        record = index.records.get(key)
+        if record is None or not record.version:
+            actual = 0
+        elif target == _MOD:
+            actual = record.revisions[-1] >> 1
+        else:
+            actual = record.create if target == _CREATE else record.version
+        if result == _EQUAL:
+            holds = actual == wanted
+        elif result == _GREATER:
+            holds = actual > wanted
+        else:
+            holds = actual < wanted if result == _LESS else actual != wanted
+        if not holds:
+            return False
+    return True
+
+
+def puts_answer(revision: int, puts: int) -> bytes:
+    """Return the TxnResponse for so many puts, without its header."""
+    number = varint(revision)
+    return SUCCEEDED + (_PUT_HEADS[len(number)] + number) * puts
+
+
+def read_only_answer(store: Store, txn: SimpleTxn) -> bytes | None:
+    """Return the TxnResponse of a transaction without puts, or None to leave it to `apply.txn`."""
+    if store.half_written:  # the index is ahead of what may be read
+        return None
+    compares, _, gets, otherwise = txn
+    succeeded = not compares or all_hold(compares, store.index)
+    chosen = gets if succeeded else otherwise
+    return gets_answer(store, chosen, succeeded) if are_readable(store, chosen) else None
+
+
+def are_readable(store: Store, gets: list[Get]) -> bool:
+    """Return whether no get asks for a future or a compacted revision (TXN-15)."""
+    for _, revision, _ in gets:
+        if revision and not store.compact_revision <= revision <= store.revision:
+            return False
+    return True
+
+
+def gets_answer(store: Store, gets: list[Get], succeeded: bool) -> bytes | None:
+    """Return the TxnResponse for readable gets without its header, None if it exceeds a slice."""
+    header, records = inner_header(store.revision), store.index.records
+    parts, total = [SUCCEEDED] if succeeded else [], 0
+    for key, revision, _ in gets:
+        record = records.get(key)
+        if record is None:
+            found = b""
+        elif 0 < revision < record.revisions[-1] >> 1:
+            value = store.get(key, revision)
+            found = b"" if value is None else length_delimited(b"\x12", value) + _ONE
+        else:
+            found = store.live_field(key) + _ONE if record.version else b""
+        size = len(header) + len(found)
+        total += size
+        if total > SLICE_BYTES:
+            return None
+        length = varint(size)
+        parts += (b"\x1a", varint(1 + len(length) + size), b"\n", length, header, found)
+    store.ranges += len(gets)
+    return b"".join(parts)

@@ -1,0 +1,277 @@
+"""Transactions: compares, then checks of the taken path, then the writes.
+
+The three steps never mix. `_plan` evaluates every compare against the state before the transaction
+(TXN-07). `_check` refuses operations of the taken path that cannot succeed (TXN-13..16). `_run`
+writes and cannot fail. The trade-off: planning adds one more walk over nested transactions, but a
+failing transaction leaves no trace (TXN-14). Compares, ranges and deletions run in slices.
+
+Only the member that the client called builds the answer, and only as far as there is room for it.
+On the other members, and when the log is replayed, nobody would use what the ranges return.
+"""
+
+from __future__ import annotations
+
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+from kvstore.api import errors
+from kvstore.api.errors import EtcdError
+from kvstore.pb.rpc_pb2 import RangeRequest, TxnRequest
+from kvstore.server.apply.compares import all_hold
+from kvstore.server.apply.operations import (
+    MAX_ANSWER_BYTES,
+    Answer,
+    Pieces,
+    check_put_state,
+    delete_range_in,
+    finish,
+    put_in,
+    range_answer_steps,
+    room_for,
+    whole,
+)
+from kvstore.server.apply.ports import Lessor
+from kvstore.server.mvcc.keyvalue import varint
+from kvstore.server.mvcc.range import Room
+from kvstore.server.mvcc.steps import SLICE_BYTES, SLICE_KEYS, Slice, Steps, join_steps
+from kvstore.server.mvcc.store import Store, WriteTxn
+
+SUCCEEDED = b"\x10\x01"
+"""The field of that name in a TxnResponse, if it is set."""
+
+_EMPTY_HEADER = b"\n\x00"
+# Tags of the members of ResponseOp, and of TxnResponse.responses.
+_RANGE, _PUT, _DELETE_RANGE, _TXN = b"\n", b"\x12", b"\x1a", b'"'
+_RESPONSE = b"\x1a"
+_PUTS = b"puts"
+"""In a plan: successive puts that do not depend on the key's previous value."""
+
+_put_fields = attrgetter("key", "value", "lease")
+_put_options = attrgetter("prev_kv", "ignore_value", "ignore_lease")
+_NO_OPTIONS = (False, False, False)
+
+
+def is_read_only_txn(request: TxnRequest) -> bool:
+    """Return whether the transaction can be served without the log (TXN-21).
+
+    This holds if every operation of both branches is a Range. A nested transaction never counts as
+    read-only (TXN-23).
+    """
+    return all(
+        op.WhichOneof("request") == "request_range"
+        for branch in (request.success, request.failure)
+        for op in branch
+    )
+
+
+def is_serializable_txn(request: TxnRequest) -> bool:
+    """Return whether a read-only transaction may be answered from local state.
+
+    This holds if it has operations and all are serializable Ranges. Unlike in etcd, a transaction
+    with only compares is linearizable (TXN-22).
+    """
+    ops = [*request.success, *request.failure]
+    return bool(ops) and all(
+        op.WhichOneof("request") == "request_range" and op.request_range.serializable for op in ops
+    )
+
+
+def apply_txn(store: Store, lessor: Lessor, request: TxnRequest, answered: bool = True) -> Answer:
+    """Run a transaction.
+
+    Args:
+        answered: whether a caller on this member waits for the answer; otherwise the body is empty.
+
+    Raises:
+        EtcdError: LEASE_NOT_FOUND, KEY_NOT_FOUND, FUTURE_REV or COMPACTED on the taken path, with
+            nothing written; or ANSWER_TOO_LARGE, with everything written.
+    """
+    return whole(txn_steps(store, lessor, request, answered))
+
+
+def txn_steps(store: Store, lessor: Lessor, request: TxnRequest, answered: bool) -> Steps[Pieces]:
+    """Do `apply_txn` in steps. Nothing else may write between them."""
+    work = Slice(store.slice_keys)
+    plan = yield from _plan(store, request, work)
+    _check(store, lessor, plan)
+    store.txns += 1
+    if not answered and all(tag is _RANGE for tag, _ in plan.ops):
+        return store.revision, []
+    txn, room = store.begin(), room_for(answered)
+    pieces = yield from _run(txn, store, lessor, plan, room, work)
+    return finish(txn, room, answered), pieces
+
+
+def read_only_txn_body(store: Store, request: TxnRequest) -> Answer:
+    """Run a transaction that satisfies `is_read_only_txn`, in one go. Raises EtcdError."""
+    return whole(read_only_answer_steps(store, request))
+
+
+def read_only_txn_steps(store: Store, request: TxnRequest) -> Steps[Answer]:
+    """Run a transaction that satisfies `is_read_only_txn`, in slices (see `mvcc.steps`).
+
+    All compares and reads see the same revision (TXN-25).
+
+    Raises:
+        EtcdError: FUTURE_REV, COMPACTED or ANSWER_TOO_LARGE.
+    """
+    revision, pieces = yield from read_only_answer_steps(store, request)
+    return revision, (yield from join_steps(pieces))
+
+
+def read_only_answer_steps(store: Store, request: TxnRequest) -> Steps[Pieces]:
+    """Do the same as `read_only_txn_steps`, in pieces."""
+    now, work, room = store.revision, Slice(), Room(MAX_ANSWER_BYTES)
+    compacted = store.compact_revision
+    with store.pinned(max(compacted, 0)):  # all that the transaction may read
+        succeeded = yield from all_hold(store, request.compare, now, work)
+        reads = [op.request_range for op in (request.success if succeeded else request.failure)]
+        for read in reads:
+            _check_range(read, now, compacted)
+        header, pieces = inner_header(now), [SUCCEEDED] if succeeded else []
+        for read in reads:
+            _, body = yield from range_answer_steps(store, read, room, now)
+            size = _respond(pieces, _RANGE, header, body)
+            if _fills(work, read, size) and read is not reads[-1]:
+                yield
+    return now, pieces
+
+
+class _Plan(NamedTuple):
+    """The taken path. Each operation is a tag and its request; for a nested transaction, its plan;
+    for `_PUTS`, a list of (key, value, lease). An operation without a request has no tag."""
+
+    succeeded: bool
+    ops: list[tuple[bytes, Any]]
+
+
+def _plan(store: Store, request: TxnRequest, work: Slice) -> Steps[_Plan]:
+    compares = request.compare
+    succeeded = not compares or (yield from all_hold(store, compares, store.revision, work))
+    ops: list[tuple[bytes, Any]] = []
+    puts: list[tuple[bytes, bytes, int]] | None = None
+    for op in request.success if succeeded else request.failure:
+        kind = op.WhichOneof("request")
+        if kind == "request_put" and _put_options(put := op.request_put) == _NO_OPTIONS:
+            if puts is None or len(puts) >= work.keys:
+                ops.append((_PUTS, puts := []))
+            puts.append(_put_fields(put))
+            continue
+        puts = None
+        if kind == "request_txn":
+            ops.append((_TXN, (yield from _plan(store, op.request_txn, work))))
+        else:
+            ops.append((_TAGS[kind], kind and getattr(op, kind)))
+    return _Plan(succeeded, ops)
+
+
+_TAGS = {
+    None: b"",
+    "request_range": _RANGE,
+    "request_put": _PUT,
+    "request_delete_range": _DELETE_RANGE,
+}
+
+# Checks of the taken path.
+
+
+def _check(store: Store, lessor: Lessor, plan: _Plan) -> None:
+    for tag, op in plan.ops:
+        if tag is _PUTS:
+            for _, _, lease in op:
+                if lease and not lessor.exists(lease):
+                    raise EtcdError(errors.LEASE_NOT_FOUND)
+        elif tag is _RANGE:
+            _check_range(op, store.revision, store.compact_revision)
+        elif tag is _PUT:
+            check_put_state(store, lessor, op)
+        elif tag is _TXN:
+            _check(store, lessor, op)
+        elif not tag:
+            raise EtcdError(errors.KEY_NOT_FOUND)  # as in `checks`, before the proposal
+
+
+def _check_range(request: RangeRequest, now: int, compacted: int) -> None:
+    """Raise FUTURE_REV or COMPACTED (TXN-15). Negative revisions are compared too (TXN-16)."""
+    revision = request.revision
+    if revision > now:
+        raise EtcdError(errors.FUTURE_REV)
+    if revision != 0 and revision < compacted:
+        raise EtcdError(errors.COMPACTED)
+
+
+# The writes.
+
+
+def _run(
+    txn: WriteTxn, store: Store, lessor: Lessor, plan: _Plan, room: Room, work: Slice
+) -> Steps[list[bytes]]:
+    """Carry out the taken path. Return the TxnResponse without its header, nothing without room."""
+    pieces = [SUCCEEDED] if plan.succeeded else []
+    for tag, op in plan.ops:
+        body: list[bytes] = []
+        if tag is _PUTS:
+            _put_all(txn, lessor, op)
+        elif tag is _RANGE:
+            body = yield from _read(store, op, room)
+        elif tag is _PUT:
+            body = [put_in(txn, store, lessor, op, room.left > 0)]
+            room.take(len(body[0]))
+        elif tag is _DELETE_RANGE:
+            body = yield from delete_range_in(txn, store, lessor, op, room, work)
+        else:
+            body = yield from _run(txn, store, lessor, op, room, work)
+        size = 0
+        if room.left:
+            header = _EMPTY_HEADER if tag is _TXN else inner_header(store.newest)
+            size = _respond(pieces, _PUT if tag is _PUTS else tag, header, body)
+            if tag is _PUTS:
+                pieces[-1] *= len(op)
+        if tag is _RANGE and room.left:
+            full = _fills(work, op, size)
+        else:
+            full = work.fills(len(op) if tag is _PUTS else 1, size)
+        if full:
+            yield
+    return pieces if room.left else []
+
+
+def _put_all(txn: WriteTxn, lessor: Lessor, puts: list[tuple[bytes, bytes, int]]) -> None:
+    lessor.detach_many(txn.put_many(puts))
+    for key, _, lease in puts:
+        if lease:
+            lessor.attach(lease, key)
+
+
+def _read(store: Store, request: RangeRequest, room: Room) -> Steps[list[bytes]]:
+    """Return the RangeResponse without its header, nothing without `room`."""
+    if not room.left:
+        return []
+    try:
+        return (yield from range_answer_steps(store, request, room))[1]
+    except EtcdError:
+        assert not room.left, "the checks before the first write refuse any other error"
+        return []
+
+
+def _fills(work: Slice, read: RangeRequest, size: int) -> bool:
+    """Count a read with an answer of `size` bytes. Only for a plain get does that show the work."""
+    return work.fills(SLICE_KEYS // 4 if read.range_end or read.keys_only else 1, size)
+
+
+def inner_header(revision: int) -> bytes:
+    """Return the header field of an inner response, which only has a revision (TXN-19)."""
+    number = varint(revision)
+    return b"\n%c\x18%b" % (len(number) + 1, number)
+
+
+def _respond(pieces: list[bytes], tag: bytes, header: bytes, body: list[bytes]) -> int:
+    """Append a ResponseOp to the pieces of a TxnResponse, a short one as one. Return its size."""
+    size = len(header) + sum(map(len, body))
+    length = varint(size)
+    head = _RESPONSE, varint(1 + len(length) + size), tag, length, header
+    if size < SLICE_BYTES:
+        pieces.append(b"".join((*head, *body)))
+    else:
+        pieces += (b"".join(head), *body)
+    return size

@@ -1,0 +1,78 @@
+"""Passwords: bcrypt hashes made and checked (AUT-06, AUT-12).
+
+At the default cost, each call takes 60 ms of processor time without the GIL. So the caller runs
+them on a thread: one thread with a bounded queue, because more would take the processors from the
+event loop.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeVar
+
+import bcrypt
+
+from kvstore.api.errors import PASSWORD_TOO_LONG, EtcdError
+from kvstore.pb.rpc_pb2 import AuthUserAddRequest, AuthUserChangePasswordRequest
+
+MIN_COST: Final = 4
+MAX_COST: Final = 31
+DEFAULT_COST: Final = 10
+"""Default of --bcrypt-cost. Each step doubles the time."""
+MAX_PASSWORD_BYTES: Final = 72
+"""bcrypt ignores the rest of a longer password."""
+
+_HASH_BYTES: Final = 60
+_NO_HASH: Final = "$2b$%02d$" + "." * 53
+"""A hash that no password is known to have."""
+
+Request = TypeVar("Request", AuthUserAddRequest, AuthUserChangePasswordRequest)
+
+
+def usable_cost(cost: int) -> int:
+    """Return the cost, or as etcd does, the default one if bcrypt does not know this cost."""
+    return cost if MIN_COST <= cost <= MAX_COST else DEFAULT_COST
+
+
+def hash_password(password: str, cost: int = DEFAULT_COST) -> str:
+    """Return the bcrypt hash of a new password.
+
+    Raises:
+        EtcdError: PASSWORD_TOO_LONG.
+    """
+    secret = password.encode()
+    if len(secret) > MAX_PASSWORD_BYTES:
+        raise EtcdError(PASSWORD_TOO_LONG)
+    return bcrypt.hashpw(secret, bcrypt.gensalt(cost)).decode()
+
+
+def without_password(request: Request, cost: int = DEFAULT_COST) -> Request:
+    """Return the request for the log: it has the hash instead of the password (AUT-06).
+
+    Raises:
+        EtcdError: PASSWORD_TOO_LONG.
+    """
+    entry = type(request)()
+    entry.CopyFrom(request)
+    entry.ClearField("password")
+    entry.ClearField("hashedPassword")  # whatever the client sent there
+    if not (isinstance(request, AuthUserAddRequest) and request.options.no_password):
+        entry.hashedPassword = hash_password(request.password, cost)
+    return entry
+
+
+def is_right(password: str, hashed: bytes, cost: int = DEFAULT_COST) -> bool:
+    """Return whether a password has this hash.
+
+    Args:
+        hashed: empty for unknown users. That takes as long as for others, so that the time does not
+            tell which users exist.
+        cost: the cost of the hashes that this member makes.
+    """
+    if 0 < len(hashed) < _HASH_BYTES:
+        return False  # bcrypt 4.0 panics on a truncated hash
+    secret = password.encode()[:MAX_PASSWORD_BYTES]  # etcd compares no more, either
+    try:
+        right = bcrypt.checkpw(secret, hashed or (_NO_HASH % cost).encode())
+    except ValueError:
+        return False  # not a hash: a snapshot may bring anything
+    return right and bool(hashed)

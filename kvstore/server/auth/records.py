@@ -1,0 +1,129 @@
+"""Users and roles, and their bytes in table AUTH.
+
+    key                     value
+    auth | 0 | authEnabled    one byte, 0 or 1
+    auth | 0 | authRevision   u64 big-endian
+    authUsers | 0 | name      authpb.User: name 1, password 2, roles 3 (repeated), options 4
+    authRoles | 0 | name      authpb.Role: name 1, keyPermission 2 (repeated)
+
+What precedes the zero byte is etcd's bucket, so snapshots copy both parts unchanged
+(`snapshot.schema`). All fields of the two messages are length-delimited, which makes their
+encoding a few lines.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from kvstore.pb.auth_pb2 import Permission, UserAddOptions
+from kvstore.server.storage.backend.contract import MAX_KEY_BYTES
+
+ENABLED_KEY: Final = b"auth\0authEnabled"
+REVISION_KEY: Final = b"auth\0authRevision"
+USERS: Final = b"authUsers\0"
+ROLES: Final = b"authRoles\0"
+MAX_NAME_BYTES: Final = MAX_KEY_BYTES - len(USERS)
+"""Maximum length of the name of a user or role, in UTF-8. etcd has no limit."""
+
+_NAME, _PASSWORD, _ROLE, _OPTIONS = 1, 2, 3, 4
+_PERMISSION: Final = 2
+_LENGTH_DELIMITED: Final = 2
+
+
+@dataclass(frozen=True, slots=True)
+class User:
+    """One user."""
+
+    name: str
+    password: bytes = b""
+    """bcrypt hash. Empty if the user has no password; then none is right."""
+    roles: tuple[str, ...] = ()
+    """Ascending."""
+    no_password: bool = False
+    """The user can only come with a certificate (AUT-06)."""
+
+
+@dataclass(frozen=True, slots=True)
+class Role:
+    """One role."""
+
+    name: str
+    permissions: tuple[Permission, ...] = ()
+    """By key; equal keys in the order in which they were granted. Never changed in place."""
+
+
+def encode_user(user: User) -> bytes:
+    """Return the value of a user. It always has options: etcd relies on them."""
+    options = UserAddOptions(no_password=user.no_password).SerializeToString()
+    return (
+        _field(_NAME, user.name.encode())
+        + (_field(_PASSWORD, user.password) if user.password else b"")
+        + b"".join(_field(_ROLE, role.encode()) for role in user.roles)
+        + _field(_OPTIONS, options)
+    )
+
+
+def decode_user(value: bytes) -> User:
+    """Raise ValueError or protobuf's DecodeError if the value is not a user."""
+    name, password, roles, no_password = "", b"", [], False
+    for number, content in _fields(value):
+        if number == _NAME:
+            name = content.decode()
+        elif number == _PASSWORD:
+            password = content
+        elif number == _ROLE:
+            roles.append(content.decode())
+        elif number == _OPTIONS:
+            no_password = UserAddOptions.FromString(content).no_password
+    return User(name, password, tuple(sorted(roles)), no_password)
+
+
+def encode_role(role: Role) -> bytes:
+    """Return the value of a role."""
+    permissions = (_field(_PERMISSION, p.SerializeToString()) for p in role.permissions)
+    return _field(_NAME, role.name.encode()) + b"".join(permissions)
+
+
+def decode_role(value: bytes) -> Role:
+    """Raise ValueError or protobuf's DecodeError if the value is not a role."""
+    name, permissions = "", []
+    for number, content in _fields(value):
+        if number == _NAME:
+            name = content.decode()
+        elif number == _PERMISSION:
+            permissions.append(Permission.FromString(content))
+    return Role(name, tuple(permissions))
+
+
+def _field(number: int, content: bytes) -> bytes:
+    head = bytearray((number << 3 | _LENGTH_DELIMITED,))
+    length = len(content)
+    while length > 0x7F:
+        head.append(length & 0x7F | 0x80)
+        length >>= 7
+    head.append(length)
+    return bytes(head) + content
+
+
+def _fields(value: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield (number, content). Raises ValueError."""
+    at = 0
+    while at < len(value):
+        tag, at = _varint(value, at)
+        length, at = _varint(value, at)
+        if tag & 7 != _LENGTH_DELIMITED or at + length > len(value):
+            raise ValueError(f"there is no valid field before byte {at}")
+        yield tag >> 3, value[at : at + length]
+        at += length
+
+
+def _varint(value: bytes, at: int) -> tuple[int, int]:
+    """Return the number at `at` and the position after it. Raises ValueError."""
+    number = 0
+    for shift, byte in enumerate(value[at : at + 10]):
+        number |= (byte & 0x7F) << 7 * shift
+        if byte < 0x80:
+            return number, at + shift + 1
+    raise ValueError(f"there is no valid number at byte {at}")

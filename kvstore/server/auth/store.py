@@ -1,0 +1,356 @@
+"""Users, roles and whether authentication is on: the replicated state of the auth package.
+
+It changes only when a log entry is applied, so it is the same on all members. One method carries
+out each kind of entry. It raises before it changes anything. Each change raises the auth revision
+(AUT-21), which ends what was decided by older permissions: tokens and requests in flight.
+
+All users and roles are kept in memory. There are rarely more than some hundred, and each request
+needs them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from kvstore.api import errors
+from kvstore.api.errors import EtcdError, Status
+from kvstore.pb import rpc_pb2
+from kvstore.pb.auth_pb2 import Permission
+from kvstore.server.auth import records
+from kvstore.server.auth.permissions import ROOT, Permissions
+from kvstore.server.auth.ranges import FROM_KEY
+from kvstore.server.auth.records import MAX_NAME_BYTES, Role, User
+from kvstore.server.auth.tokens import SimpleTokens, Tokens
+from kvstore.server.storage.backend.contract import AUTH, Backend
+from kvstore.server.storage.errors import CorruptBackend
+
+INITIAL_REVISION: Final = 1
+"""Auth revision of a new cluster."""
+
+ROOT_PERMISSION: Final = Permission(permType=Permission.READWRITE, key=b"", range_end=FROM_KEY)
+"""What RoleGet shows for role root, whatever is granted to it (AUT-02)."""
+
+
+class AuthStore:
+    """The users and roles of a cluster; see the module docstring.
+
+    Attributes:
+        enabled: whether requests are checked: a single test for the hot path.
+        revision: the auth revision.
+        permissions: what each user may do now.
+        tokens: the tokens of this member. Not replicated.
+    """
+
+    __slots__ = ("_backend", "_roles", "_users", "enabled", "permissions", "revision", "tokens")
+
+    def __init__(self, backend: Backend, tokens: Tokens | None = None) -> None:
+        """Load the state from `backend`. Raises CorruptBackend."""
+        self.tokens: Tokens = SimpleTokens() if tokens is None else tokens
+        self._users: dict[str, User] = {}
+        self._roles: dict[str, Role] = {}
+        self.permissions = Permissions(self._users, self._roles)
+        self.restore(backend)
+
+    def restore(self, backend: Backend) -> None:
+        """Load the state again, after a snapshot replaced the backend. Raises CorruptBackend.
+
+        This ends all simple tokens: the snapshot may have skipped the entry that revoked one.
+        """
+        self._backend = backend
+        self.tokens.clear()
+        self._users.clear()
+        self._roles.clear()
+        self.permissions.forget()
+        self.enabled, self.revision = False, INITIAL_REVISION
+        for key, value in backend.scan(AUTH, b"", None):
+            try:
+                self._load(key, value)
+            except (ValueError, DecodeError) as error:
+                raise CorruptBackend(AUTH, key, str(error)) from error
+
+    def _load(self, key: bytes, value: bytes) -> None:
+        if key == records.ENABLED_KEY:
+            self.enabled = value == b"\x01"
+        elif key == records.REVISION_KEY:
+            self.revision = int.from_bytes(value, "big")
+        elif key.startswith(records.USERS):
+            user = records.decode_user(value)
+            _check_owner(key, records.USERS, user.name)
+            self._users[user.name] = user
+        elif key.startswith(records.ROLES):
+            role = records.decode_role(value)
+            _check_owner(key, records.ROLES, role.name)
+            self._roles[role.name] = role
+
+    # Authentication as a whole.
+
+    def auth_enable(self) -> None:
+        """Check requests from now on. Does nothing if they are checked already (AUT-01).
+
+        The auth revision stays (AUT-21).
+
+        Raises:
+            EtcdError: ROOT_USER_NOT_EXIST, ROOT_ROLE_NOT_EXIST.
+        """
+        if self.enabled:
+            return
+        root = self._users.get(ROOT)
+        if root is None:
+            raise EtcdError(errors.ROOT_USER_NOT_EXIST)
+        if ROOT not in root.roles:
+            raise EtcdError(errors.ROOT_ROLE_NOT_EXIST)
+        self._backend.put(AUTH, records.ENABLED_KEY, b"\x01")
+        self.enabled = True
+
+    def auth_disable(self) -> None:
+        """Allow everything to everybody and end all tokens (AUT-03, AUT-14)."""
+        if not self.enabled:
+            return
+        self._backend.put(AUTH, records.ENABLED_KEY, b"\x00")
+        self.enabled = False
+        self.tokens.clear()
+        self._raise_revision()
+
+    # Logging in: the hash is checked outside the log, then an entry says who may have a token.
+
+    def password_hash(self, name: str) -> bytes:
+        """Return what `passwords.is_right` needs; empty for unknown users.
+
+        Read `revision` as well. If it has risen when the login's entry is applied, check again: the
+        password may have changed (AUT-12).
+
+        Raises:
+            EtcdError: AUTH_NOT_ENABLED, NO_PASSWORD_USER.
+        """
+        if not self.enabled:
+            raise EtcdError(errors.AUTH_NOT_ENABLED)
+        user = self._users.get(name)
+        if user is None:
+            return b""
+        if user.no_password:
+            raise EtcdError(errors.NO_PASSWORD_USER)
+        return user.password
+
+    def check_login(self, name: str) -> None:
+        """Check, when the login's entry is applied, that the user may still have a token.
+
+        Raises:
+            EtcdError: AUTH_NOT_ENABLED, AUTH_FAILED.
+        """
+        if not self.enabled:
+            raise EtcdError(errors.AUTH_NOT_ENABLED)
+        user = self._users.get(name)
+        if user is None or user.no_password:
+            raise EtcdError(errors.AUTH_FAILED)
+
+    # Users.
+
+    def user_add(self, request: rpc_pb2.AuthUserAddRequest) -> None:
+        """Add a user. The request has a hash instead of a password; see `passwords`.
+
+        Raises:
+            EtcdError: USER_EMPTY, AUTH_NAME_TOO_LONG, USER_ALREADY_EXIST (AUT-04).
+        """
+        _check_name(request.name, errors.USER_EMPTY)
+        if request.name in self._users:
+            raise EtcdError(errors.USER_ALREADY_EXIST)
+        no_password = request.options.no_password
+        password = b"" if no_password else request.hashedPassword.encode()
+        self._put_user(User(request.name, password, no_password=no_password))
+        self._raise_revision()
+
+    def user_delete(self, request: rpc_pb2.AuthUserDeleteRequest) -> None:
+        """Delete a user and end the user's tokens (AUT-14).
+
+        Raises:
+            EtcdError: INVALID_AUTH_MGMT for root (AUT-07), USER_NOT_FOUND.
+        """
+        if self.enabled and request.name == ROOT:
+            raise EtcdError(errors.INVALID_AUTH_MGMT)
+        name = self._user(request.name).name
+        self._backend.delete(AUTH, records.USERS + name.encode())
+        del self._users[name]
+        self.tokens.forget_user(name)
+        self._raise_revision()
+
+    def user_change_password(self, request: rpc_pb2.AuthUserChangePasswordRequest) -> None:
+        """Set another hash and end the user's tokens (AUT-14).
+
+        A user without password stays so. That still raises the revision, as in etcd.
+
+        Raises:
+            EtcdError: USER_NOT_FOUND.
+        """
+        user = self._user(request.name)
+        password = b"" if user.no_password else request.hashedPassword.encode()
+        self._put_user(replace(user, password=password))
+        self.tokens.forget_user(user.name)
+        self._raise_revision()
+
+    def user_grant_role(self, request: rpc_pb2.AuthUserGrantRoleRequest) -> None:
+        """Give a role to a user. Does nothing if the user has it (AUT-08).
+
+        Role root needs no record (AUT-02).
+
+        Raises:
+            EtcdError: USER_NOT_FOUND, ROLE_NOT_FOUND.
+        """
+        user, role = self._user(request.user), request.role
+        if role != ROOT:
+            self._role(role)
+        if role in user.roles:
+            return
+        self._put_user(replace(user, roles=tuple(sorted((*user.roles, role)))))
+        self._raise_revision()
+
+    def user_revoke_role(self, request: rpc_pb2.AuthUserRevokeRoleRequest) -> None:
+        """Take a role from a user.
+
+        Raises:
+            EtcdError: INVALID_AUTH_MGMT for root's role root (AUT-07), USER_NOT_FOUND,
+                ROLE_NOT_GRANTED.
+        """
+        if self.enabled and request.name == request.role == ROOT:
+            raise EtcdError(errors.INVALID_AUTH_MGMT)
+        user = self._user(request.name)
+        if request.role not in user.roles:
+            raise EtcdError(errors.ROLE_NOT_GRANTED)
+        self._put_user(_without_role(user, request.role))
+        self._raise_revision()
+
+    def user_get(self, name: str) -> tuple[str, ...]:
+        """Return the user's roles, ascending. Raises EtcdError: USER_NOT_FOUND."""
+        return self._user(name).roles
+
+    def user_list(self) -> list[str]:
+        """Return the names of all users, ascending."""
+        return sorted(self._users)
+
+    # Roles.
+
+    def role_add(self, request: rpc_pb2.AuthRoleAddRequest) -> None:
+        """Add a role without permissions.
+
+        Raises:
+            EtcdError: ROLE_EMPTY, AUTH_NAME_TOO_LONG, ROLE_ALREADY_EXIST (AUT-04).
+        """
+        _check_name(request.name, errors.ROLE_EMPTY)
+        if request.name in self._roles:
+            raise EtcdError(errors.ROLE_ALREADY_EXIST)
+        self._put_role(Role(request.name))
+        self._raise_revision()
+
+    def role_delete(self, request: rpc_pb2.AuthRoleDeleteRequest) -> None:
+        """Delete a role and take it from all users (AUT-08).
+
+        Raises:
+            EtcdError: INVALID_AUTH_MGMT for root (AUT-07), ROLE_NOT_FOUND.
+        """
+        if self.enabled and request.role == ROOT:
+            raise EtcdError(errors.INVALID_AUTH_MGMT)
+        name = self._role(request.role).name
+        self._backend.delete(AUTH, records.ROLES + name.encode())
+        del self._roles[name]
+        for user in [user for user in self._users.values() if name in user.roles]:
+            self._put_user(_without_role(user, name))
+        self._raise_revision()
+
+    def role_grant_permission(self, request: rpc_pb2.AuthRoleGrantPermissionRequest) -> None:
+        """Add a permission, or replace the type of the one for the same interval (AUT-09).
+
+        etcd adds a second one instead if another permission begins at the same key. The old type
+        then stays in force.
+
+        Raises:
+            EtcdError: PERMISSION_NOT_GIVEN, INVALID_AUTH_MGMT for an invalid interval,
+                ROLE_NOT_FOUND.
+        """
+        if not request.HasField("perm"):
+            raise EtcdError(errors.PERMISSION_NOT_GIVEN)
+        new = Permission.FromString(request.perm.SerializeToString())
+        if not new.key or (new.range_end not in (b"", FROM_KEY) and new.range_end <= new.key):
+            raise EtcdError(errors.INVALID_AUTH_MGMT)
+        role = self._role(request.name)
+        permissions = list(role.permissions)
+        same = [at for at, old in enumerate(permissions) if _same_interval(old, new)]
+        if same:
+            permissions[same[0]] = new
+            for at in reversed(same[1:]):  # a snapshot of etcd may bring more than one
+                del permissions[at]
+        else:
+            permissions.append(new)
+            permissions.sort(key=lambda permission: permission.key)
+        self._put_role(replace(role, permissions=tuple(permissions)))
+        self._raise_revision()
+
+    def role_revoke_permission(self, request: rpc_pb2.AuthRoleRevokePermissionRequest) -> None:
+        """Remove the permission for exactly this interval (AUT-09).
+
+        Raises:
+            EtcdError: ROLE_NOT_FOUND, PERMISSION_NOT_GRANTED.
+        """
+        role = self._role(request.role)
+        kept = tuple(old for old in role.permissions if not _same_interval(old, request))
+        if len(kept) == len(role.permissions):
+            raise EtcdError(errors.PERMISSION_NOT_GRANTED)
+        self._put_role(replace(role, permissions=kept))
+        self._raise_revision()
+
+    def role_get(self, name: str) -> tuple[Permission, ...]:
+        """Return the role's permissions. Raises EtcdError: ROLE_NOT_FOUND."""
+        role = self._role(name)
+        return (ROOT_PERMISSION,) if name == ROOT else role.permissions
+
+    def role_list(self) -> list[str]:
+        """Return the names of all roles, ascending."""
+        return sorted(self._roles)
+
+    def _user(self, name: str) -> User:
+        user = self._users.get(name)
+        if user is None:
+            raise EtcdError(errors.USER_NOT_FOUND)
+        return user
+
+    def _role(self, name: str) -> Role:
+        role = self._roles.get(name)
+        if role is None:
+            raise EtcdError(errors.ROLE_NOT_FOUND)
+        return role
+
+    def _put_user(self, user: User) -> None:
+        self._users[user.name] = user
+        self._backend.put(AUTH, records.USERS + user.name.encode(), records.encode_user(user))
+
+    def _put_role(self, role: Role) -> None:
+        self._roles[role.name] = role
+        self._backend.put(AUTH, records.ROLES + role.name.encode(), records.encode_role(role))
+
+    def _raise_revision(self) -> None:
+        self.revision += 1
+        self._backend.put(AUTH, records.REVISION_KEY, self.revision.to_bytes(8, "big"))
+        self.permissions.forget()
+
+
+def _check_owner(key: bytes, prefix: bytes, name: str) -> None:
+    if key != prefix + name.encode():
+        raise ValueError(f"the record is that of {name!r}")
+
+
+def _check_name(name: str, empty: Status) -> None:
+    if not name:
+        raise EtcdError(empty)
+    if len(name.encode()) > MAX_NAME_BYTES:
+        raise EtcdError(errors.AUTH_NAME_TOO_LONG)
+
+
+def _without_role(user: User, role: str) -> User:
+    return replace(user, roles=tuple(held for held in user.roles if held != role))
+
+
+def _same_interval(
+    permission: Permission, other: Permission | rpc_pb2.AuthRoleRevokePermissionRequest
+) -> bool:
+    return permission.key == other.key and permission.range_end == other.range_end

@@ -1,0 +1,150 @@
+"""Simple tokens, which clients send instead of a password (AUT-13, AUT-14).
+
+A token is 16 random letters, a dot and the index of the log entry that granted it. Each member
+keeps all tokens in its own memory and counts their time itself, so a restart or a snapshot from the
+leader ends them. Clients then log in again.
+
+An unknown token is worth one read index at most (`may_come`). etcd waits without a limit until the
+entry with the token's index is applied, so a made-up index hangs the call.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from string import ascii_letters
+from typing import ClassVar, Final, NamedTuple, Protocol
+
+from kvstore.api.errors import INVALID_AUTH_TOKEN, EtcdError
+
+TTL_S: Final = 300
+"""Default of --auth-token-ttl: seconds after which an unused token ends."""
+MAX_INDEX_DIGITS: Final = 19
+
+LETTERS: Final = 16
+MAX_TOKENS: Final = 100_000
+"""Maximum number of tokens; then the one unused for longest ends. About 30 MB. bcrypt allows a
+member some 15,000 logins in `TTL_S`, so only a longer TTL leads here."""
+RENEWAL_SHARE: Final = 0.01
+"""A use within this share of the TTL after the last renewal does not renew the token again."""
+
+
+class Identity(NamedTuple):
+    """Who sends a request. It goes into the log entry of a write (AUT-19)."""
+
+    user: str
+    revision: int
+    """Auth revision at which the user was identified."""
+
+
+class RandomChoices(Protocol):
+    """The part of `random.SystemRandom` used to pick a token."""
+
+    def choices(self, population: str, *, k: int) -> list[str]: ...
+
+
+class Tokens(Protocol):
+    """Issues and recognises tokens.
+
+    Attributes:
+        unix_time: whether `now` is Unix time in all methods. Otherwise it is monotonic seconds.
+    """
+
+    unix_time: ClassVar[bool]
+
+    def issue(self, identity: Identity, letters: str, index: int, now: float) -> str:
+        """Return a token for a user whose password was right.
+
+        Args:
+            letters: from `pick_letters`, chosen by the member that proposed the login.
+            index: index of the log entry.
+
+        Raises:
+            EtcdError: VERIFY_ONLY.
+        """
+
+    def identify(self, token: str, revision: int, now: float) -> Identity:
+        """Return who a token belongs to. `revision` is the current auth revision.
+
+        Raises:
+            EtcdError: INVALID_AUTH_TOKEN.
+        """
+
+    def forget_user(self, user: str) -> None:
+        """End the user's tokens: the password has changed or the user is deleted."""
+
+    def clear(self) -> None:
+        """End all tokens."""
+
+
+def pick_letters(random: RandomChoices) -> str:
+    """Return the secret part of a new token. `random` must be cryptographically secure."""
+    return "".join(random.choices(ascii_letters, k=LETTERS))
+
+
+def may_come(token: str, applied: int) -> bool:
+    """Return whether an unknown token names an entry that is not applied here yet.
+
+    A member that lags behind may catch up with the leader, then look again.
+    """
+    index = token.rpartition(".")[2]
+    is_number = index.isascii() and index.isdecimal() and len(index) <= MAX_INDEX_DIGITS
+    return is_number and int(index) > applied
+
+
+class SimpleTokens:
+    """The tokens of --auth-token=simple."""
+
+    __slots__ = ("_limit", "_renewal_s", "_tokens", "_ttl_s")
+
+    unix_time: ClassVar[bool] = False
+
+    def __init__(self, ttl_s: float = TTL_S, limit: int = MAX_TOKENS) -> None:
+        self._ttl_s = ttl_s
+        self._renewal_s = ttl_s * RENEWAL_SHARE
+        self._limit = limit
+        self._tokens: OrderedDict[str, tuple[Identity, float]] = OrderedDict()
+        """Identity and time of the last renewal, by token, the longest unused first."""
+
+    def issue(self, identity: Identity, letters: str, index: int, now: float) -> str:
+        """Return a new token; see `Tokens`."""
+        self._drop_expired(now)
+        if len(self._tokens) >= self._limit:
+            self._tokens.popitem(last=False)
+        token = f"{letters}.{index}"
+        self._tokens[token] = identity, now
+        return token
+
+    def identify(self, token: str, revision: int, now: float) -> Identity:
+        """Return the user, at the current revision, and renew the token; see `Tokens`."""
+        found = self._tokens.get(token)
+        if found is None:
+            raise EtcdError(INVALID_AUTH_TOKEN)
+        identity, renewed = found
+        unused_s = now - renewed
+        if unused_s >= self._ttl_s:
+            raise EtcdError(INVALID_AUTH_TOKEN)
+        if unused_s > self._renewal_s or identity.revision != revision:
+            identity = Identity(identity.user, revision)
+            self._tokens[token] = identity, now
+            self._tokens.move_to_end(token)
+        return identity
+
+    def forget_user(self, user: str) -> None:
+        """End the user's tokens (AUT-14)."""
+        for token in [token for token, (owner, _) in self._tokens.items() if owner.user == user]:
+            del self._tokens[token]
+
+    def clear(self) -> None:
+        """End all tokens (AUT-14)."""
+        self._tokens.clear()
+
+    def __len__(self) -> int:
+        """Return the number of tokens, including some that have expired."""
+        return len(self._tokens)
+
+    def _drop_expired(self, now: float) -> None:
+        while self._tokens:
+            token, (_, renewed) = next(iter(self._tokens.items()))
+            if now - renewed < self._ttl_s:
+                return
+            del self._tokens[token]

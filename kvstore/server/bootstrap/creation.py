@@ -1,0 +1,40 @@
+"""Make the first state of a member durable."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+from kvstore.server.bootstrap import identity_file
+from kvstore.server.members.cluster import Cluster
+from kvstore.server.node.member import store_applied
+from kvstore.server.storage.backend.contract import Backend, store_format
+from kvstore.server.storage.wal.log import Recovered, Wal
+from raft import HardState, SnapshotMeta
+
+
+def create_at(
+    wal_dir: Path, backend: Backend, cluster: Cluster, member_id: int, position: SnapshotMeta
+) -> None:
+    """Commit the backend, then create a log that begins after `position`. Raises StorageError."""
+    create_and_open(wal_dir, backend, cluster, member_id, position)[0].close()
+
+
+def create_and_open(
+    wal_dir: Path, backend: Backend, cluster: Cluster, member_id: int, position: SnapshotMeta
+) -> tuple[Wal, Recovered]:
+    """Do `create_at`, and return what `Wal.open` would, without reading a segment of zeros."""
+    store_format(backend)
+    store_applied(backend, position)
+    backend.commit()
+    founds, alone = position.index > 0, len(cluster.members) == 1
+    header = {
+        "member_id": member_id,
+        "cluster_id": cluster.cluster_id,
+        "directory": identity_file.draw(),
+        "seed": identity_file.seed_of(backend, alone=alone) if founds else None,
+    }
+    metadata = json.dumps(header).encode()
+    hard_state = HardState(term=position.term, vote=0, commit=position.index)
+    wal = Wal.create(str(wal_dir), metadata, hard_state=hard_state, snapshot=position)
+    return wal, Recovered(metadata, hard_state, position, [])

@@ -1,0 +1,294 @@
+"""The data directory: its layout, its lock, and how a restarted member finds its state there.
+
+The layout is etcd's: ``<data-dir>/member/wal`` (or ``--wal-dir``) and
+``<data-dir>/member/snap/db``.
+
+If the WAL exists, the database is complete as well (`first_start`).
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import logging
+import mmap
+import os
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+from kvstore.server.bootstrap.adoption import PLAN, adopt_database, adopt_etcd, finish_adoption
+from kvstore.server.bootstrap.creation import create_at
+from kvstore.server.bootstrap.errors import DataDirError as DataDirError
+from kvstore.server.bootstrap.errors import MemberRemoved as MemberRemoved
+from kvstore.server.bootstrap.etcd_log import etcd_segments
+from kvstore.server.bootstrap.first_start import JOINING as JOINING
+from kvstore.server.bootstrap.first_start import (
+    first_start,
+    is_unused,
+    join_again,
+    remove_leftovers,
+)
+from kvstore.server.bootstrap.reader import Reader, reading
+from kvstore.server.bootstrap.state import State as State
+from kvstore.server.bootstrap.state import identify, read_header
+from kvstore.server.config.config import Config
+from kvstore.server.config.urls import same_addresses
+from kvstore.server.formats import DATABASE, LEVEL, too_old_for
+from kvstore.server.members.cluster import Cluster, load_level
+from kvstore.server.node.bootstrap import FIRST_INDEX, first_position
+from kvstore.server.node.member import load_applied
+from kvstore.server.snapshot.file import is_etcd_database
+from kvstore.server.storage.backend.contract import (
+    AUTH,
+    LEASES,
+    REVISIONS,
+    Readable,
+    load_format,
+)
+from kvstore.server.storage.backend.lmdb import LmdbBackend
+from kvstore.server.storage.backend.pages import check_pages, is_lmdb
+from kvstore.server.storage.durable import make_directory
+from kvstore.server.storage.errors import CorruptBackend, WalCorrupt, WrongFormat
+from kvstore.server.storage.wal.log import Wal
+from raft import SnapshotMeta
+
+log = logging.getLogger("server")
+
+LOCK_FILE = "lock"
+UNFINISHED = "member.restoring"
+"""Subdirectory in which a restore works, until it is renamed to ``member``."""
+
+
+def explain(config: Config, error: Exception) -> str:
+    """Return the text for an error that ended the start. If data is damaged, say what to do."""
+    if not isinstance(error, CorruptBackend | WalCorrupt):
+        return str(error)
+    return (
+        f"the data in {config.data_dir} is damaged: {error}. To replace this member, remove it"
+        " from its cluster and add it again with an empty data directory; if it was the only one,"
+        " restore a snapshot"
+    )
+
+
+def lock(data_dir: Path, wal_dir: str = "") -> int:
+    """Create the directory and take its lock; return the open descriptor that holds it.
+
+    The directory itself is locked, because etcdutl does not restore into one that has a file left.
+    `LOCK_FILE` serves instead where an older release made it, or where the log locks the directory.
+    """
+    try:
+        make_directory(str(data_dir))
+        shared = wal_dir and Path(wal_dir).resolve() == data_dir.resolve()
+        if shared or (data_dir / LOCK_FILE).is_file():
+            descriptor = os.open(data_dir / LOCK_FILE, os.O_CREAT | os.O_RDWR, 0o600)
+        else:
+            descriptor = os.open(data_dir, os.O_RDONLY | os.O_DIRECTORY)
+    except OSError as error:
+        raise DataDirError(f"cannot write to data directory {data_dir}: {error}") from error
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        os.close(descriptor)
+        if error.errno in (errno.EWOULDBLOCK, errno.EACCES):
+            raise DataDirError(f"data directory {data_dir} is in use by another process") from error
+        raise DataDirError(f"cannot lock data directory {data_dir}: {error}") from error
+    return descriptor
+
+
+def received_snapshot(snap_dir: Path, index: int) -> Path:
+    """Return the path of a snapshot that was received but is not installed yet."""
+    return snap_dir / f"{index:016x}.snap"
+
+
+def has_data(config: Config) -> bool:
+    """Return whether a member has started here before."""
+    adopting = os.path.exists(Path(config.data_dir, "member", "snap", PLAN))
+    return adopting or Wal.exists(str(_wal_dir(config)))
+
+
+def _wal_dir(config: Config) -> Path:
+    return Path(config.wal_dir or f"{config.data_dir}/member/wal")
+
+
+def open_state(config: Config) -> tuple[State, Wal]:
+    """Open the existing state, or create that of a new member; return it with its open log.
+
+    Raises:
+        DataDirError, StorageError: the text names the directory or file.
+        ConfigError, JoinError: at a first start, the flags contradict each other or do not match
+            the cluster.
+    """
+    root = Path(config.data_dir) / "member"
+    wal_dir = _wal_dir(config)
+    snap_dir = root / "snap"
+    if root.with_name(UNFINISHED).exists():
+        raise DataDirError(
+            f"a restore to {config.data_dir} was cut short: run it again, or remove"
+            f" {UNFINISHED} from it to start without data"
+        )
+    try:
+        _adopt_or_refuse(config, wal_dir, snap_dir)
+        make_directory(str(snap_dir))
+        begin = _reopen if Wal.exists(str(wal_dir)) else first_start
+        state, wal = identify(config, wal_dir, *begin(config, wal_dir, snap_dir))
+        if config.join is not None and not state.fresh and is_unused(state):
+            state, wal = join_again(config, wal_dir, state, wal)
+        if (snap_dir / JOINING).exists():
+            state.end_join = partial((snap_dir / JOINING).unlink, missing_ok=True)
+        return state, wal
+    except OSError as error:
+        raise DataDirError(f"data directory {config.data_dir}: {error}") from error
+
+
+def _adopt_or_refuse(config: Config, wal_dir: Path, snap_dir: Path) -> None:
+    """Deal with data that is not a database of ours with its log."""
+    finish_adoption(snap_dir, wal_dir)
+    path = snap_dir / "db"
+    if segments := etcd_segments(wal_dir):
+        adopt_etcd(config, snap_dir, segments)
+    elif Wal.exists(str(wal_dir)):
+        if is_etcd_database(path):
+            raise DataDirError(
+                f"{path} is a snapshot or a database of etcd, and the log in {wal_dir} does not"
+                " belong to it: use `kvstore snapshot restore`, or move the log away and start"
+                " with --force-new-cluster"
+            )
+    elif _holds_data(path):
+        if not config.force_new_cluster:
+            raise DataDirError(
+                f"{path} holds data, but its log is missing in {wal_dir}: was another --wal-dir"
+                " used, or is its disk not mounted? If the log is lost, --force-new-cluster starts"
+                " a cluster of one from the database"
+            )
+        adopt_database(config, snap_dir, wal_dir)
+
+
+def create_member(wal_dir: Path, backend: LmdbBackend, cluster: Cluster, member_id: int) -> None:
+    """Make the state of one member of a new cluster durable: the backend first, then the log.
+
+    The backend must be the ``db`` file in the member's ``snap`` directory. It must contain the
+    cluster (`Cluster.bootstrap`) and, if a snapshot is restored, the data; any older log position
+    in it is replaced. All members of the cluster must get the same data. Afterwards the server can
+    start from the two directories as if this member had been stopped.
+
+    Args:
+        wal_dir: where to create the log; must not contain one.
+        cluster: all its members become voters.
+        member_id: one of them.
+
+    Raises:
+        StorageError: the log exists already, or writing fails.
+    """
+    create_at(wal_dir, backend, cluster, member_id, first_position(cluster.members))
+
+
+def _holds_data(path: Path) -> bool:
+    """Return whether a first start, which replaces the backend, would destroy anything.
+
+    An interrupted first start leaves a backend at its first index and without data. After a power
+    cut there may be only the first pages, without any commit.
+    """
+    if not path.exists():
+        return False
+    if path.stat().st_size <= 2 * mmap.PAGESIZE:
+        content = path.read_bytes()
+        pages = (content[: mmap.PAGESIZE], content[mmap.PAGESIZE :])
+        return any(any(page) and not is_lmdb(page) for page in pages)
+    if is_etcd_database(path):
+        return True
+    backend = LmdbBackend(str(path))
+    try:
+        applied = load_applied(backend) or SnapshotMeta()
+        return applied.index > FIRST_INDEX or any(
+            any(backend.scan(table, b"", None)) for table in (REVISIONS, LEASES, AUTH)
+        )
+    finally:
+        backend.close()
+        Path(f"{path}-lock").unlink(missing_ok=True)
+
+
+def _reopen(config: Config, wal_dir: Path, snap_dir: Path) -> tuple[State, Wal]:
+    with reading(snap_dir / "db") as reader, ExitStack() as opened:
+        found = _check_and_open(config, wal_dir, snap_dir, reader, opened)
+        opened.pop_all()
+    return found
+
+
+def _check_and_open(
+    config: Config, wal_dir: Path, snap_dir: Path, reader: Reader | None, opened: ExitStack
+) -> tuple[State, Wal]:
+    wal, recovered = Wal.open(str(wal_dir))
+    opened.callback(wal.close)
+    for note in recovered.notes:
+        log.warning("%s", note)
+    metadata = read_header(wal_dir, recovered.metadata)
+    path = snap_dir / "db"
+    if not path.exists():
+        raise DataDirError(f"{path} is missing, although the log in {wal_dir} belongs to it")
+    backend = LmdbBackend(str(path))
+    opened.callback(backend.close)
+    check_versions(backend, str(path))
+    applied = load_applied(backend)
+    if recovered.snapshot.index > (applied.index if applied else 0):
+        # The member was killed after it logged a received snapshot and before it installed it.
+        received = received_snapshot(snap_dir, recovered.snapshot.index)
+        if received.exists():
+            check_pages(str(received))
+            backend.replace(received)
+            reader = None  # it reads the old file
+            check_versions(backend, str(received))
+            applied = load_applied(backend)
+    cluster = Cluster.load(backend)
+    if applied is None or cluster is None:
+        raise DataDirError(f"{path} is not a backend of this server")
+    last = recovered.snapshot.index + len(recovered.entries)
+    if applied.index < recovered.snapshot.index or applied.index > last:
+        raise DataDirError(
+            f"{path} is at log index {applied.index}, outside of the log in {wal_dir}"
+            f" ({recovered.snapshot.index} to {last}): one of the two was replaced or lost"
+        )
+    member_id = metadata.member_id
+    if metadata.cluster_id != cluster.cluster_id:
+        raise DataDirError(f"{path} belongs to another cluster than the log in {wal_dir}")
+    _check_owner(config, cluster, member_id)
+    remove_leftovers(snap_dir)
+    contents = reader.contents(backend) if reader else None
+    return State(member_id, cluster, backend, snap_dir, recovered, applied, False, contents), wal
+
+
+def check_versions(tables: Readable, name: str) -> None:
+    """Refuse a database whose format or cluster level this program does not support.
+
+    That happens to a member that runs an older version than before. Raises WrongFormat.
+
+    Args:
+        name: what to call the database in the error.
+    """
+    version = load_format(tables)
+    if version is None:
+        raise WrongFormat(f"{name} is not a database of this server")
+    if problem := DATABASE.problem(version):
+        raise WrongFormat(f"{name} {problem}")
+    if problem := too_old_for(load_level(tables) or 0, LEVEL):
+        raise WrongFormat(f"{name} cannot be used: {problem}")
+
+
+def _check_owner(config: Config, cluster: Cluster, member_id: int) -> None:
+    """Refuse to start on the data of another member of the cluster."""
+    owner = cluster.members.get(member_id)
+    if owner is None:
+        raise MemberRemoved(
+            f"the member has been permanently removed from the cluster ({member_id:x}, with data"
+            f" in {config.data_dir}); to join again, add a member and start it without data"
+        )
+    if owner.name == config.name or config.force_new_cluster:
+        return
+    # Names need not be unique. As at a join, the peer URLs say which member the flags mean.
+    urls = dict(config.initial_cluster).get(config.name, config.initial_advertise_peer_urls)
+    for other in cluster.members.values():
+        if other.name and other.name == config.name and not same_addresses(owner.peer_urls, urls):
+            raise DataDirError(
+                f"data directory {config.data_dir} belongs to member {owner.name!r}"
+                f" ({member_id:x}), but --name={config.name} is member {other.id:x}"
+            )

@@ -1,0 +1,17 @@
+"""Defragments the backend of a member that is not running."""
+
+from __future__ import annotations
+
+from kvstore.server.apply import freed_space
+from kvstore.server.apply.alarms import Alarms
+from kvstore.server.storage.backend.contract import Backend
+
+
+def pack(backend: Backend) -> None:
+    """Switch to a packed copy, and note freed space for ``--auto-defrag``. Raises StorageError."""
+    before = backend.size()
+    backend.pack()
+    backend.switch()()
+    if backend.size() < before and Alarms(backend).nospace:
+        freed_space.note(backend)
+        backend.commit()

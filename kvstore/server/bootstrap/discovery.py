@@ -1,0 +1,172 @@
+"""Bootstrap by v3 discovery: members of a new cluster find each other through another etcd cluster.
+
+Each member registers there under a shared token and waits until the requested number of members has
+done so. Those that registered first form the cluster. Keys and values are etcd's, so members of
+etcd and of this server could meet under one token:
+
+    /_etcd/registry/<token>/_config/size          the number of members, written beforehand
+    /_etcd/registry/<token>/members/<id, hex>     "name=url,name=url"
+
+This runs once, before a member has data. It blocks, because there is nothing else to serve yet.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Final, TypeVar
+
+import grpc
+
+from kvstore.client import Client, InvalidSetting, Tls, prefix_end
+from kvstore.server.config.config import (
+    Config,
+    ConfigError,
+    Discovery,
+    DiscoveryFailed,
+    parse_initial_cluster,
+)
+from kvstore.server.members.ids import compute_member_id
+
+log = logging.getLogger("discovery")
+
+PREFIX: Final = "/_etcd/registry"
+MAX_BACKOFF_S: Final = 256.0
+"""Longest pause before the discovery service is asked again, seconds. Retries never end."""
+FIRST_BACKOFF_S: Final = 2.0
+
+T = TypeVar("T")
+
+
+def discover(config: Config) -> Config:
+    """Register this member and return the configuration with the cluster that has formed.
+
+    Raises:
+        DiscoveryFailed: the token has no size, or its cluster is full without this member.
+        ConfigError: another member has registered an invalid URL.
+    """
+    discovery = config.discovery
+    assert discovery is not None
+    urls = config.initial_advertise_peer_urls
+    member_id = compute_member_id(urls, discovery.token)
+    registry = Registry(discovery)
+    try:
+        text = registry.join(f"{member_id:x}", ",".join(f"{config.name}={url}" for url in urls))
+    finally:
+        registry.close()
+    try:
+        cluster = parse_initial_cluster(text)
+    except ConfigError as error:
+        raise ConfigError(f"discovery: invalid peer URL: {error}") from None
+    log.info("discovery joined cluster successfully", extra={"cluster": text})
+    return replace(config, initial_cluster=cluster, initial_cluster_token=discovery.token)
+
+
+class Registry:
+    """One token's keys at the discovery service."""
+
+    def __init__(self, discovery: Discovery) -> None:
+        self._discovery = discovery
+        self._prefix = f"{PREFIX}/{discovery.token}"
+        self._client = _connect(discovery)
+        self._backoff_s = FIRST_BACKOFF_S
+
+    def close(self) -> None:
+        """Close all connections."""
+        self._client.close()
+
+    def join(self, member_id: str, value: str) -> str:
+        """Register and wait for the others; return the members in the form of --initial-cluster."""
+        own = f"{self._prefix}/members/{member_id}".encode()
+        size = self._again(self._size)
+        members, _ = self._again(self._members)
+        if own not in members and len(members) >= size:
+            raise DiscoveryFailed("discovery: cluster is full")
+        self._again(lambda: self._client.put(own, value.encode()))
+        log.info("register member itself successfully", extra={"member": value})
+        while True:
+            members, revision = self._again(self._members)
+            if own not in list(members)[:size]:
+                raise DiscoveryFailed("discovery: cluster is full")
+            if len(members) >= size:
+                return ",".join(list(members.values())[:size])
+            found = {"cluster-size": size, "found-peers": len(members)}
+            log.info("waiting for peers from discovery service", extra=found)
+            self._again(partial(self._wait, revision))
+
+    def _wait(self, revision: int) -> None:
+        """Return once another member has registered after `revision`."""
+        key = self._members_key()
+        changes = self._client.watch(key, range_end=prefix_end(key), start_revision=revision + 1)
+        next(change for change in changes if change.events or change.canceled)
+
+    def _members_key(self) -> bytes:
+        return f"{self._prefix}/members".encode()
+
+    def _size(self) -> int:
+        found = self._client.get(f"{self._prefix}/_config/size".encode())
+        if not found.kvs:
+            raise DiscoveryFailed("discovery: size key not found")
+        try:
+            size = int(found.kvs[0].value)
+        except ValueError:
+            size = 0
+        if size <= 0:
+            raise DiscoveryFailed("discovery: size key is bad")
+        return size
+
+    def _members(self) -> tuple[dict[bytes, str], int]:
+        """Return the members in the order of their registration, and the revision seen."""
+        key = self._members_key()
+        found = self._client.get(key, range_end=prefix_end(key))
+        members = {}
+        for kv in sorted(found.kvs, key=lambda kv: kv.create_revision):
+            value = kv.value.decode(errors="replace").strip()
+            if "=" in value:
+                members[kv.key.strip()] = value
+            else:
+                log.warning("invalid peer info from discovery service", extra={"info": value})
+        return members, found.header.revision
+
+    def _again(self, ask: Callable[[], T]) -> T:
+        """Ask until there is an answer, and back off in between."""
+        while True:
+            try:
+                answer = ask()
+            except grpc.RpcError as error:
+                if error.code() is grpc.StatusCode.INVALID_ARGUMENT:  # user or password
+                    raise DiscoveryFailed(f"discovery: {error.details()}") from None
+                fields = {"error": error.details(), "backoff": f"{self._backoff_s:g}s"}
+                log.warning("retry connecting to discovery service", extra=fields)
+                time.sleep(self._backoff_s)
+                self._backoff_s = min(2 * self._backoff_s, MAX_BACKOFF_S)
+                self._client.close()
+                self._client = _connect(self._discovery)  # this also renews the auth token
+                continue
+            self._backoff_s = FIRST_BACKOFF_S
+            return answer
+
+
+def _connect(discovery: Discovery) -> Client:
+    """Connect to the service. Raises DiscoveryFailed if a certificate cannot be read."""
+    files = Tls(discovery.cacert, discovery.cert, discovery.key)
+    try:
+        return Client(
+            discovery.endpoints,
+            tls=None if discovery.insecure_transport else files,
+            user=discovery.user,
+            password=discovery.password,
+            timeout_s=discovery.request_timeout_s,
+            dial_timeout_s=discovery.dial_timeout_s,
+            options=[
+                ("grpc.keepalive_time_ms", int(discovery.keepalive_time_s * 1000)),
+                ("grpc.keepalive_timeout_ms", int(discovery.keepalive_timeout_s * 1000)),
+            ],
+        )
+    except InvalidSetting as error:
+        raise DiscoveryFailed(f"discovery: {error}") from None
+    except OSError as error:
+        raise DiscoveryFailed(f"discovery: open {error.filename}: {error.strerror}") from None

@@ -1,0 +1,122 @@
+"""The first start of a member: it founds a cluster, or joins one.
+
+It creates the WAL last, and atomically, so a first start that was interrupted simply begins again.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from dataclasses import replace
+from pathlib import Path
+
+from kvstore.server.bootstrap import identity_file
+from kvstore.server.bootstrap.creation import create_and_open
+from kvstore.server.bootstrap.join import Remote, check_new, find_cluster
+from kvstore.server.bootstrap.state import State, closed_on_error, identify
+from kvstore.server.config.config import Config
+from kvstore.server.config.rules import verify_bootstrap
+from kvstore.server.members.cluster import Cluster
+from kvstore.server.members.identity import Claim
+from kvstore.server.members.ids import compute_member_id
+from kvstore.server.node.bootstrap import first_position
+from kvstore.server.storage.backend.contract import (
+    Backend,
+)
+from kvstore.server.storage.backend.lmdb import LmdbBackend
+from kvstore.server.storage.durable import sync_directory
+from kvstore.server.storage.wal.log import Wal, remove_log
+from raft import SnapshotMeta
+
+log = logging.getLogger("server")
+
+JOINING = "joining"
+"""File in ``snap`` from the first start with ``--join`` until the member votes. Other learners may
+be meant to stay learners."""
+_LEFTOVER = re.compile(r"db\.packed|[0-9a-f]{16}\.snap")
+"""The temporary files that a member makes in ``snap``."""
+
+
+def first_start(config: Config, wal_dir: Path, snap_dir: Path) -> tuple[State, Wal]:
+    """Bootstrap a member of a new cluster, or join a running one."""
+    token = config.initial_cluster_token
+    (snap_dir / JOINING).unlink(missing_ok=True)
+    if config.initial_cluster_state == "new" and config.join is None:
+        verify_bootstrap(config)
+        initial = dict(config.initial_cluster)
+        member_id = compute_member_id(initial[config.name], token)
+        check_new(config, member_id)
+        backend = _empty_backend(snap_dir)
+        cluster = Cluster.bootstrap(backend, initial, token)
+        return _create(
+            wal_dir, snap_dir, backend, cluster, member_id, first_position(cluster.members)
+        )
+    member_id, remote = _join(config, snap_dir) if config.join else find_cluster(config)
+    return _start_empty(wal_dir, snap_dir, member_id, remote)
+
+
+def is_unused(state: State) -> bool:
+    """Return whether a directory has no data, and has never taken part in a cluster."""
+    return state.identity is not None and state.identity.history is None and not state.identity.seed
+
+
+def join_again(config: Config, wal_dir: Path, state: State, wal: Wal) -> tuple[State, Wal]:
+    """Go on with a join that was cut short, or begin anew if it has led to no id."""
+    assert state.identity is not None
+    with closed_on_error(state, wal):
+        member_id, remote = _join(config, state.snap_dir, state.identity.claim)
+    same = (member_id, remote.cluster_id) == (state.member_id, state.cluster.cluster_id)
+    if same and (state.identity.seed is None or remote.members[member_id].claim):
+        return state, wal
+    wal.close()
+    state.backend.close()
+    remove_log(str(wal_dir))
+    return identify(config, wal_dir, *_start_empty(wal_dir, state.snap_dir, member_id, remote))
+
+
+def _start_empty(
+    wal_dir: Path, snap_dir: Path, member_id: int, remote: Remote
+) -> tuple[State, Wal]:
+    """Start with an empty log: the leader sends a snapshot, which contains the configuration."""
+    backend = _empty_backend(snap_dir)
+    members = [replace(info, claim=None) for info in remote.members.values()]
+    cluster = Cluster.write(backend, remote.cluster_id, members)
+    return _create(wal_dir, snap_dir, backend, cluster, member_id, SnapshotMeta())
+
+
+def _create(
+    wal_dir: Path,
+    snap_dir: Path,
+    backend: Backend,
+    cluster: Cluster,
+    member_id: int,
+    applied: SnapshotMeta,
+) -> tuple[State, Wal]:
+    wal, recovered = create_and_open(wal_dir, backend, cluster, member_id, applied)
+    return State(member_id, cluster, backend, snap_dir, recovered, applied, True), wal
+
+
+def _join(config: Config, snap_dir: Path, claim: Claim | None = None) -> tuple[int, Remote]:
+    # Imported late, so that other starts need no grpcio.
+    from kvstore.server.bootstrap.self_join import join
+
+    joined = join(config, claim)
+    (snap_dir / JOINING).touch()
+    sync_directory(str(snap_dir))
+    return joined
+
+
+def _empty_backend(snap_dir: Path) -> LmdbBackend:
+    remove_leftovers(snap_dir)
+    for name in ("db", "db-lock", identity_file.NAME):
+        (snap_dir / name).unlink(missing_ok=True)
+    sync_directory(str(snap_dir))
+    return LmdbBackend(str(snap_dir / "db"))
+
+
+def remove_leftovers(snap_dir: Path) -> None:
+    """Remove what a crash left behind: unfinished snapshots, a packed copy of the backend."""
+    for path in snap_dir.iterdir():
+        if _LEFTOVER.fullmatch(path.name) and path.is_file():
+            path.unlink()
+            log.info("removed an unfinished file", extra={"path": str(path)})

@@ -1,0 +1,151 @@
+"""The file ``member/snap/identity``, which holds a directory's `Identity`.
+
+It is not in the database, because it is this directory's own, and a received snapshot replaces the
+database. Earlier releases ignore it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import os
+import secrets
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from kvstore.server.bootstrap.errors import DataDirError
+from kvstore.server.config.config import Config
+from kvstore.server.members.cluster import Cluster
+from kvstore.server.members.identity import (
+    EARLIER_CLAIMS,
+    NO_DATA,
+    UNNAMED,
+    Claim,
+    Identity,
+    decode_identity,
+    encode,
+)
+from kvstore.server.mvcc.compaction import META_SCHEDULED, NEVER, load_meta
+from kvstore.server.node.claim_entries import claims_in
+from kvstore.server.storage.backend.contract import ALARMS, AUTH, LEASES, REVISIONS, Readable
+from kvstore.server.storage.durable import replace_durably, sync_data, write_all
+from raft import Entry
+
+log = logging.getLogger("server")
+
+NAME: Final = "identity"
+_REMEDY: Final = (
+    "Put the right files back, or replace this member: empty its data directory, and start it with"
+    " --join and --join-replace"
+)
+
+
+def draw() -> int:
+    """Return a random token, never 0."""
+    return secrets.randbits(64) or 1
+
+
+def seed_of(tables: Readable, *, alone: bool) -> str:
+    """Return a digest of the data with which a founder begins.
+
+    Args:
+        alone: there is no other founder to compare with, so little is read.
+    """
+    digest, compacted = hashlib.sha256(), load_meta(tables, META_SCHEDULED, NEVER)
+    digest.update(b"%d" % compacted)
+    empty = compacted == NEVER
+    for table in (REVISIONS, LEASES, ALARMS, AUTH):
+        for key, value in islice(tables.scan(table, b"", None), 1 if alone else None):
+            digest.update(b"%b %d %d %b%b" % (table.encode(), len(key), len(value), key, value))
+            empty = False
+    return NO_DATA if empty else digest.hexdigest()[:16]
+
+
+def load(snap_dir: Path) -> Identity | None:
+    """Return the stored identity, if there is one. Raises DataDirError, OSError."""
+    path = snap_dir / NAME
+    try:
+        return decode_identity(path.read_bytes())
+    except FileNotFoundError:
+        return None
+    except ValueError as error:
+        raise DataDirError(f"{path} is damaged: {error}. {_REMEDY}") from None
+
+
+def save(snap_dir: Path, identity: Identity) -> None:
+    """Replace the stored identity, durably and atomically. Raises OSError."""
+    draft = snap_dir / f"{NAME}.tmp"
+    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    try:
+        write_all(descriptor, encode(identity) + b"\n", 0)
+        sync_data(descriptor)
+    finally:
+        os.close(descriptor)
+    replace_durably(str(draft), str(snap_dir / NAME))
+
+
+def for_start(
+    config: Config,
+    snap_dir: Path,
+    cluster: Cluster,
+    member_id: int,
+    *,
+    directory: int,
+    seed: str | None,
+    entries: Sequence[Entry],
+) -> Identity:
+    """Return the identity with which a member starts, once it is durable.
+
+    Args:
+        directory, seed: from the header of the log.
+        entries: those of the log.
+
+    Raises:
+        DataDirError, OSError
+    """
+    path, urls = snap_dir / NAME, config.initial_advertise_peer_urls
+    recorded = cluster.members[member_id].claim
+    try:
+        stored = load(snap_dir)
+    except DataDirError:
+        if not config.force_new_cluster:
+            raise
+        stored = None
+    if stored is None and recorded is not None and not config.force_new_cluster:
+        raise DataDirError(
+            f"{path} is missing, so the history of this data is unknown. {_REMEDY}. If it is the"
+            " last one, start it once with --force-new-cluster"
+        )
+    if stored is not None and stored.directory != directory:
+        raise DataDirError(
+            f"{path} and the database beside it belong to another founding than the log: is the"
+            f" disk of one of them not mounted? {_REMEDY}"
+        )
+    identity = stored or Identity(directory, Claim(1, draw()), None, seed, urls=urls)
+    if identity.history is None and (not directory or entries or cluster.decided):
+        identity = replace(identity, history=UNNAMED)  # an earlier release has run here
+    identity = _next_start(identity, recorded, [c for c, _ in claims_in(entries, member_id)], urls)
+    try:
+        if identity != stored:
+            save(snap_dir, identity)
+    except OSError as error:
+        if stored is None:
+            raise
+        # A member must start on a full disk, so that its operator can make room.
+        log.warning("cannot note this start in %s: %s", path, error.strerror)
+        return replace(identity, claim=stored.claim, earlier=stored.earlier)
+    return identity
+
+
+def _next_start(
+    last: Identity, recorded: Claim | None, logged: Sequence[Claim], urls: tuple[str, ...]
+) -> Identity:
+    known, elsewhere = last.claim == recorded, urls != last.urls
+    # A copy must not share a claim that may be recorded by now, unknown to this directory.
+    if known or last.claim in logged or (elsewhere and not last.moved and last.history is not None):
+        earlier = (last.claim.token, *last.earlier)[:EARLIER_CLAIMS]
+        last = replace(last, claim=Claim(last.claim.number + 1, draw()), earlier=earlier)
+    return replace(last, urls=urls, moved=elsewhere or (last.moved and not known))

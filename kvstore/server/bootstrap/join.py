@@ -1,0 +1,206 @@
+"""How a member without data finds out which cluster it belongs to.
+
+It asks the peers in ``--initial-cluster`` over HTTP. Nothing else of the member is running yet, so
+this is plain blocking code. A joining member learns its own id and the cluster's this way. A
+bootstrapping member checks that it has not been bootstrapped before: after losing its disk, it must
+not vote again. Checks and texts are etcd's.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import Any
+
+from kvstore.api.errors import TOO_MANY_LEARNERS
+from kvstore.server.config.config import Config
+from kvstore.server.config.rules import verify_join
+from kvstore.server.config.urls import same_addresses
+from kvstore.server.formats import LEVEL, too_old_for
+from kvstore.server.members import refusals
+from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.members.identity import Claim
+from kvstore.server.peer.handshake import (
+    CLAIMS_HEADER,
+    CLUSTER_LEVEL_HEADER,
+    CONNECTED_HEADER,
+    HISTORY_HEADER,
+    PEER_PROTOCOL_HEADER,
+    SEED_HEADER,
+)
+from kvstore.tls.settings import TlsSettings
+
+log = logging.getLogger("server")
+
+FETCH_TIMEOUT_S = 10.0
+"""Longest wait for one peer's answer when joining, seconds."""
+BOOTSTRAP_TIMEOUT_S = 2.0
+"""The same when bootstrapping a new cluster, where usually no peer is running yet. A peer that has
+just lost its quorum takes `server.membership.FRESH_S` to answer."""
+NO_TLS = TlsSettings(peer=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Remote:
+    """The cluster as a peer describes it."""
+
+    cluster_id: int
+    members: dict[int, MemberInfo]
+    url: str
+    """URL of the peer that was asked."""
+    ours: bool
+    """Whether that peer runs this server, not etcd."""
+    level: int
+    """The cluster level."""
+    history: int = 0
+    """The id of that peer's history; 0 if it has none."""
+    seed: str = ""
+    """Empty unless that history began with data, as after a restore or ``--force-new-cluster``."""
+    connected: frozenset[int] = frozenset()
+    """The members that are connected to that peer. Earlier releases do not say."""
+
+
+class JoinError(Exception):
+    """This member cannot join or bootstrap; the text says why."""
+
+
+def find_cluster(config: Config) -> tuple[int, Remote]:
+    """Return this member's id, and the running cluster that it was added to.
+
+    Raises:
+        ConfigError: the flags contradict each other.
+        JoinError: no peer answers, or the cluster does not match the flags.
+    """
+    verify_join(config)
+    remote = fetch(_remote_urls(config), FETCH_TIMEOUT_S, config.peer_tls)
+    if remote is None:
+        raise JoinError(
+            "cannot fetch cluster info from peer urls: could not retrieve cluster information from"
+            " the given URLs. If this member has run before, check that its disk is mounted"
+        )
+    check_joinable(remote)
+    member_id = match(config, remote)
+    if sum(info.is_learner for info in remote.members.values()) > config.max_learners:
+        raise JoinError(TOO_MANY_LEARNERS.message)
+    _check_not_bootstrapped(config, member_id, remote)
+    return member_id, remote
+
+
+def check_joinable(remote: Remote) -> None:
+    """Raise `JoinError` unless this program can be a member of that cluster."""
+    if not remote.ours:
+        raise JoinError(
+            f"cannot join the cluster at {remote.url}: its members speak another peer protocol"
+            " (they are etcd's); restore a snapshot of it into a cluster of this server instead"
+        )
+    if problem := too_old_for(remote.level, LEVEL):
+        raise JoinError(f"incompatible with current running cluster: {problem}")
+
+
+def check_new(config: Config, member_id: int) -> None:
+    """Raise `JoinError` if this member of a new cluster has been bootstrapped already."""
+    remote = fetch(_remote_urls(config), BOOTSTRAP_TIMEOUT_S, config.peer_tls)
+    if remote is None:
+        return
+    _check_not_bootstrapped(config, member_id, remote)
+    own = config.initial_advertise_peer_urls
+    for info in remote.members.values() if member_id not in remote.members else ():
+        if not info.started and same_addresses(info.peer_urls, own):
+            raise JoinError(
+                f"the cluster at {remote.url} has this member as {info.id:x}, and the flags would"
+                " found another cluster. After `member add`, start with"
+                " --initial-cluster-state=existing. Otherwise, all founders need the same"
+                " --initial-cluster-token"
+            )
+
+
+def _check_not_bootstrapped(config: Config, member_id: int, remote: Remote) -> None:
+    """Refuse a member that has run from another directory: it may have voted there."""
+    info = remote.members.get(member_id)
+    if info is not None and (info.client_urls or info.claim):
+        raise JoinError(refusals.bootstrapped(member_id, config.data_dir))
+
+
+def match(config: Config, remote: Remote) -> int:
+    """Return this member's id: that of the remote member with the same peer URLs.
+
+    The members in the flags and those of the cluster must match one to one, by their URLs. This may
+    block on name resolution. Raises JoinError.
+    """
+    local = dict(config.initial_cluster)
+    problem = ""
+    own = 0
+    if len(local) != len(remote.members):
+        problem = "member count is unequal"
+    for info in remote.members.values() if not problem else ():
+        for name, urls in local.items():
+            if same_addresses(info.peer_urls, urls):
+                own = info.id if name == config.name else own
+                break
+        else:
+            urls_text = " ".join(info.peer_urls)
+            problem = (
+                f"PeerURLs: no match found for existing member ({info.id:x}, [{urls_text}]),"
+                " last resolver error (<nil>)"
+            )
+            break
+    if problem or not own:
+        known = _describe(remote)
+        raise JoinError(f"error validating peerURLs {known}: {problem or 'no match found'}")
+    return own
+
+
+def _describe(remote: Remote) -> str:
+    """Return the cluster in etcd's notation."""
+    members = " ".join(
+        f"&{{ID:{info.id:x} RaftAttributes:{{PeerURLs:[{' '.join(info.peer_urls)}]"
+        f" IsLearner:{str(info.is_learner).lower()}}} Attributes:{{Name:{info.name}"
+        f" ClientURLs:[{' '.join(info.client_urls)}]}}}}"
+        for _, info in sorted(remote.members.items())
+    )
+    return f"{{ClusterID:{remote.cluster_id:x} Members:[{members}] RemovedMemberIDs:[]}}"
+
+
+def _remote_urls(config: Config) -> list[str]:
+    return sorted(
+        url for name, urls in config.initial_cluster if name != config.name for url in urls
+    )
+
+
+def fetch(urls: Iterable[str], timeout_s: float, tls: TlsSettings = NO_TLS) -> Remote | None:
+    """Ask one peer after another for the members; return None if none answers."""
+    for url in urls:
+        from kvstore.server.bootstrap.peer_pages import (
+            get,  # slow to import, and a restart asks nobody
+        )
+
+        try:
+            body, headers = get(url, "/members", tls, timeout_s)
+            members = {info.id: info for info in map(_member, json.loads(body))}
+            cluster_id = int(headers["X-Etcd-Cluster-Id"] or "", 16)
+            level = int(headers[CLUSTER_LEVEL_HEADER] or 0)
+            history = int(headers[HISTORY_HEADER] or "0", 16)
+            connected = frozenset(int(i, 16) for i in (headers[CONNECTED_HEADER] or "").split())
+            for text in (headers[CLAIMS_HEADER] or "").split():
+                member_id, number, token = (int(part, 16) for part in text.split(":"))
+                members[member_id] = replace(members[member_id], claim=Claim(number, token))
+        except (OSError, ValueError, KeyError, TypeError) as error:
+            log.info("could not get the members from %s: %s", url, error)
+            continue
+        if members:
+            ours = headers[PEER_PROTOCOL_HEADER] is not None
+            seed = headers[SEED_HEADER] or ""
+            return Remote(cluster_id, members, url, ours, level, history, seed, connected)
+    return None
+
+
+def _member(found: dict[str, Any]) -> MemberInfo:
+    return MemberInfo(
+        int(found["id"]),
+        str(found.get("name", "")),
+        tuple(map(str, found["peerURLs"])),
+        tuple(map(str, found.get("clientURLs", ()))),
+        bool(found.get("isLearner", False)),
+    )

@@ -1,0 +1,142 @@
+"""Read the values of a large database in a process of its own at start.
+
+The process checks every value and sends through a pipe what the store's index needs to know.
+Meanwhile this process reads the log, checks the database's pages and begins to build the index.
+
+Nothing depends on that process. If it cannot start, finds damage, crashes on damaged pages or is
+killed, the member reads the values itself, as it does with a small database, and meets the damage
+there. The trade-off: the two take a little more processor time together, and for a moment more
+memory: 60 MB for a million revisions.
+"""
+
+from __future__ import annotations
+
+import logging
+import marshal
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from queue import SimpleQueue
+from struct import Struct
+from threading import Thread
+from typing import IO, Final
+
+from kvstore.server.mvcc.contents import Contents, Revision, build_steps, read_revisions
+from kvstore.server.mvcc.steps import drain
+from kvstore.server.storage.backend.contract import Readable
+from kvstore.server.storage.backend.readonly import LmdbFile
+
+log = logging.getLogger("server")
+
+LEAST_BYTES: Final = 64 << 20
+"""Size from which a file is worth a process. Reading 64 MiB takes half a second."""
+
+_SIZE: Final = Struct("=I")
+"""Size of the slice that follows, encoded by `marshal`. 0 ends the last one."""
+
+
+class _Ended(Exception):
+    """The process has not sent everything as it should."""
+
+
+class Reader:
+    """A running process of this module."""
+
+    def __init__(self, pipe: IO[bytes]) -> None:
+        self._pipe = pipe
+        self._slices: SimpleQueue[bytes | None] = SimpleQueue()
+        """Encoded slices; an empty one after the last, None if the process ends before that."""
+        self._thread = Thread(target=self._receive, name="reader")
+        self._thread.start()
+
+    def contents(self, tables: Readable) -> Contents | None:
+        """Return the state of the store in `tables`, None if they must be read here.
+
+        `tables` are those of the file. Until this returns, nothing may be written to it. Raises
+        `CorruptBackend`.
+        """
+        try:
+            return drain(build_steps(tables, self._revisions()))
+        except _Ended:
+            log.warning("the process that reads the database has ended early: reading it again")
+            return None
+
+    def _revisions(self) -> Iterator[list[Revision]]:
+        while encoded := self._slices.get():
+            try:
+                found = marshal.loads(encoded)
+            except (EOFError, TypeError, ValueError) as error:
+                raise _Ended from error
+            yield found
+        if encoded is None:
+            raise _Ended
+
+    def _receive(self) -> None:
+        """Take what the process sends, so that it never waits for this one."""
+        read, put = self._pipe.read, self._slices.put
+        with suppress(OSError, MemoryError):  # `contents` would wait for ever
+            while len(head := read(_SIZE.size)) == _SIZE.size:
+                size = _SIZE.unpack(head)[0]
+                encoded = read(size)
+                if len(encoded) < size:
+                    break
+                put(encoded)
+                if not size:
+                    return
+        put(None)
+
+    def join(self) -> None:
+        """Wait for the end of the thread, after that of the process."""
+        self._thread.join()
+        self._pipe.close()
+
+
+@contextmanager
+def reading(path: Path) -> Iterator[Reader | None]:
+    """Read the file at `path` in another process while the context is open.
+
+    Yields None if that is not worth it: the file is small, or there is only one processor.
+    """
+    if not path.exists() or path.stat().st_size < LEAST_BYTES or (os.cpu_count() or 1) < 2:
+        yield None
+        return
+    command = (sys.executable, "-P", "-m", "kvstore.server.bootstrap.reader", str(path))
+    try:
+        process = subprocess.Popen(
+            command,
+            env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+        )
+    except OSError as error:
+        log.warning("cannot start a process to read the database: %s", error)
+        yield None
+        return
+    assert process.stdout is not None
+    reader = Reader(process.stdout)
+    try:
+        yield reader
+    finally:
+        process.kill()
+        process.wait()
+        reader.join()
+
+
+def send(tables: Readable, into: IO[bytes]) -> None:
+    """Send what `Reader` expects. Raises `CorruptBackend`, and `OSError` if nobody reads."""
+    for found in read_revisions(tables):
+        encoded = marshal.dumps(found, 2)  # later versions look for repeated objects
+        into.write(_SIZE.pack(len(encoded)))
+        into.write(encoded)
+    into.write(_SIZE.pack(0))
+    into.flush()
+
+
+if __name__ == "__main__":
+    # Not `sys.stdout`, which may be without a buffer: a signal could then cut a write short.
+    with open(sys.stdout.fileno(), "wb") as standard_output:
+        send(LmdbFile(sys.argv[1]), standard_output)

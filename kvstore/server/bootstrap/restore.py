@@ -1,0 +1,140 @@
+"""Create the data directory for a member of a new cluster from a snapshot file.
+
+Everything is built under a name that no server looks at, and renamed at the very end. So a restore
+that is killed leaves nothing that a server would start from, and the next one cleans up. The same
+file and cluster flags give every member the same data, so the members agree without communicating.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from kvstore.server.bbolt.errors import BoltDamaged
+from kvstore.server.bbolt.reader import Database
+from kvstore.server.bootstrap.datadir import (
+    LOCK_FILE,
+    UNFINISHED,
+    DataDirError,
+    create_member,
+    lock,
+)
+from kvstore.server.config.config import Config
+from kvstore.server.config.rules import verify_bootstrap
+from kvstore.server.members.cluster import Cluster
+from kvstore.server.members.ids import compute_member_id
+from kvstore.server.snapshot.errors import SnapshotError
+from kvstore.server.snapshot.file import open_snapshot
+from kvstore.server.snapshot.load import Loaded, load
+from kvstore.server.snapshot.progress import Progress, unreported
+from kvstore.server.storage.backend.lmdb import LmdbBackend
+from kvstore.server.storage.durable import make_directory, replace_durably
+
+log = logging.getLogger("snapshot")
+
+
+@dataclass(frozen=True, slots=True)
+class Restore:
+    """Which snapshot to restore, and how."""
+
+    path: str
+    check_digest: bool = True
+    """Require a digest, and check it."""
+    bump_revision: int = 0
+    """Raise the revision by this much and mark everything up to there as compacted; 0: do
+    neither."""
+    progress: Progress = unreported
+
+
+def restore_member(config: Config, restore: Restore) -> Loaded:
+    """Durably restore the member that `config` names (name, directories, initial-* settings).
+
+    Raises:
+        ConfigError: the settings do not describe a cluster.
+        DataDirError: the directories are in use or cannot be written.
+        SnapshotError, OSError: the snapshot is invalid, or cannot be read.
+        StorageError: writing fails.
+    """
+    verify_bootstrap(config)
+    data_dir = Path(config.data_dir)
+    wal_dir = Path(config.wal_dir) if config.wal_dir else None
+    if wal_dir is not None and wal_dir.resolve() == (data_dir / "member" / "wal").resolve():
+        wal_dir = None
+    nearest = next(path for path in (data_dir, *data_dir.parents) if path.is_dir())
+    with open_snapshot(
+        restore.path,
+        digest_needed=restore.check_digest,
+        check_digest=restore.check_digest,
+        scratch=str(nearest),
+        progress=restore.progress,
+    ) as database:
+        try:
+            with _claimed(data_dir, wal_dir) as unfinished:
+                loaded = _fill(config, database, restore, unfinished, wal_dir)
+                replace_durably(str(unfinished), str(data_dir / "member"))
+        except (SnapshotError, BoltDamaged) as error:
+            raise SnapshotError(f"{restore.path}: {error}") from error
+        except OSError as error:
+            raise DataDirError(f"restoring to {data_dir}: {error}") from error
+    log.info(
+        "restored snapshot",
+        extra={
+            "path": restore.path,
+            "data-dir": str(data_dir),
+            "revision": loaded.revision,
+            "compact-revision": loaded.compact_revision,
+        },
+    )
+    return loaded
+
+
+def _fill(
+    config: Config, database: Database, restore: Restore, root: Path, wal_dir: Path | None
+) -> Loaded:
+    """Create the member's backend and log in a new directory."""
+    make_directory(str(root / "snap"))
+    backend = LmdbBackend(root / "snap" / "db")
+    try:
+        loaded = load(database, backend, restore.bump_revision, restore.progress)
+        initial, token = dict(config.initial_cluster), config.initial_cluster_token
+        cluster = Cluster.bootstrap(backend, initial, token)
+        member_id = compute_member_id(initial[config.name], token)
+        create_member(wal_dir or root / "wal", backend, cluster, member_id)
+    finally:
+        backend.close()
+    return loaded
+
+
+@contextmanager
+def _claimed(data_dir: Path, wal_dir: Path | None) -> Iterator[Path]:
+    """Check that no data exists yet, and yield a new directory that is removed unless renamed."""
+    made = not data_dir.exists()
+    unfinished = data_dir / UNFINISHED
+    make_directory(str(data_dir))
+    descriptor = lock(data_dir)
+    try:
+        if set(os.listdir(data_dir)) - {LOCK_FILE, UNFINISHED}:
+            raise DataDirError(f'data-dir "{data_dir}" not empty or could not be read')
+        ours = [unfinished]
+        try:
+            if wal_dir is not None and wal_dir.exists():
+                raise DataDirError(f'wal-dir "{wal_dir}" exists')
+            if wal_dir is not None:
+                ours.append(wal_dir)
+            shutil.rmtree(unfinished, ignore_errors=True)
+            make_directory(str(unfinished))
+            yield unfinished
+        except BaseException:
+            for path in ours:
+                shutil.rmtree(path, ignore_errors=True)
+            if made:
+                with suppress(OSError):
+                    data_dir.rmdir()
+            raise
+    finally:
+        os.close(descriptor)

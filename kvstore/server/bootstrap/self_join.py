@@ -1,0 +1,294 @@
+"""``--join``: a member without data adds itself to a running cluster, as a learner.
+
+It acts as a client, so it needs what an operator needs: with authentication, the role root. This
+blocks, because nothing else is running yet. `server.promotion` does the rest.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from itertools import product, starmap
+from typing import Any, Final
+
+os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # its lines would not be in the log's format
+
+from kvstore.api import errors
+from kvstore.client import (
+    AuthenticationFailed,
+    Client,
+    ClientError,
+    InvalidSetting,
+    OutcomeUnknown,
+    PermissionDenied,
+    Tls,
+    Unavailable,
+    Unreachable,
+)
+from kvstore.pb import rpc_pb2
+from kvstore.server.bootstrap.join import JoinError, Remote, check_joinable, fetch
+from kvstore.server.config.config import Config
+from kvstore.server.config.urls import same_address
+from kvstore.server.members import refusals
+from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.members.identity import Claim, Identity
+from kvstore.server.members.ids import compute_cluster_id, compute_member_id
+from kvstore.server.members.joining import Add, Refuse, Replace, Start, next_step
+
+log = logging.getLogger("server")
+
+RETRY_S: Final = 0.5
+REPEAT_S: Final = 10.0
+"""Time after which the same reason for waiting is logged again."""
+CONTACT_S: Final = 20.0
+"""Time for the cluster to notice that a member has gone without closing its connections."""
+PEER_TIMEOUT_S: Final = 3.0
+"""Longest wait for a member's answer at its peer URL."""
+ANSWER_S: Final = 2.0
+"""Longest wait of a member with data for an endpoint's answer."""
+_REFUSED: Final = "--join: the cluster refuses: "
+_PASSING: Final = frozenset(
+    status.message
+    for status in (
+        *(errors.UNHEALTHY, errors.TOO_MANY_LEARNERS, errors.MEMBER_NOT_ENOUGH_STARTED),
+        *(errors.PEER_URL_EXIST, errors.MEMBER_NOT_FOUND),  # an earlier attempt came through
+    )
+)
+
+
+class _NotYet(Exception):
+    """The text says what the member waits for."""
+
+
+class _StillConnected(_NotYet):
+    """The member that is to be replaced is connected to another, or has only just gone."""
+
+
+def join(config: Config, claim: Claim | None = None) -> tuple[int, Remote]:
+    """Return this member's id and its cluster. It waits for as long as that takes.
+
+    Args:
+        claim: that of this directory, if an earlier attempt has left one.
+
+    Raises:
+        JoinError: waiting would not help; the text says what does.
+    """
+    assert config.join is not None
+    endpoints = config.join.endpoints
+    said, said_at, in_contact_until = "", 0.0, math.inf
+    with _connect(config, endpoints) as client:
+        while True:
+            try:
+                if joined := _step(config, client, claim):
+                    return joined
+                continue
+            except _StillConnected as error:
+                in_contact_until = min(in_contact_until, time.monotonic() + CONTACT_S)
+                if time.monotonic() > in_contact_until:
+                    raise JoinError(f"--join: {error}; choose another --name and URL") from None
+                why = str(error)
+            except _NotYet as error:
+                why = str(error)
+            except Unreachable as error:
+                why = f"no member answers at {', '.join(endpoints)} ({error})"
+            except (Unavailable, OutcomeUnknown) as error:
+                why = (
+                    f"no quorum answers through {', '.join(endpoints)}; if that member is cut off"
+                    f" from the others, name more endpoints in --join ({error.details()})"
+                )
+            except (AuthenticationFailed, PermissionDenied) as error:
+                advice = "--join-user or --join-cert must have the role root"
+                raise JoinError(f"{_REFUSED}{error.details()}; {advice}") from None
+            except ClientError as error:
+                if (why := error.details()) not in _PASSING:
+                    raise JoinError(f"{_REFUSED}{why}") from None
+            if why != said or time.monotonic() > said_at + REPEAT_S:
+                said, said_at = why, time.monotonic()
+                log.warning("cannot join yet: %s", why, extra={"endpoints": endpoints})
+            time.sleep(RETRY_S)
+
+
+def _step(config: Config, client: Client, claim: Claim | None) -> tuple[int, Remote] | None:
+    # This member is not running, so an answer proves that the others have a quorum.
+    listed = client.call("Cluster/MemberList", rpc_pb2.MemberListRequest(linearizable=True))
+    members, cluster_id = _members(listed), listed.header.cluster_id
+    own = config.initial_advertise_peer_urls
+
+    def has_own_url(member: MemberInfo) -> bool:
+        return any(same_address(url, mine) for url in member.peer_urls for mine in own)
+
+    # The member that has answered comes first, because it has the newest list.
+    others = [each for each in members if each.name and not has_own_url(each)]
+    others.sort(key=lambda each: each.id != listed.header.member_id)
+    remote = next(_views(config, others, cluster_id), None)
+    if remote is not None:
+        claims = {each.id: each.claim for each in remote.members.values()}
+        members = [replace(each, claim=claims.get(each.id)) for each in members]
+    step = next_step(members, config.name, has_own_url, claim)
+    if isinstance(step, Refuse):
+        raise JoinError(f"--join: {step.reason}")
+    if isinstance(step, Add) and config.join is not None and config.join.replace:
+        _require_same_cluster(config, members, cluster_id)
+    if isinstance(step, Replace):
+        _require_lost(config, step.old, members, cluster_id)
+    # Before anything is changed: a cluster that this member cannot work with must not wait for it.
+    if remote is None:
+        urls = ", ".join(url for each in others for url in each.peer_urls)
+        raise _NotYet(f"no member answers at {urls}; check the --peer- flags for TLS")
+    check_joinable(remote)
+    _require_room(config, client.status())
+    match step:
+        case Start(member_id):
+            return member_id, replace(remote, members={each.id: each for each in members})
+        case Replace(old):
+            client.remove_member(old.id)
+            fields = {"member_id": f"{old.id:x}", "peer-urls": old.peer_urls}
+            log.warning("removed the member that this one replaces", extra=fields)
+        case Add():
+            _add(config, client, members)
+    return None
+
+
+def _members(listed: rpc_pb2.MemberListResponse) -> list[MemberInfo]:
+    return [
+        MemberInfo(m.ID, m.name, tuple(m.peerURLs), tuple(m.clientURLs), m.isLearner)
+        for m in listed.members
+    ]
+
+
+def _views(config: Config, members: Iterable[MemberInfo], cluster_id: int) -> Iterator[Remote]:
+    """Ask members at their peer URLs, and yield the answers of those that are of this cluster."""
+    for member in members:
+        remote = fetch(member.peer_urls, PEER_TIMEOUT_S, config.peer_tls)
+        if remote is not None and remote.cluster_id == cluster_id:
+            yield remote
+
+
+def _add(config: Config, client: Client, members: Sequence[MemberInfo]) -> None:
+    try:
+        added = client.add_member(config.initial_advertise_peer_urls, learner=True).member
+    except ClientError as error:
+        learners = [each for each in members if each.is_learner]
+        if error.details() == errors.TOO_MANY_LEARNERS.message and learners:
+            named = " and ".join(
+                f"{each.name or 'one that has not started'} at {','.join(each.peer_urls)}"
+                for each in learners
+            )
+            raise _NotYet(
+                f"{error.details()}: {named}. If it is abandoned, run `kvstore member remove"
+                f" {learners[0].id:x}`"
+            ) from None
+        if error.details() in _PASSING:
+            raise _NotYet(error.details()) from None
+        raise
+    log.info("added this member as a learner", extra={"member_id": f"{added.ID:x}"})
+
+
+def _require_room(config: Config, status: rpc_pb2.StatusResponse) -> None:
+    """Raise JoinError if the cluster has more data than this member's smaller quota allows."""
+    quota, theirs = config.quota_backend_bytes, status.dbSizeQuota
+    if 0 < quota <= status.dbSizeInUse and not 0 < theirs <= quota:
+        raise JoinError(
+            f"--join: the cluster has {status.dbSizeInUse} bytes of data, and this member's quota"
+            f" is {quota}. Start it with --quota-backend-bytes={theirs}, like the others"
+        )
+
+
+def _require_lost(
+    config: Config, old: MemberInfo, members: Sequence[MemberInfo], cluster_id: int
+) -> None:
+    """Raise JoinError or `_NotYet` unless a member may be replaced."""
+    assert config.join is not None
+    which = f"member {old.name!r} ({old.id:x}) has this name or peer URL"
+    others = [each for each in members if each.id != old.id]
+    _require_same_cluster(config, others, cluster_id)
+    if running := next(_views(config, [old], cluster_id), None):
+        raise JoinError(
+            f"--join: {which}, and is running at {running.url}; choose another --name and URL"
+        )
+    if not config.join.replace:
+        raise JoinError(
+            f"--join: {which}, but {config.data_dir} is empty. Check that its disk is mounted. If"
+            " its data is lost, add --join-replace, which removes it from the cluster"
+        )
+    voters = [each for each in others if not each.is_learner]
+    views = list(_views(config, voters, cluster_id))
+    for view in views:
+        if old.id in view.connected:
+            raise _StillConnected(f"{which}, and is running: it is connected to {view.url}")
+    if len(views) <= (len(voters) + (not old.is_learner)) // 2:
+        raise _NotYet(
+            f"{which}, and too few of the others answer at their peer URLs to say that it is gone;"
+            " check the network and the --peer- flags for TLS"
+        )
+
+
+def _require_same_cluster(config: Config, others: Sequence[MemberInfo], cluster_id: int) -> None:
+    """Raise JoinError if ``--initial-cluster`` names other members, and none is among these."""
+    assert config.join is not None
+    token, initial = config.initial_cluster_token, dict(config.initial_cluster)
+    named = [url for name, urls in initial.items() if name != config.name for url in urls]
+    listed = [url for each in others for url in each.peer_urls]
+    founded = compute_cluster_id(compute_member_id(urls, token) for urls in initial.values())
+    if named and founded != cluster_id and not any(starmap(same_address, product(named, listed))):
+        raise JoinError(
+            f"--join: {', '.join(config.join.endpoints)} belongs to a cluster of"
+            f" {', '.join(listed)}, but --initial-cluster describes another one, of"
+            f" {', '.join(named)}. Nothing was changed. Correct the one that is wrong"
+        )
+
+
+def check_own_cluster(config: Config, cluster: Cluster, member_id: int, own: Identity) -> None:
+    """Raise JoinError if ``--join`` answers for another cluster than that of this member's data, or
+    knows this member by another directory."""
+    assert config.join is not None
+    strangers, history = [], own.history.id if own.history else 0
+    for endpoint in config.join.endpoints:
+        try:
+            with _connect(config, (endpoint,), timeout_s=ANSWER_S) as client:
+                listed = client.call("Cluster/MemberList", rpc_pb2.MemberListRequest())
+        except (ClientError, JoinError) as error:
+            log.info("--join: %s does not say which cluster it is of: %s", endpoint, error)
+            continue
+        members, answerer = {m.id: m for m in _members(listed)}, listed.header.member_id
+        if listed.header.cluster_id != cluster.cluster_id:
+            strangers.append(f"{endpoint} is of cluster {listed.header.cluster_id:x}")
+            continue
+        asked = [members[answerer]] if answerer in members else []
+        remote = next(_views(config, asked, cluster.cluster_id), None)
+        if remote is None or not history or not remote.history:
+            return
+        if remote.history == history:
+            if member_id in remote.members and own.is_superseded_by(
+                remote.members[member_id].claim
+            ):
+                raise JoinError(refusals.superseded(member_id, config.data_dir))
+            return
+        # A peer that has begun again on an empty disk must not stop those that have the data.
+        if remote.seed or answerer not in cluster.members or member_id in members:
+            strangers.append(f"{endpoint} is of history {remote.history:016x}")
+    if strangers:
+        raise JoinError(
+            f"--join: {strangers[0]}, but the data in {config.data_dir} is of another cluster"
+            f" (id {cluster.cluster_id:x}, history {history:016x}). To join, move that data away."
+            " To keep it, correct or remove --join"
+        )
+
+
+def _connect(config: Config, endpoints: tuple[str, ...], timeout_s: float | None = None) -> Client:
+    """Args: timeout_s: for a member that need not answer; it is then not dialed twice."""
+    join = config.join
+    assert join is not None
+    files = (join.cacert, join.cert, join.key)
+    tls = Tls(*files) if any(files) else None
+    limits: dict[str, Any] = {"timeout_s": timeout_s, "dial_timeout_s": 0} if timeout_s else {}
+    try:
+        return Client(endpoints, tls=tls, user=join.user, password=join.password, **limits)
+    except InvalidSetting as error:
+        raise JoinError(f"--join: {error}") from None
+    except OSError as error:
+        raise JoinError(f"--join: cannot read {error.filename}: {error.strerror}") from None

@@ -1,0 +1,82 @@
+"""The state from which a member starts, and what the header of its log says about it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from kvstore.server.bootstrap import identity_file
+from kvstore.server.config.config import Config
+from kvstore.server.members.cluster import Cluster
+from kvstore.server.members.identity import Identity
+from kvstore.server.mvcc.contents import Contents
+from kvstore.server.storage.backend.contract import (
+    Backend,
+)
+from kvstore.server.storage.errors import StorageError
+from kvstore.server.storage.wal.log import Recovered, Wal
+from raft import SnapshotMeta
+
+
+@dataclass(slots=True)
+class State:
+    """The state from which a member starts."""
+
+    member_id: int
+    cluster: Cluster
+    backend: Backend
+    snap_dir: Path
+    recovered: Recovered
+    applied: SnapshotMeta
+    fresh: bool
+    contents: Contents | None = None
+    """What the store is made of, if it has been read already. The store takes it."""
+    end_join: Callable[[], None] | None = None
+    """Set if the member has yet to be promoted; to be called once it is."""
+    identity: Identity | None = None
+    """None only in simulations, whose members cannot be mistaken for each other."""
+
+
+def identify(config: Config, wal_dir: Path, state: State, wal: Wal) -> tuple[State, Wal]:
+    """Give the state its identity. If that fails, close everything."""
+    with closed_on_error(state, wal):
+        metadata = read_header(wal_dir, state.recovered.metadata)
+        state.identity = identity_file.for_start(
+            *(config, state.snap_dir, state.cluster, state.member_id),
+            directory=metadata.directory,
+            seed=metadata.seed,
+            entries=state.recovered.entries,
+        )
+    return state, wal
+
+
+@contextmanager
+def closed_on_error(state: State, wal: Wal) -> Iterator[None]:
+    try:
+        yield
+    except BaseException:
+        wal.close()
+        state.backend.close()
+        raise
+
+
+class Header(NamedTuple):
+    """The header of the log. See `Identity` for the last two, which earlier releases lack."""
+
+    member_id: int
+    cluster_id: int
+    directory: int
+    seed: str | None
+
+
+def read_header(wal_dir: Path, raw: bytes) -> Header:
+    try:
+        found = json.loads(raw)
+        ids = int(found["member_id"]), int(found["cluster_id"])
+        return Header(*ids, int(found.get("directory", 0)), found.get("seed"))
+    except (ValueError, KeyError, TypeError):
+        raise StorageError(f"{wal_dir}: the log was not written by this server") from None

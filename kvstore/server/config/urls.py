@@ -1,0 +1,48 @@
+"""Compare URLs by address; `kvstore.server.members.urls` handles their syntax."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable
+
+from kvstore.server.members.urls import is_unix, split_host_port
+
+
+def normal_url(text: str) -> str:
+    """Return a typed URL as Go reads it: trimmed, with its scheme in lower case."""
+    scheme, separator, rest = text.strip().partition(":/")
+    if not separator:
+        return scheme
+    if scheme.lower() in ("unix", "unixs") and not rest.startswith("/"):
+        separator = ":///"
+    return scheme.lower() + separator + rest
+
+
+def same_addresses(some: Iterable[str], others: Iterable[str]) -> bool:
+    """Return whether each URL in either list leads to the same address as one in the other."""
+    one, two = tuple(some), tuple(others)
+    return all(any(same_address(a, b) for b in two) for a in one) and all(
+        any(same_address(a, b) for a in one) for b in two
+    )
+
+
+def same_address(one: str, other: str) -> bool:
+    """Return whether two URLs have the same scheme and lead to the same address.
+
+    Host names are looked up unless the URLs are equal; this blocks for as long as the resolver
+    takes. A name that cannot be resolved equals only itself.
+    """
+    if one == other:
+        return True
+    if one.partition("://")[0] != other.partition("://")[0] or is_unix(one):
+        return False
+    return not _addresses(one).isdisjoint(_addresses(other))
+
+
+def _addresses(url: str) -> set[tuple[str, int]]:
+    host, port = split_host_port(url)
+    try:
+        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    except OSError:
+        return set()
+    return {(str(address[0]), port) for *_, address in found}

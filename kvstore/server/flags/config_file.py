@@ -1,0 +1,208 @@
+"""Read etcd's config file: YAML or JSON, with etcd's keys.
+
+The key decides a value's type, not YAML's guess: a token that looks like a date or a number stays
+as it was written.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+from decimal import Decimal
+from pathlib import Path
+from typing import Final
+
+import yaml
+from yaml import MappingNode, Node, ScalarNode, SequenceNode
+from yaml.composer import Composer
+from yaml.constructor import SafeConstructor
+
+from kvstore.server.config.config import ConfigError, Report, fail
+from kvstore.server.flags.deprecated import DEPRECATED_BY_CONFIG_KEY
+from kvstore.server.flags.table import BY_CONFIG_KEY, BY_NAME, Flag, Kind
+from kvstore.server.flags.values import Notice, Settings, Value, parse_value
+from kvstore.text.go_syntax import MAX_INT64, MAX_UINT32, MAX_UINT64, parse_duration_ns
+from kvstore.text.spelling import nearest
+
+GO_FIELDS: Final = {
+    "ClientTLSInfo.AllowedCN": "client-cert-allowed-cn",
+    "ClientTLSInfo.AllowedHostname": "client-cert-allowed-hostname",
+    "ClientTLSInfo.CRLFile": "client-crl-file",
+    "PeerTLSInfo.AllowedCN": "peer-cert-allowed-cn",
+    "PeerTLSInfo.AllowedHostname": "peer-cert-allowed-hostname",
+    "PeerTLSInfo.CRLFile": "peer-crl-file",
+}
+"""Undocumented keys that etcd obeys, with their flags. Ignoring them would admit more callers."""
+
+_KEYS: Final = {
+    **BY_CONFIG_KEY,
+    **DEPRECATED_BY_CONFIG_KEY,
+    **{key.lower(): BY_NAME[name] for key, name in GO_FIELDS.items()},
+}
+_SECTIONS: Final = frozenset(
+    key[:i] for key in _KEYS for i, character in enumerate(key) if character == "."
+)
+_BOOLEANS: Final = {**SafeConstructor.bool_values, "y": True, "n": False}
+_RANGES: Final = {
+    Kind.INT: (-MAX_INT64 - 1, MAX_INT64),
+    Kind.DURATION: (-MAX_INT64 - 1, MAX_INT64),
+    Kind.UINT: (0, MAX_UINT64),
+    Kind.UINT32: (0, MAX_UINT32),
+}
+_LOADED: Final = (
+    "loaded server configuration, other configuration command line flags and environment "
+    "variables will be ignored if provided"
+)
+
+
+def read_config_file(path: str, report: Report = fail) -> Settings:
+    """Read a config file. An unknown key gets a warning with the nearest known one.
+
+    Reports `ConfigError` for an unreadable file and for each invalid value, with its key and line.
+    """
+    settings = Settings(config_file=path, notices=[Notice("info", _LOADED, {"path": path})])
+    try:
+        documents = [node for node in _parse(Path(path).read_bytes()) if not _is_null(node)]
+        if documents:
+            _add_section(settings, "", documents[0], report)
+        if len(documents) > 1:
+            settings.warn(f"ignored all but the first YAML document in {path}")
+    except OSError as error:
+        report(ConfigError(f"--config-file: open {path}: {error.strerror}"))
+    except (yaml.YAMLError, ValueError, OverflowError, RecursionError) as error:
+        text = " ".join(str(error).replace('"<byte string>", ', "").split())
+        report(ConfigError(f"--config-file {path}: not YAML or JSON: {text}"))
+    return settings
+
+
+def _parse(content: bytes) -> list[Node]:
+    """Return the documents. Like etcd's parser, libyaml accepts tabs where PyYAML's does not."""
+    try:
+        return list(yaml.compose_all(content, yaml.SafeLoader))
+    except yaml.YAMLError:
+        if not yaml.__with_libyaml__:
+            raise
+
+    class Loader(Composer, yaml.CSafeLoader):
+        """Builds the nodes in Python: in C, deep nesting overflows the stack."""
+
+        def __init__(self, stream: bytes) -> None:
+            yaml.CSafeLoader.__init__(self, stream)
+            Composer.__init__(self)
+
+    return list(yaml.compose_all(content, Loader))
+
+
+def _is_null(node: Node) -> bool:
+    return node.tag == "tag:yaml.org,2002:null"
+
+
+def _add_section(settings: Settings, section: str, node: Node, report: Report) -> None:
+    if not isinstance(node, MappingNode):
+        what = f'"{section}" is a section' if section else "must hold a mapping of keys to values"
+        report(ConfigError(f"--config-file {settings.config_file}: {what}"))
+        return
+    prefix = f"{section}." if section else ""
+    for key, count in Counter(_key(name).lower() for name, _ in node.value).items():
+        if count > 1 and (prefix.lower() + key) in {*_KEYS, *_SECTIONS}:
+            settings.warn(f'key "{prefix}{key}" occurs {count} times in {settings.config_file}')
+    SafeConstructor().flatten_mapping(node)  # resolves "<<"
+    entries = {prefix + _key(name): value for name, value in node.value}
+    # As in etcd, the last of equal keys wins, and lower case wins over other spellings.
+    for key, value in sorted(entries.items()):
+        if key.lower() not in _SECTIONS:
+            _add_key(settings, key, value, report)
+        elif not _is_null(value):
+            _add_section(settings, key, value, report)
+
+
+def _key(node: Node) -> str:
+    if not isinstance(node, ScalarNode):
+        raise ValueError(f"the key in line {node.start_mark.line + 1} is not a string")
+    return str(node.value)
+
+
+def _add_key(settings: Settings, key: str, node: Node, report: Report) -> None:
+    path, flag = settings.config_file, _KEYS.get(key.lower())
+    if flag is None:
+        settings.warn(f'ignored unknown key "{key}" in {path}{_hint(key)}')
+        return
+    if _is_null(node) or (node.value == "" and flag.kind is not Kind.STRING):
+        return
+    try:
+        settings.values[flag.name] = _value(flag, node)
+        settings.sources[flag.name] = f'"{key}" in {path}'
+    except ValueError as error:
+        settings.invalid.add(flag.name)
+        line = node.start_mark.line + 1
+        report(ConfigError(f'--config-file {path}: key "{key}" {error} (line {line})'))
+
+
+def _hint(key: str) -> str:
+    """Suggest a key, also for a flag's or variable's name and for a key in the wrong section."""
+    known = {name: flag.config_key for name, flag in BY_NAME.items() if flag.kind is not Kind.ANY}
+    known |= {name: field for field, name in GO_FIELDS.items() if not known[name]}
+    known |= {name: name for name in (*_KEYS, *_SECTIONS)}
+    typed = key.lower().replace("_", "-").lstrip("-").removeprefix("etcd-")
+    last = typed.rpartition(".")[2]
+    name = last if last in BY_CONFIG_KEY else nearest(typed, known, cutoff=0.6)
+    if not name:
+        return ""
+    return f'; did you mean "{known[name]}"?' if known[name] else f"; --{name} has no config key"
+
+
+def _value(flag: Flag, node: Node) -> Value:
+    """Return the value of a key. Raises ValueError with a text that follows the key's name."""
+    if isinstance(node, SequenceNode) and flag.kind in (Kind.STRINGS, Kind.URLS):
+        items = tuple(_text(item, "a list of strings") for item in node.value)
+        if flag.name == "log-outputs":
+            return tuple(filter(None, items))
+        if flag.kind is Kind.STRINGS:
+            return items
+        text = ",".join(items)
+    else:
+        text = _text(node, "a single value")
+    if flag.kind is Kind.BOOL:
+        if text.lower() not in _BOOLEANS:
+            raise ValueError("must be true or false")
+        return _BOOLEANS[text.lower()]
+    if flag.kind in _RANGES:
+        return _number(flag.kind, text)
+    try:
+        return parse_value(flag, text)
+    except ValueError as error:
+        reason = f"use {' or '.join(filter(None, flag.choices))}" if flag.choices else error
+        raise ValueError(f'cannot be "{text}": {reason}') from None
+
+
+def _text(node: Node, expected: str) -> str:
+    if not isinstance(node, ScalarNode):
+        raise ValueError(f"must be {expected}")
+    if "\0" in node.value:
+        raise ValueError("must not contain a NUL character")
+    text = "" if _is_null(node) else str(node.value)
+    try:  # PyYAML does not join the surrogate pairs of JSON's escapes
+        return text.encode("utf-16", "surrogatepass").decode("utf-16")
+    except UnicodeError:
+        raise ValueError("must be valid Unicode") from None
+
+
+def _number(kind: Kind, text: str) -> int:
+    """Parse an integer. Helm and other tools write large ones as floats: ``8.589934592e+09``."""
+    expected = "an integer"
+    if kind is Kind.DURATION:
+        expected = "a duration such as 5s, or an integer number of nanoseconds"
+        with suppress(ValueError):
+            return parse_duration_ns(text)
+    number = Decimal("NaN")
+    try:
+        number = Decimal(SafeConstructor().construct_yaml_int(ScalarNode("", text)))
+    except (ValueError, IndexError):
+        with suppress(ArithmeticError):
+            number = Decimal(text)
+    if not number.is_finite() or number != number.to_integral_value():
+        raise ValueError(f"must be {expected}")
+    low, high = _RANGES[kind]
+    if not low <= number <= high:
+        raise ValueError(f"must be {expected}, {low} to {high}")
+    return int(number)

@@ -1,0 +1,196 @@
+"""Read settings from etcd's three sources: flags, ``ETCD_*`` variables and a config file.
+
+Command lines are parsed as Go's ``flag`` package does it (``--name value``, ``--name=value``, one
+dash or two, booleans without a value), because scripts written for etcd rely on that. Errors have
+etcd's wording. `flags.settings` and `config.rules` decide which settings are valid
+together.
+
+There is one difference from etcd: if a flag overrides a variable, that is a warning here, not a
+fatal error.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from kvstore.server.config.config import ConfigError, Report, fail
+from kvstore.server.flags.deprecated import DEPRECATED, DEPRECATED_BY_ENV, move_to_successors
+from kvstore.server.flags.table import BY_ENV, BY_NAME, FLAGS, REMOVED_BY_NAME, Flag, Kind, Status
+from kvstore.server.flags.values import Notice, Settings, Value, parse_value
+from kvstore.server.main.command_line import MASK, SECRET_FLAGS
+from kvstore.text.spelling import meant, nearest
+
+_UNNOTICED_ENV: Final = frozenset({"ETCD_UNSUPPORTED_ARCH"})
+"""Variables that etcd knows although they belong to no flag; they have no effect here."""
+
+
+class UsageError(Exception):
+    """The command line is invalid. etcd prints the text and the usage, and exits with 2."""
+
+
+@dataclass(frozen=True, slots=True)
+class CommandLine:
+    """A parsed command line.
+
+    Attributes:
+        positional: arguments that are not flags; etcd accepts none.
+        help: whether ``-h`` or ``--help`` was found; parsing stops there.
+        invalid: flags that were reported as misspelt or as having an invalid value.
+    """
+
+    values: Mapping[str, Value]
+    positional: Sequence[str]
+    help: bool = False
+    invalid: frozenset[str] = frozenset()
+
+
+def parse_command_line(arguments: Sequence[str], report: Report = fail) -> CommandLine:
+    """Parse flags; the last of several equal ones wins. Reports `UsageError` with etcd's text."""
+    values: dict[str, Value] = {}
+    positional: list[str] = []
+    invalid: set[str] = set()
+    rest = deque(arguments)
+    while rest and (argument := rest.popleft()) != "--":
+        if len(argument) < 2 or argument[0] != "-":
+            positional.append(argument)
+            continue
+        name, equals, text = argument.removeprefix("-").removeprefix("-").partition("=")
+        if name in ("h", "help"):
+            return CommandLine(values, list(rest), help=True)
+        try:
+            if not name or name[0] == "-":
+                raise UsageError(f"bad flag syntax: {argument}")
+            values[name] = _parse_flag(name, text if equals else None, rest)
+        except UsageError as error:
+            invalid.add(nearest(name, BY_NAME) or name)
+            report(error)
+    return CommandLine(values, [*positional, *rest], invalid=frozenset(invalid))
+
+
+def _parse_flag(name: str, text: str | None, rest: deque[str]) -> Value:
+    """Return a flag's value: ``text``, or else the next argument, which leaves ``rest``."""
+    flag = DEPRECATED[name].flag if name in DEPRECATED else BY_NAME.get(name)
+    if flag is None:
+        if text is None and rest and not rest[0].startswith("-"):
+            rest.popleft()  # its value is not a second problem
+        raise UsageError(_undefined(name))
+    if text is None and flag.kind in (Kind.BOOL, Kind.ANY):
+        text = "true"
+    elif text is None:
+        if not rest:
+            raise UsageError(f"flag needs an argument: -{name}")
+        text = rest.popleft()
+    try:
+        return parse_value(flag, text)
+    except ValueError as error:
+        if flag.kind is Kind.BOOL:
+            raise UsageError(f'invalid boolean value "{text}" for -{flag.name}: {error}') from None
+        raise UsageError(f'invalid value "{text}" for flag -{flag.name}: {error}') from None
+
+
+def _undefined(name: str) -> str:
+    text = f"flag provided but not defined: -{name}"
+    if removed := REMOVED_BY_NAME.get(name):
+        return f"{text} (removed, last in etcd {removed.last_in}; use --{removed.replaced_by})"
+    similar = meant(name.lower().removeprefix("experimental-"), BY_NAME)
+    return f"{text} (did you mean --{similar}?)" if similar else text
+
+
+def read_settings(
+    command_line: CommandLine, environment: Mapping[str, str], report: Report = fail
+) -> Settings:
+    """Combine the sources as etcd does: a config file stands alone, else flags override variables.
+
+    Reports `ConfigError` for each stray argument and each invalid variable or config key.
+    """
+    for argument in command_line.positional:
+        report(ConfigError(f"'{argument}' is not a valid flag"))
+    path = command_line.values.get("config-file") or environment.get("ETCD_CONFIG_FILE")
+    if path:
+        from kvstore.server.flags.config_file import read_config_file  # YAML is slow to import
+
+        settings = read_config_file(str(path), report)
+    else:
+        settings = Settings(dict(command_line.values), invalid=set(command_line.invalid))
+        settings.sources = {name: f"--{name}" for name in settings.values}
+        _add_environment(settings, environment, report)
+    move_to_successors(settings, report)
+    return settings
+
+
+def _add_environment(settings: Settings, environment: Mapping[str, str], report: Report) -> None:
+    for key in sorted(environment):
+        if not key.startswith("ETCD_") or key in _UNNOTICED_ENV:
+            continue
+        flag, text = BY_ENV.get(key) or DEPRECATED_BY_ENV.get(key), environment[key]
+        if key == "ETCD_VERSION":
+            fields = {"key": key, "value": text}
+            notice = Notice("warn", "cannot set special environment variable", fields)
+        elif flag is None or not text:
+            fields = {"environment-variable": key}  # its value may be a secret of another program
+            name = key.removeprefix("ETCD_").lower().replace("_", "-")
+            if flag is None and (similar := nearest(name, BY_NAME)):
+                fields["did-you-mean"] = BY_NAME[similar].env
+            notice = Notice("warn", "unrecognized environment variable", fields)
+        elif flag.name in settings.values:
+            fields = {"environment-variable": key}
+            notice = Notice(
+                "warn",
+                "environment variable is shadowed by corresponding command-line flag",
+                fields,
+            )
+        else:
+            try:
+                settings.values[flag.name] = parse_value(flag, text)
+            except ValueError as error:
+                problem = f'invalid value "{text}" for {key}: {error}'
+                if key in BY_ENV and flag.status is not Status.IGNORED:
+                    settings.invalid.add(flag.name)
+                    report(ConfigError(problem))
+                else:  # an etcd that lacks the flag never reads the variable
+                    settings.warn(f"ignoring {problem}")
+                continue
+            settings.sources[flag.name] = key
+            if flag.reason:  # it is not used, and gets a warning later
+                continue
+            fields = {"variable-name": key, "variable-value": _shown(flag, text)}
+            notice = Notice("info", "recognized and used environment variable", fields)
+        settings.notices.append(notice)
+
+
+def _shown(flag: Flag, text: str) -> str:
+    """Return a value as the log may show it: secrets are masked."""
+    return MASK if flag.name in SECRET_FLAGS else text
+
+
+def usage() -> str:
+    """Return the short usage, which is printed with command-line errors."""
+    return """Usage:
+
+  kvstore server [flags]
+    Start a server; the flags are etcd's.
+
+  kvstore server --version
+    Show the version.
+
+  kvstore server -h | --help
+    Show all flags.
+
+  kvstore server --config-file FILE
+    Read the settings from a YAML or JSON file; other flags and environment variables are ignored.
+"""
+
+
+def help_text() -> str:
+    """Return the usage and every flag with its default, by group."""
+    lines, group = [usage()], ""
+    for flag in FLAGS:
+        if flag.group != group:
+            group = flag.group
+            lines.append(f"{group.capitalize()}:")
+        note = "" if not flag.reason else f" [{flag.status.value}: {flag.reason}]"
+        lines.append(f"  --{flag.name} '{flag.default}'{note}\n    {flag.description}.")
+    return "\n".join(lines) + "\n"

@@ -1,0 +1,501 @@
+"""One gRPC call, as its handler sees it, and what calls with equal headers have in common.
+
+A unary call needs no task and no future. Its handler returns the answer, or returns `None` and
+passes it to `Call.reply` later; `reply` is also what the member core calls when a write is applied.
+Handlers may return an awaitable instead, which costs 10 µs more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+from time import perf_counter
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
+
+from kvstore.api.errors import (
+    BEFORE_3_6,
+    CONTEXT_DEADLINE_EXCEEDED,
+    STOPPED,
+    Code,
+    EtcdError,
+    Status,
+)
+from kvstore.server.cycles import drop_cancellation, drop_traceback
+from kvstore.server.front.messages import PREFIX_BYTES, WINDOW_BITS
+from kvstore.server.histogram import Histogram, exponential
+
+if TYPE_CHECKING:
+    from kvstore.server.front.router import GrpcRouter
+
+StreamKind = Literal["client_stream", "server_stream", "bidi_stream"]
+
+HANDLING_S: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+REQUEST_S: Final = exponential(0.001, 2, 14)
+"""Buckets of grpc_server_handling_seconds and of etcd_server_request_duration_…, seconds."""
+
+_TIMING_S: Final = tuple(sorted({*HANDLING_S, *REQUEST_S}))
+
+_TICKS_PER_S: Final = 100
+"""How exactly deadlines are kept."""
+LOOK_S: Final = 0.05
+"""Age at which a call gets a timer for its deadline, seconds. Most have ended by then."""
+
+_TIMEOUT_UNITS: Final = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9), strict=True))
+_MAX_TIMEOUT_LENGTH: Final = 9
+_VERSION_BEFORE_3_6: Final = re.compile(rb"3\.[0-5](\.|$)")
+
+BEARER: Final = "Bearer "
+"""May precede a token in metadata."""
+
+OK: Final = Status(Code.OK, "")
+CANCELED: Final = Status(Code.CANCELLED, "context canceled")
+
+log = logging.getLogger("kvstore.front.calls")
+
+
+class Timing:
+    """Durations in seconds, for successes and failures separately.
+
+    The default buckets are those of the two metrics about call durations, combined.
+    """
+
+    __slots__ = ("failed", "ok")
+
+    def __init__(self, bounds: tuple[float, ...] = _TIMING_S) -> None:
+        self.ok = Histogram(bounds)
+        self.failed = Histogram(bounds)
+
+
+@dataclass(slots=True, eq=False)
+class Method:
+    """One RPC: its parser, its handler, and its counters since start.
+
+    ``handled`` is indexed by :class:`Code`; ``started`` minus its sum is the number in flight.
+    ``timing`` is None if durations are not measured. ``waits`` marks calls that wait for other
+    clients, and ``pipelined`` streams that are served by callbacks (`front.pipelined`).
+    ``quick`` may serve a unary call from its bytes alone, and returns whether it has.
+    ``send_failures`` and ``receive_failures`` count streams that broke for any reason other than
+    the client's leaving. ``on_learner`` returns whether a learner serves a request (None for a
+    stream). If ``on_learner`` itself is None, a learner serves none (GEN-15).
+    """
+
+    service: str
+    name: str
+    kind: Literal["unary", StreamKind]
+    parse: Callable[[bytes], Any]
+    serve: Callable[..., Any]
+    waits: bool = False
+    pipelined: bool = False
+    quick: Callable[[Call, bytes], bool] | None = None
+    started: int = 0
+    received: int = 0
+    sent: int = 0
+    handled: list[int] = field(default_factory=lambda: [0] * len(Code))
+    timing: Timing | None = None
+    send_failures: int = 0
+    receive_failures: int = 0
+    on_learner: Callable[[Any], bool] | None = None
+
+    @property
+    def messages_sent(self) -> int:
+        """``sent`` is counted for streams only: a unary call that succeeds sends one message."""
+        return self.handled[0] if self.kind == "unary" else self.sent
+
+
+class Plan:
+    """What the router has found out about calls with the same path and metadata.
+
+    Attributes:
+        refusal: why these calls fail, whatever their message; or None.
+        hasleader: whether they fail while this member has no leader (GEN-12, GEN-13).
+        version: the client's API version.
+        credentials: the token in metadata ``token``, which gRPC clients send, or else in
+            ``authorization`` (AUT-11).
+        timeout: value of grpc-timeout, unless it comes with each call (see `hpack.Decoder.varied`).
+        calls: counts all calls of clients with this version, in its only item.
+    """
+
+    __slots__ = (
+        "calls",
+        "credentials",
+        "encoding",
+        "hasleader",
+        "metadata",
+        "method",
+        "path",
+        "refusal",
+        "router",
+        "timeout",
+        "version",
+    )
+
+    def __init__(
+        self, router: GrpcRouter, path: str, method: Method, metadata: Mapping[bytes, bytes]
+    ) -> None:
+        self.router = router
+        self.path = path
+        self.method = method
+        self.metadata = metadata
+        self.encoding = metadata.get(b"grpc-encoding") or b"identity"
+        self.hasleader = metadata.get(b"hasleader") == b"true"
+        self.timeout = metadata.get(b"grpc-timeout")
+        self.version = metadata.get(b"client-api-version", b"unknown")
+        token = metadata.get(b"token", metadata.get(b"authorization"))
+        self.credentials = None
+        if token is not None:
+            self.credentials = token.decode("utf-8", "replace").removeprefix(BEARER)
+        self.calls: list[int] | None = None
+        self.refusal: Status | None = None
+        if self.encoding != b"identity" and self.encoding not in WINDOW_BITS:
+            name = self.encoding.decode("utf-8", "replace")
+            text = f'grpc: Decompressor is not installed for grpc-encoding "{name}"'
+            self.refusal = Status(Code.UNIMPLEMENTED, text)
+
+
+class Caller(Protocol):
+    """Where a unary call comes from: an HTTP/2 connection, the JSON gateway, or a simulation.
+
+    Attributes:
+        peer: the client's address.
+        streams: calls that are under way, by the caller's number. The caller calls `Call.leave`
+            if it gives one up, and forgets it with the answer.
+    """
+
+    peer: str
+    streams: dict[int, Any]
+
+    def answer(self, number: int, message: bytes) -> None:
+        """Take the answer."""
+
+    def refuse(self, number: int, status: Status) -> None:
+        """Take an error instead."""
+
+
+class Cancellable(Protocol):
+    """What serves a call: a task, a future or a `Pipeline`."""
+
+    def cancel(self) -> object: ...
+
+
+class Call:
+    """One call.
+
+    Attributes:
+        deadline: when the client gives up, in seconds of the event loop's clock, or None.
+        tick: under which `Deadlines` keeps it; 0 while it has no timer.
+        over: whether the call has been answered, or nobody waits for the answer.
+        body: the request of a unary call, as the client has sent it.
+        timing: a further `Timing` that counts this call, or None.
+        identified: the caller and the auth revision when its token was last valid (`Callers`).
+        on_cancel: frees the call's place in a queue if the client leaves or the deadline passes.
+    """
+
+    __slots__ = (
+        "_began",
+        "_caller",
+        "_end",
+        "_number",
+        "_plan",
+        "_work",
+        "body",
+        "deadline",
+        "identified",
+        "on_cancel",
+        "over",
+        "tick",
+        "timing",
+    )
+
+    # Only set once there is such a thing:
+    _work: Cancellable
+    _end: Status
+    identified: tuple[Any, int]
+    on_cancel: Callable[[], None] | None
+
+    def __init__(self, plan: Plan, caller: Any, number: int, body: bytes = b"") -> None:
+        """`caller` is a `Caller`, or for a streaming call anything that has a `peer`."""
+        self._plan = plan
+        self._caller = caller
+        self._number = number
+        self.body = body
+        self.deadline: float | None = None
+        self.tick = 0
+        self.over = False
+        self.timing: Timing | None = None
+        self._began = perf_counter()
+
+    # What handlers ask.
+
+    @property
+    def path(self) -> str:
+        """``/package.Service/Method``."""
+        return self._plan.path
+
+    @property
+    def method(self) -> Method:
+        """The RPC, with its counters."""
+        return self._plan.method
+
+    @property
+    def reason(self) -> Status:
+        """What `end` was given; without that, the client has gone."""
+        return getattr(self, "_end", CANCELED)
+
+    @property
+    def peer(self) -> str:
+        """The client's address as ``host:port``; empty if the server does not know it."""
+        peer: str = self._caller.peer
+        return peer
+
+    @property
+    def client(self) -> str:
+        """A name that the calls of one connection share, even if it has no address."""
+        return self._caller.peer or str(id(self._caller))
+
+    @property
+    def backed_up(self) -> bool:
+        """Whether the answer would only add to many that the client has not read."""
+        return getattr(self._caller, "backed_up", False) and not self.over
+
+    @property
+    def has_one_request(self) -> bool:
+        """Whether the client sends a single request, not a stream of them."""
+        return self._plan.method.kind in ("unary", "server_stream")
+
+    @property
+    def stopped(self) -> bool:
+        """Whether this member has ended the call because it stops."""
+        return getattr(self, "_end", None) is STOPPED
+
+    def metadata(self, name: str) -> str | None:
+        """Return the first value of ASCII metadata ``name`` (lower case), or None."""
+        value = self._plan.metadata.get(name.encode())
+        return None if value is None else value.decode("utf-8", "replace")
+
+    @property
+    def hasleader(self) -> bool:
+        """Whether the client wants an error if this member has no leader (GEN-12, GEN-13)."""
+        return self._plan.hasleader
+
+    @property
+    def common_name(self) -> str:
+        """The name in the client's certificate, if that stands for a user (AUT-18)."""
+        name: str = getattr(self._caller, "common_name", "")
+        return name
+
+    @property
+    def credentials(self) -> str | None:
+        """The token that the call shows, None without one."""
+        return self._plan.credentials
+
+    # Unary calls.
+
+    def reply(self, result: bytes | Status) -> None:
+        """Answer the call with a message or an error, unless it is over."""
+        if self.over:
+            return
+        self.over = True
+        plan = self._plan
+        method, router = plan.method, plan.router
+        if self.deadline is not None:
+            router.deadlines.discard(self)
+        took = perf_counter() - self._began
+        if took > router.notable_s:
+            answer = result if isinstance(result, bytes) else None
+            router.on_notable(self, self._request(), answer, took)
+        if type(result) is bytes:
+            if method.timing is not None:
+                method.timing.ok.observe(took)
+            if self.timing is not None:
+                self.timing.ok.observe(took)
+            method.handled[0] += 1
+            router.sent_bytes += len(result) + PREFIX_BYTES
+            self._caller.answer(self._number, result)
+            return
+        assert isinstance(result, Status)
+        for timing in (method.timing, self.timing):
+            if timing is not None:
+                timing.failed.observe(took)
+        method.handled[result.code] += 1
+        self._caller.refuse(self._number, result)
+
+    def _request(self) -> Any:
+        """Return the parsed request, or None if it cannot be parsed."""
+        try:
+            return self._plan.method.parse(self.body)
+        except Exception:
+            return None
+
+    def fail(self, error: BaseException) -> None:
+        """Answer the call with the status that an exception stands for."""
+        self.reply(self.status_of(error))
+
+    def status_of(self, error: BaseException) -> Status:
+        """Return the status for an exception of the handler. Log it if it is a bug."""
+        if isinstance(error, EtcdError):
+            drop_traceback(error)
+            if error.status in BEFORE_3_6 and _VERSION_BEFORE_3_6.match(self._plan.version):
+                return BEFORE_3_6[error.status]
+            return error.status
+        if isinstance(error, asyncio.CancelledError):
+            return CANCELED
+        log.error("%s from %s failed", self.path, self.peer, exc_info=error)
+        if isinstance(error, Exception):
+            self._plan.router.on_failure(error)
+        return Status(Code.INTERNAL, f"internal error: {type(error).__name__}")
+
+    def serve_in(self, work: Cancellable) -> None:
+        """Note what serves a streaming call, for `end`."""
+        self._work = work
+
+    def follow(self, work: Awaitable[bytes]) -> asyncio.Future[bytes]:
+        """Answer the call with what an awaitable yields. It belongs to this call alone."""
+        self._work = future = asyncio.ensure_future(work)
+        future.add_done_callback(self._settled)
+        return future
+
+    def _settled(self, work: asyncio.Future[bytes]) -> None:
+        del self._work  # its exception may refer to this call
+        if work.cancelled():
+            drop_cancellation(work)
+            self.reply(self.reason)
+            return
+        error = work.exception()
+        if error is None:
+            self.reply(work.result())
+        elif self.over:
+            drop_traceback(error)
+        else:
+            self.fail(error)
+
+    def end(self, status: Status) -> None:
+        """End the call from outside its handler. The first reason given is the one reported."""
+        if not hasattr(self, "_end"):
+            self._end = status
+            self._leave_queue()
+            if hasattr(self, "_work"):
+                self._work.cancel()
+            else:
+                self.reply(status)
+
+    def leave(self) -> None:
+        """Note that the client has gone."""
+        if self.over:
+            return
+        self.over = True
+        if self.deadline is not None:
+            self._plan.router.deadlines.discard(self)
+        self._plan.method.handled[Code.CANCELLED] += 1
+        self._leave_queue()
+        if hasattr(self, "_work"):
+            self._work.cancel()
+
+    def close(self, status: Status) -> None:
+        """Count a streaming call that has ended."""
+        self.over = True
+        del self._work  # a cycle would be left to the garbage collector
+        self._end = getattr(self, "_end", status)
+        method = self._plan.method
+        if self.deadline is not None:
+            self._plan.router.deadlines.discard(self)
+        method.handled[status.code] += 1
+        if method.timing is not None:
+            timing = method.timing.ok if status is OK else method.timing.failed
+            timing.observe(perf_counter() - self._began)
+
+    def _leave_queue(self) -> None:
+        if (on_cancel := getattr(self, "on_cancel", None)) is not None:
+            on_cancel()
+
+    def is_over(self) -> bool:
+        """Return `over`, for callers that take a function."""
+        return self.over
+
+
+class Deadlines:
+    """Ends calls whose time is up.
+
+    Most calls have long ended then, so they should cost little. New ones wait in a list for
+    `LOOK_S`. Those that are still open share timers with others that end at about the same time.
+    """
+
+    def __init__(self) -> None:
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._now = 0.0
+        """When `after` was last called."""
+        self._new: list[Call] = []
+        self._due: dict[int, dict[Call, None]] = {}
+
+    def after(self, seconds: float) -> float:
+        """Return what the event loop's clock will show in so many seconds."""
+        if self._loop is None:
+            self._loop = asyncio.get_running_loop()
+        self._now = now = self._loop.time()
+        return now + seconds
+
+    def add(self, call: Call) -> None:
+        """End a call at its deadline, which `after` has told, or up to 2 % later."""
+        assert call.deadline is not None
+        assert self._loop is not None
+        if call.deadline < self._now + 2 * LOOK_S:
+            self._share_timer(call)
+            return
+        if not self._new:
+            self._loop.call_later(LOOK_S, self._look)
+        self._new.append(call)
+
+    def _look(self) -> None:
+        calls, self._new = self._new, []
+        for call in calls:
+            if not call.over:
+                self._share_timer(call)
+
+    def _share_timer(self, call: Call) -> None:
+        assert call.deadline is not None
+        assert self._loop is not None
+        tick = int(call.deadline * _TICKS_PER_S) + 1
+        # Far deadlines share coarse times: a timer stays when its calls have ended, so there must
+        # be few of them, whatever deadlines clients choose.
+        bits = max(0, (tick - int(self._loop.time() * _TICKS_PER_S)).bit_length() - 7)
+        call.tick = tick = ((tick - 1 >> bits) + 1) << bits
+        calls = self._due.get(tick)
+        if calls is None:
+            calls = self._due[tick] = {}
+            self._loop.call_at(tick / _TICKS_PER_S, self._end, tick)
+        calls[call] = None
+
+    def discard(self, call: Call) -> None:
+        """Forget a call that is over."""
+        if call.tick:
+            calls = self._due.get(call.tick)
+            if calls is not None:
+                calls.pop(call, None)
+
+    def _end(self, tick: int) -> None:
+        for call in self._due.pop(tick):
+            call.end(CONTEXT_DEADLINE_EXCEEDED)
+
+
+def parse_timeout(value: bytes) -> float:
+    """Return the seconds in a ``grpc-timeout``: up to 8 digits and a unit (H, M, S, m, u or n).
+
+    Raises EtcdError.
+    """
+    digits = value[:-1]
+    if 0 < len(digits) < _MAX_TIMEOUT_LENGTH and digits.isdigit():
+        seconds = _TIMEOUT_UNITS.get(value[-1])
+        if seconds is not None:
+            return int(digits) * seconds
+    text = value.decode("utf-8", "replace")
+    if len(text) < 2:
+        reason = "timeout string is too short"
+    elif len(text) > _MAX_TIMEOUT_LENGTH:
+        reason = "timeout string is too long"
+    elif digits.isdigit():
+        reason = "timeout unit is not recognized"
+    else:
+        reason = "timeout is not a number"
+    raise EtcdError(Status(Code.INTERNAL, f'malformed grpc-timeout: transport: {reason}: "{text}"'))

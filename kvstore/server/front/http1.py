@@ -1,0 +1,429 @@
+"""HTTP/1.1, by the library `h11`: the gateway, metrics, health checks and browsers.
+
+The connection is read while an answer is under way, so a client that leaves is noticed at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Iterable
+from email.utils import formatdate
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote
+
+import h11
+
+from kvstore.server.cycles import drop_traceback
+from kvstore.server.front.exchange import Exchange, Field
+from kvstore.server.front.turn import Turn
+from kvstore.server.http2.head import MAX_FIELDS, MAX_LIST_BYTES, size_of
+from kvstore.server.sockets import end_sending, peer_of
+
+if TYPE_CHECKING:
+    from kvstore.server.front.listener import Listener
+    from kvstore.server.front.site import Site
+
+MAX_BODY_BYTES: Final = 16_777_216
+"""Largest Content-Length, unless `Limits.body_bytes` is larger. A chunked body may be an endless
+stream of requests, so only the application limits it."""
+
+UNREAD_BYTES: Final = 1 << 16
+"""Bytes of a body that are held for the application before its client must wait."""
+
+PIECE_BYTES: Final = 32_768
+"""Bytes of a body that the application gets at a time, so that it can stop early."""
+
+IGNORED_BYTES: Final = 262_144
+"""Bytes of a body that are read although it has been answered already, so that the connection can
+go on. Go's server reads as many."""
+
+HEADER_S: Final = 10.0
+"""Time for a header section, and for the rest of a body that nobody needs, seconds."""
+
+HALF_CLOSED_S: Final = 10.0
+"""Time for a response to begin after the client has closed its sending side, seconds. Such a client
+has usually gone, but only a write would tell."""
+
+GOODBYE_S: Final = 2.0
+"""Time for a client to close a connection that has ended, seconds."""
+
+log = logging.getLogger("kvstore.front.http1")
+
+
+def origin_form(target: bytes) -> str:
+    """Return the path and the query of a request's target, which may be a whole URL (RFC 9112,
+    section 3.2.2)."""
+    text = target.decode("latin-1")
+    if text.startswith(("http://", "https://")):
+        host, slash, rest = text.partition("://")[2].partition("/")
+        return slash + rest if slash else "/" + "?".join(host.partition("?")[2:])
+    return text
+
+
+def _reason(status: int) -> bytes:
+    try:
+        return HTTPStatus(status).phrase.encode()
+    except ValueError:
+        return b""
+
+
+class Http1Exchange(Exchange):
+    """One request on an HTTP/1.1 connection."""
+
+    def __init__(self, wire: Http1Wire, request: h11.Request, peer: str, *, secure: bool) -> None:
+        super().__init__()
+        self.method = request.method.decode("latin-1")
+        path, _, self.query = origin_form(request.target).partition("?")
+        self.path = unquote(path)
+        self.fields = list(request.headers)
+        self.secure = secure
+        self.peer = peer
+        self.task: asyncio.Task[None] | None = None
+        self._wire = wire
+        self._data = bytearray()
+        self._complete = False
+        self._waiter: asyncio.Future[None] | None = None
+
+    # The request.
+
+    def arrived(self, data: bytes) -> None:
+        """Take in a piece of the body."""
+        self._data += data  # one by one, small pieces would take much memory
+        self._wake()
+
+    @property
+    def unread(self) -> int:
+        """Bytes that the application has not read."""
+        return len(self._data)
+
+    def complete(self) -> None:
+        """Note the end of the body."""
+        self._complete = True
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+
+    async def read(self) -> bytes:
+        self._wire.awaited()
+        while not self._data:
+            if self._complete:
+                return b""
+            self._waiter = asyncio.get_running_loop().create_future()
+            await self._waiter
+        data = bytes(self._data[:PIECE_BYTES])
+        del self._data[:PIECE_BYTES]
+        self._wire.consumed()
+        return data
+
+    # The answer.
+
+    async def start(self, status: int, fields: Iterable[Field], length: int | None = None) -> None:
+        self.started = True
+        sent = [(b"date", formatdate(usegmt=True).encode()), *fields, *self.added]
+        if length is not None:
+            sent.append((b"content-length", b"%d" % length))
+        if self._wire.ends():
+            sent.append((b"connection", b"close"))
+        self._wire.send(h11.Response(status_code=status, headers=sent, reason=_reason(status)))
+
+    async def write(self, data: bytes) -> None:
+        if self.method != "HEAD" and data:
+            self._wire.send(h11.Data(data=data))
+            await self._wire.room()
+
+    async def end(self) -> None:
+        self._wire.send(h11.EndOfMessage())
+
+
+class Http1Wire(asyncio.Protocol):
+    """An HTTP/1.1 connection.
+
+    Attributes:
+        closing: whether the connection ends with the answer under way.
+    """
+
+    def __init__(self, port: Listener, site: Site, turn: Turn) -> None:
+        self.closing = False
+        self._port = port
+        self._site = site
+        self._turn = turn
+        self._loop = asyncio.get_running_loop()
+        self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_LIST_BYTES)
+        self._transport: asyncio.Transport
+        self._peer = self._common_name = ""
+        self._head = b""
+        """A response's header section that waits for the start of its body."""
+        self._half_closed_at = math.inf
+        self._secure = False
+        self._exchange: Http1Exchange | None = None
+        self._upgrade: h11.Request | None = None
+        self._received = 0
+        """Bytes of the present body."""
+        self._expected = 0
+        """What its header section has announced."""
+        self._early = 0
+        """Bytes that have come behind the present request."""
+        self._putting_off = False
+        self._begun_at = self._loop.time()
+        """When the client has begun to send the present header section."""
+        self._room: asyncio.Future[None] | None = None
+        self._goodbye: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self._transport = transport
+        self._peer = peer_of(transport.get_extra_info("peername"))
+        self._secure = transport.get_extra_info("ssl_object") is not None
+        self._common_name = self._site.common_name(transport)
+
+    def data_received(self, data: bytes) -> None:
+        if self._exchange is None and self._is_between():
+            self._begun_at = self._loop.time()
+        self._h11.receive_data(data)
+        if self._h11.their_state is h11.DONE:
+            self._early += len(data)
+            if self._early > UNREAD_BYTES:
+                self._transport.pause_reading()
+        elif not self._putting_off:
+            self._advance()
+
+    def _is_between(self) -> bool:
+        """Whether the client has begun nothing new."""
+        return self._h11.their_state is h11.IDLE and not self._h11.trailing_data[0]
+
+    def _advance(self, *, in_turn: bool = False) -> None:
+        """Handle what has arrived, as far as the request under way and the time allow it."""
+        turn, begun = self._turn, False
+        while not self._transport.is_closing():
+            if (begun or not in_turn) and not turn.scheduler.has_time():
+                self._putting_off = True
+                self._transport.pause_reading()
+                turn.put_off(self, busy=begun)
+                return
+            begun = True
+            try:
+                event = self._h11.next_event()
+            except h11.RemoteProtocolError as error:
+                drop_traceback(error)
+                self._bad_request(error.error_status_hint)
+                return
+            if event is h11.NEED_DATA or event is h11.PAUSED:
+                return
+            if type(event) is h11.Request:
+                self._begin(event)
+            elif type(event) is h11.Data:
+                self._body(bytes(event.data))
+            elif type(event) is h11.EndOfMessage:
+                if self._upgrade is not None:
+                    self._switch(self._upgrade)
+                    return
+                if self._exchange is not None:
+                    self._exchange.complete()
+                elif not self.closing:
+                    self._next()
+            elif type(event) is h11.ConnectionClosed:
+                if self._exchange is None:
+                    self._transport.close()
+                return
+
+    def _begin(self, request: h11.Request) -> None:
+        if len(request.headers) > MAX_FIELDS or size_of(request.headers) > MAX_LIST_BYTES:
+            self._bad_request(431)
+            return
+        fields = dict(request.headers)
+        if fields.get(b"upgrade", b"").lower() == b"websocket":
+            self._upgrade = request
+            return
+        self._received = 0
+        self._expected = int(fields.get(b"content-length", b"0"))
+        if self._expected > max(MAX_BODY_BYTES, self._site.limits.body_bytes):
+            self._bad_request(413)
+            return
+        self._port.asked(self)
+        self._exchange = Http1Exchange(self, request, self._peer, secure=self._secure)
+        self._exchange.common_name = self._common_name
+        self._exchange.task = self._site.run(self._site.serve_http(self._exchange))
+        self._exchange.task.add_done_callback(self._done)
+
+    def _body(self, data: bytes) -> None:
+        exchange = self._exchange
+        self._received += len(data)
+        if exchange is None:  # answered already
+            if self._received > IGNORED_BYTES and not self.closing:
+                self._say_goodbye()
+            return
+        exchange.arrived(data)
+        if exchange.unread > UNREAD_BYTES:
+            self._transport.pause_reading()
+
+    def _bad_request(self, status: int) -> None:
+        """Answer a request that cannot be served, if that is still possible, and hang up."""
+        exchange, self._exchange = self._exchange, None
+        if exchange is not None and exchange.task is not None:
+            exchange.task.cancel()
+        self.closing = True
+        if self._h11.our_state in (h11.IDLE, h11.SEND_RESPONSE):
+            fields = [(b"connection", b"close"), (b"content-length", b"0")]
+            self.send(h11.Response(status_code=status, headers=fields, reason=_reason(status)))
+            self.send(h11.EndOfMessage())
+            self._say_goodbye()
+        else:
+            self._transport.abort()
+
+    def _switch(self, request: h11.Request) -> None:
+        """Go on as a websocket."""
+        from kvstore.server.front.websocket import (
+            WebsocketWire,  # slow to import, and seldom needed
+        )
+
+        wire = WebsocketWire(
+            self._port, self._site, self._turn, request, self._peer, secure=self._secure
+        )
+        self._transport.set_protocol(wire)
+        wire.connection_made(self._transport)
+        self._port.replaced(self, wire)
+        self._port.asked(wire)
+        rest = self._h11.trailing_data[0]
+        if rest:
+            wire.data_received(rest)
+
+    def _done(self, task: asyncio.Task[None]) -> None:
+        """Go on with the next request."""
+        if self._exchange is None or self._exchange.task is not task:
+            return
+        self._exchange = None
+        if task.cancelled() or task.exception() is not None:
+            self._transport.abort()  # the client must not take the answer for complete
+            return
+        self._begun_at = self._loop.time()
+        if self.closing or self._h11.our_state is not h11.DONE:
+            self._say_goodbye()
+        elif self._h11.their_state is h11.DONE:
+            self._next()
+            if not self._putting_off:
+                self._advance()
+        else:  # the rest of a body that nobody needs
+            self._received = 0
+            self._transport.resume_reading()
+
+    def _next(self) -> None:
+        """Begin anew behind a request."""
+        self._h11.start_next_cycle()
+        self._early = 0
+        if not self._putting_off:
+            self._transport.resume_reading()
+
+    def ends(self) -> bool:
+        """Return whether the connection ends with the answer that begins now."""
+        left = max(self._expected, self._received) - self._received
+        if self._h11.they_are_waiting_for_100_continue or left > IGNORED_BYTES:
+            self.closing = True
+        return self.closing
+
+    def go_on(self) -> None:
+        """Handle what was put off (`turn.Wire`)."""
+        self._putting_off = False
+        self.consumed()
+        self._advance(in_turn=True)
+
+    def flush(self) -> None:
+        """Nothing to do: answers are written at once (`turn.Wire`)."""
+
+    def _say_goodbye(self) -> None:
+        """Close the sending side, and the rest once the client has read everything."""
+        self.closing = True
+        self._transport.resume_reading()
+        if self._transport.can_write_eof():
+            end_sending(self._transport)
+            self._goodbye = self._goodbye or self._loop.call_later(GOODBYE_S, self._transport.close)
+        else:
+            self._transport.close()
+
+    def eof_received(self) -> bool:
+        """The client has closed its sending side. It may still read an answer."""
+        exchange = self._exchange
+        if exchange is None or exchange.waits:
+            return False
+        self.closing = True
+        self._half_closed_at = min(self._half_closed_at, self._loop.time())
+        self._h11.receive_data(b"")
+        self._advance()
+        return not self._secure
+
+    def connection_lost(self, error: Exception | None) -> None:
+        exchange, self._exchange = self._exchange, None
+        if exchange is not None and exchange.task is not None:
+            exchange.task.cancel()
+        if self._goodbye is not None:
+            self._goodbye.cancel()
+        self._wake()
+        self._port.closed(self)
+
+    # For the exchange.
+
+    def send(self, event: Any) -> None:
+        """Send a part of the answer. Its head leaves with the next part: some probes read once."""
+        data = self._h11.send(event) or b""
+        if type(event) is h11.Response:
+            self._head = data
+            return
+        data, self._head = self._head + data, b""
+        if data and not self._transport.is_closing():
+            self._transport.write(data)
+
+    def pause_writing(self) -> None:
+        self._room = self._loop.create_future()
+
+    def resume_writing(self) -> None:
+        self._wake()
+
+    def _wake(self) -> None:
+        room, self._room = self._room, None
+        if room is not None and not room.done():
+            room.set_result(None)
+
+    async def room(self) -> None:
+        """Wait until the socket takes more."""
+        if self._room is not None:
+            await asyncio.shield(self._room)
+
+    def awaited(self) -> None:
+        """Ask the client for the body if it waits for that."""
+        if self._h11.they_are_waiting_for_100_continue:
+            self.send(h11.InformationalResponse(status_code=100, headers=[]))
+
+    def consumed(self) -> None:
+        """Let the client send more."""
+        full = self._exchange is not None and self._exchange.unread > UNREAD_BYTES
+        if not (full or self._putting_off or self._early > UNREAD_BYTES):
+            self._transport.resume_reading()
+
+    # For the port.
+
+    @property
+    def idle(self) -> bool:
+        """Whether no request is under way."""
+        return self._exchange is None
+
+    def drain(self) -> None:
+        """Take no new requests."""
+        self.closing = True
+        if self._exchange is None:
+            self._transport.close()
+
+    def abort(self) -> None:
+        """End the connection at once."""
+        self._transport.abort()
+
+    def tick(self, now: float) -> None:
+        """End the connection of a client that has gone, or does not complete its request."""
+        if self._exchange is not None:
+            if not self._exchange.started and now - self._half_closed_at > HALF_CLOSED_S:
+                self._transport.abort()
+        elif not (self._putting_off or self._is_between()) and now - self._begun_at > HEADER_S:
+            self._bad_request(408)

@@ -1,0 +1,286 @@
+"""One client port: accepts connections, watches over them, and closes them in order.
+
+The socket is made in `kvstore.server.sockets`, so that errors name the address.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import socket
+from typing import Final, Protocol
+
+from kvstore.server import sockets
+from kvstore.server.front.secure import Door
+from kvstore.server.front.site import Site
+from kvstore.server.front.turn import Turn
+from kvstore.server.front.wire import TICK_S, Greeting, Http2Wire
+from kvstore.server.problems import Problems
+from kvstore.tls.contexts import ServerTls
+
+ACCEPTS: Final = 100
+"""Connections accepted in one turn of the event loop."""
+
+PAUSE_S: Final = 0.5
+"""Pause after a failed accept, seconds: what was lacking may be there again."""
+
+UNREAD_BYTES: Final = 2 << 30
+"""Answers that all clients of a port together may leave unread: as much as the longest message that
+gRPC clients accept. Requests that wait in streams count too. Above it, the client with most of them
+loses its connection."""
+
+SILENT_S: Final = 1.0
+"""Time for a new client to ask for something while others wait for its place, seconds."""
+
+STOP_GRACE_S: Final = 1.0
+"""Time for answers to leave when the port is closed, seconds."""
+
+_LOOK_S: Final = 0.01
+
+log = logging.getLogger("kvstore.front.listener")
+
+
+class Wire(Protocol):
+    """A connection, as its port sees it.
+
+    Attributes:
+        idle: whether no request is under way.
+    """
+
+    @property
+    def idle(self) -> bool: ...
+
+    def drain(self) -> None:
+        """Take no new requests, and tell the client."""
+
+    def abort(self) -> None:
+        """End the connection at once."""
+
+    def tick(self, now: float) -> None:
+        """Do what has become due."""
+
+
+class Listener:
+    """Serves a site on a listening socket from :meth:`start` to :meth:`stop`, once.
+
+    Attributes:
+        address: ``host:port``, or the path of a unix socket.
+        port: the bound port; 0 for a unix socket.
+        wires: all connections.
+    """
+
+    def __init__(
+        self,
+        site: Site,
+        bound: socket.socket,
+        turn: Turn | None = None,
+        *,
+        http1: bool = True,
+        max_connections: int = 0,
+        max_unread: int = UNREAD_BYTES,
+        tls: ServerTls | None = None,
+        plain: bool = True,
+    ) -> None:
+        """Take over a socket that is already listening.
+
+        Args:
+            turn: shared by all ports of a process; by default this one has its own.
+            http1: serve HTTP/1.1 in addition to HTTP/2.
+            max_connections: above it, a new client gets the place of one that has asked for nothing
+                within `SILENT_S`, or waits in the kernel until one leaves; 0 means no limit.
+            max_unread: bytes of answers that clients may leave unread.
+            tls: how to serve clients that speak TLS; None: not at all.
+            plain: serve clients that do not, too.
+        """
+        self.address = sockets.shown(bound)
+        self.port: int = 0 if bound.family == socket.AF_UNIX else bound.getsockname()[1]
+        self.wires: dict[Wire, None] = {}
+        self._site = site
+        self._socket = bound
+        self._turn = turn
+        self._http1 = http1
+        self._max_connections = max_connections
+        self._max_unread = max_unread
+        self._tls = tls
+        self._plain = plain
+        self._problems: Problems
+        self._loop: asyncio.AbstractEventLoop
+        self._connections = 0
+        self._silent: dict[Wire, float] = {}
+        """Connections whose clients have asked for nothing yet -> when they were accepted."""
+        self._accepting = self._stopping = False
+        self._connecting: set[asyncio.Task[None]] = set()
+        self._timer: asyncio.TimerHandle | None = None
+
+    async def start(self) -> None:
+        """Accept connections."""
+        self._loop = asyncio.get_running_loop()
+        self._turn = self._turn or Turn(self._loop)
+        self._problems = Problems(self._loop.time)
+        self._listen()
+        self._tick()
+
+    def _listen(self) -> None:
+        if not self._stopping and not self._accepting:
+            self._accepting = True
+            self._loop.add_reader(self._socket, self._accept)
+
+    def _pause(self) -> None:
+        if self._accepting:
+            self._accepting = False
+            self._loop.remove_reader(self._socket)
+
+    def _accept(self) -> None:
+        for accepted in range(ACCEPTS):
+            if self._max_connections and self._connections >= self._max_connections:
+                # A client is known to be waiting only before the first accept.
+                if not accepted and not self._push_out():
+                    self._pause()
+                return
+            try:
+                connection, _ = self._socket.accept()
+            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+                return
+            except OSError as error:
+                log.error("%s cannot accept connections: %s", self.address, error.strerror)
+                self._pause()
+                self._loop.call_later(PAUSE_S, self._listen)
+                return
+            connection.setblocking(False)
+            self._connections += 1
+            task = self._loop.create_task(self._connect(connection))
+            self._connecting.add(task)
+            task.add_done_callback(self._connecting.discard)
+
+    def _push_out(self) -> bool:
+        """End a connection that nobody uses. Return whether there was one.
+
+        Else strangers could hold all places without a certificate, or without a word.
+        """
+        wire, since = next(iter(self._silent.items()), (None, 0.0))
+        if wire is None or self._loop.time() < since + SILENT_S:
+            return False
+        del self._silent[wire]
+        if self._problems.is_due("too many connections"):
+            log.warning(
+                "too many connections: ending those whose clients ask for nothing",
+                extra={"address": self.address, "limit": self._max_connections},
+            )
+        wire.abort()
+        return True
+
+    async def _connect(self, connection: socket.socket) -> None:
+        try:
+            await self._loop.connect_accepted_socket(self._protocol, connection)
+        except OSError:  # the client has left
+            connection.close()
+            self._left()
+
+    def _protocol(self) -> Greeting | Door:
+        if self._tls is None:
+            return self._greet()
+        assert self._turn is not None
+        return Door(self, self._turn, self._tls, self._problems, self._greet, plain=self._plain)
+
+    def _greet(self, before: Door | None = None) -> Greeting:
+        assert self._turn is not None
+        return Greeting(self, self._site, self._turn, http1=self._http1, before=before)
+
+    def replaced(self, old: Wire | None, new: Wire) -> None:
+        """Note which object stands for a connection now."""
+        since = self._loop.time()
+        if old is not None:
+            del self.wires[old]
+            since = self._silent.pop(old, since)
+        self.wires[new] = None
+        self._silent[new] = since
+        if self._stopping:
+            new.drain()
+
+    def asked(self, wire: Wire) -> None:
+        """Note that a client has made a request, so that it keeps its place."""
+        self._silent.pop(wire, None)
+
+    def closed(self, wire: Wire) -> None:
+        """Forget a connection that has ended."""
+        self._silent.pop(wire, None)
+        if self.wires.pop(wire, self) is not self:
+            self._left()
+
+    def _left(self) -> None:
+        self._connections -= 1
+        self._listen()
+
+    def _tick(self) -> None:
+        self._timer = self._loop.call_later(TICK_S, self._tick)  # whatever happens to a connection
+        now = self._loop.time()
+        for wire in list(self.wires):
+            wire.tick(now)
+        self._bound_unread()
+        self._listen()  # a silent client's time may be over
+
+    def _bound_unread(self) -> None:
+        """End the connection of the client that leaves most unread, if all do so too much."""
+        wires = [w for w in self.wires if isinstance(w, Http2Wire)]
+        room = self._max_unread - sum(w.connection.kept_bytes for w in wires)
+        if sum(w.connection.waiting_bytes for w in wires) <= room:
+            return
+        # An event that many watches wait for takes its memory only once.
+        buffers = {w: w.connection.waiting_buffers() for w in wires}
+        distinct = {key: size for own in buffers.values() for key, size in own.items()}
+        if sum(distinct.values()) > room:
+            unread = {w: sum(own.values()) + w.connection.kept_bytes for w, own in buffers.items()}
+            worst = max(unread, key=unread.__getitem__)
+            self._site.unread(unread[worst], worst.connection.peer)
+            worst.abort()
+
+    # The end.
+
+    async def refuse(self) -> None:
+        """Close the port, and send connected clients elsewhere (GOAWAY). Open calls continue.
+
+        A second GOAWAY names the last call that this member takes. gRPC repeats later ones on
+        another connection by itself. A connection closes once its last call has ended.
+        """
+        if self._stopping:
+            return
+        self._stopping = True
+        if self._timer is not None:  # has been started
+            self._pause()
+        sockets.close_unix(self._socket)
+        with contextlib.suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
+        self._socket.close()
+        for wire in list(self.wires):
+            wire.drain()
+
+    async def drained(self, timeout_s: float) -> bool:
+        """Wait until all calls have ended. Return whether they did in time."""
+        if self._timer is None:
+            return True
+        give_up_at = self._loop.time() + timeout_s
+        while not all(wire.idle for wire in self.wires):
+            if self._loop.time() >= give_up_at:
+                return False
+            await asyncio.sleep(_LOOK_S)
+        return True
+
+    async def stop(self, grace_s: float = STOP_GRACE_S) -> None:
+        """Refuse new clients, let open calls end, then close all connections.
+
+        Streams do not end by themselves: call ``GrpcRouter.stop`` after `refuse`.
+        """
+        await self.refuse()
+        if not await self.drained(grace_s):
+            log.warning("%s has closed before all calls had ended", self.address)
+        if self._timer is not None:
+            self._timer.cancel()
+            give_up_at = self._loop.time() + grace_s
+            while self.wires and self._loop.time() < give_up_at:
+                await asyncio.sleep(_LOOK_S)
+        for wire in list(self.wires):
+            wire.abort()
+        while self.wires:  # each hears of its end in the next turn
+            await asyncio.sleep(0)
+        await self._site.end()

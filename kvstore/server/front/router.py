@@ -1,0 +1,578 @@
+"""The registered RPCs: what every call must pass, and what is counted of it.
+
+The router knows messages, not how they travel. `site` brings it the calls of HTTP/2 clients,
+the JSON gateway makes calls of its own (`GrpcRouter.invoke`), and the simulation has clients
+without a network.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, Protocol, cast
+
+from google.protobuf.message import DecodeError
+
+from kvstore.api.errors import (
+    INVALID_CLIENT_API_VERSION,
+    NO_LEADER,
+    NOT_SUPPORTED_FOR_LEARNER,
+    STOPPED,
+    Code,
+    EtcdError,
+    Status,
+)
+from kvstore.server.front.calls import (
+    CANCELED,
+    OK,
+    Call,
+    Caller,
+    Deadlines,
+    Method,
+    Plan,
+    StreamKind,
+    parse_timeout,
+)
+from kvstore.server.front.messages import MAX_RECV_BYTES, NO_MESSAGE, PREFIX_BYTES, check_size
+from kvstore.server.front.pipelined import Batch, PipeDuplex, Pipeline
+from kvstore.server.http2.unfinished import UNFINISHED_BYTES, Unfinished
+from kvstore.server.scheduling.scheduler import Scheduler, Wakeup, Work
+
+SendMessages = Callable[[bytes | Sequence[bytes]], Awaitable[None]]
+UnaryHandler = Callable[[Call, Any], bytes | Awaitable[bytes] | None]
+"""Returns the serialized answer, an awaitable of it, or None if it calls `Call.reply` itself."""
+StreamHandler = Callable[[Call, "Requests", SendMessages], Awaitable[None]]
+Clients = dict[bytes, list[int]]
+"""Version of a client's API -> number of calls, in a list so that plans can share it."""
+Notable = Callable[[Call, Any, bytes | None, float], None]
+
+MAX_CLIENT_VERSIONS: Final = 64
+"""Values of client-api-version that are counted separately. Clients choose the text, and each new
+value would otherwise add a metric series forever."""
+
+OTHER_VERSION: Final = b"other"
+"""Label for versions over the limit."""
+
+
+class Pipe(Protocol):
+    """The client's end of a streaming call.
+
+    Attributes:
+        peer: the client's address.
+    """
+
+    @property
+    def peer(self) -> str: ...
+
+    @property
+    def receive(self) -> Callable[[], Awaitable[bytes | None]]:
+        """Returns the next request, or None once the client has sent all. Raises EtcdError."""
+
+    @property
+    def ready(self) -> Callable[[int], list[bytes]]:
+        """Returns up to so many further requests that have arrived."""
+
+    @property
+    def send(self) -> Callable[[Sequence[bytes]], Awaitable[None]]:
+        """Sends responses, and returns when there is room for more."""
+
+    @property
+    def push(self) -> Callable[[Sequence[bytes]], Awaitable[None] | None]:
+        """Sends the pieces of responses that have their prefixes. Returns what to await before the
+        next ones."""
+
+
+Outcome = bytes | Awaitable[bytes] | None
+"""The answer of a unary call, what will yield it, or None if it comes by `Call.reply`."""
+
+
+class Gatekeeper(Protocol):
+    """Decides who may send what, while that is not everybody."""
+
+    def check(self, call: Call, request: Any) -> None:
+        """Return if the caller may send the request. Raises EtcdError."""
+
+    def catch_up(self) -> asyncio.Future[None]:
+        """Return what to await before a refusal is final: it may come from old rules."""
+
+
+class GrpcRouter:
+    """Serves the registered RPCs.
+
+    Attributes:
+        methods: path -> :class:`Method`, with its counters.
+        on_failure: gets every exception of a handler other than `EtcdError`.
+        received_bytes, sent_bytes: bytes of messages since start, framing included.
+        gatekeeper: checks all requests; None if everybody may do everything.
+        news: gets calls that show a token. Returns what to await first if this member may have
+            missed the login, and perhaps that authentication is on at all.
+        learner: whether this member has no vote; if so, it serves only what ``Method.on_learner``
+            allows.
+        unary_clients, stream_clients: number of calls by the client's API version, for at most
+            MAX_CLIENT_VERSIONS versions.
+        has_leader: returns whether this member knows a leader. If not, calls with ``hasleader:
+            true`` are refused at once (GEN-12, GEN-13).
+        notable_s, on_notable: ``on_notable(call, request, response or None, seconds)`` is called
+            after each unary call that took longer than ``notable_s``. The request is None if it
+            could not be parsed.
+        max_recv_bytes: longest message that is accepted.
+        deadlines: of the calls that have one.
+        broken_rules: error code -> number of HTTP/2 connections that ended because their client
+            broke a rule or exceeded a limit.
+        unread_connections: number of those that ended because their client did not read its
+            answers.
+        unfinished: the requests over HTTP/2 that have not arrived completely.
+        scheduler: gives turns to the calls that are served in tasks or have had to wait.
+    """
+
+    def __init__(
+        self, *, max_recv_bytes: int = MAX_RECV_BYTES, scheduler: Scheduler | None = None
+    ) -> None:
+        self.scheduler = scheduler or Scheduler()
+        self.methods: dict[str, Method] = {}
+        self.received_bytes = 0
+        self.sent_bytes = 0
+        self.learner = False
+        self.gatekeeper: Gatekeeper | None = None
+        self.news: Callable[[Call], asyncio.Future[None] | None] = lambda call: None
+        self._unary_clients: Clients = {}
+        self._stream_clients: Clients = {}
+        self.has_leader: Callable[[], bool] = lambda: True
+        self.notable_s = float("inf")
+        self.on_notable: Notable = lambda call, request, response, seconds: None
+        self.max_recv_bytes = max_recv_bytes
+        self.on_failure: Callable[[Exception], None] = lambda error: None
+        self.deadlines = Deadlines()
+        self.broken_rules: Counter[str] = Counter()
+        self.unread_connections = 0
+        # A longer message can exceed each of the three budgets for uploads.
+        longer = max(0, max_recv_bytes - MAX_RECV_BYTES)
+        self.unfinished = Unfinished(UNFINISHED_BYTES + 4 * longer, _later)
+        self._streams: dict[Call, None] = {}
+        self._waiting: dict[Call, None] = {}
+        self._stopped = False
+
+    @property
+    def unary_clients(self) -> dict[bytes, int]:
+        return {version: calls[0] for version, calls in self._unary_clients.items()}
+
+    @property
+    def stream_clients(self) -> dict[bytes, int]:
+        return {version: calls[0] for version, calls in self._stream_clients.items()}
+
+    # Registration.
+
+    def unary(self, path: str, parse: Callable[[bytes], Any], handler: UnaryHandler) -> None:
+        """Serve ``path`` (``/package.Service/Method``) with ``handler(call, message)``.
+
+        An awaitable that the handler returns must belong to this call alone: it is cancelled when
+        the client leaves or its deadline passes.
+        """
+        self._register(path, "unary", parse, handler)
+
+    def waiting_unary(
+        self,
+        path: str,
+        parse: Callable[[bytes], Any],
+        handler: Callable[[Call, Any], Awaitable[bytes]],
+    ) -> None:
+        """Like `unary`, for calls that wait for other clients.
+
+        `stop` ends these calls and cancels their handlers, as it does with streams.
+        """
+        self._register(path, "unary", parse, handler).waits = True
+
+    def stream(
+        self,
+        path: str,
+        parse: Callable[[bytes], Any],
+        handler: StreamHandler,
+        *,
+        kind: StreamKind = "bidi_stream",
+    ) -> None:
+        """Serve ``path`` with ``await handler(call, requests, send)``; the call ends with it.
+
+        The handler is cancelled when the client leaves, its deadline passes or the server stops.
+        """
+        self._register(path, kind, parse, handler)
+
+    def pipelined(
+        self, path: str, parse: Callable[[bytes], Any], handler: Callable[[Call, Batch], None]
+    ) -> None:
+        """Serve a stream in which each request gets one response, with ``handler(call, batch)``."""
+        self._register(path, "bidi_stream", parse, handler).pipelined = True
+
+    def _register(self, path: str, kind: Any, parse: Any, handler: Any) -> Method:
+        _, service, name = path.split("/")
+        if path in self.methods:
+            raise ValueError(f"{path} is registered twice")
+        method = self.methods[path] = Method(service, name, kind, parse, handler)
+        return method
+
+    # The end.
+
+    def stop(self) -> None:
+        """End all calls that do not end by themselves, streams first of all, with "server stopped".
+
+        Other unary calls go on, and new ones are served: their answers are true as long as the
+        member works. Call this once clients have been sent elsewhere. A client that hears of the
+        end earlier opens its stream here again.
+        """
+        self._stopped = True
+        for call in [*self._streams, *self._waiting]:
+            call.end(STOPPED)
+
+    def leaderless(self) -> None:
+        """End streams with ``hasleader``: the cluster has had no leader for too long (GEN-13)."""
+        for call in list(self._streams):
+            if call.hasleader:
+                call.end(NO_LEADER)
+
+    # Calls.
+
+    def plan(self, path: str, metadata: Mapping[bytes, bytes]) -> Plan | Status:
+        """Prepare calls with this path and metadata. Returns an error if there is no such RPC."""
+        method = self.methods.get(path)
+        if method is None:
+            return self._unknown(path)
+        return Plan(self, path, method, metadata)
+
+    def call(self, plan: Plan, caller: Caller, number: int, timeout: bytes, body: bytes) -> None:
+        """Serve one unary call.
+
+        Args:
+            number: by which the caller knows the call.
+            timeout: this call's own grpc-timeout, or empty.
+            body: the message.
+        """
+        method = plan.method
+        method.started += 1
+        call = Call(plan, caller, number, body)
+        try:
+            (plan.calls or self._begin(plan, self._unary_clients))[0] += 1
+            if plan.hasleader and not self.has_leader():
+                raise EtcdError(NO_LEADER)
+            if timeout or plan.timeout is not None:
+                call.deadline = self._deadline(plan, timeout)
+            if len(body) > self.max_recv_bytes:
+                check_size(len(body), self.max_recv_bytes)
+            self.received_bytes += len(body) + PREFIX_BYTES
+            quick, token = method.quick, plan.credentials
+            if token is not None and self.gatekeeper is None:
+                quick = None  # it would ignore the token
+            if quick is not None and not self.learner and quick(call, body):
+                method.received += 1
+                result = None
+            elif token is not None and (news := self.news(call)) is not None:
+                serve = partial(self._serve, method, call, body, final=True)
+                self._serve_after(news, method, call, serve)
+                result = None
+            else:
+                result = self._serve(method, call, body)
+        except Exception as error:
+            call.fail(error)
+            return
+        self._settle(method, call, result)
+        if not call.over:
+            caller.streams[number] = call
+            if call.deadline is not None:
+                self.deadlines.add(call)
+
+    def _settle(self, method: Method, call: Call, result: Outcome) -> None:
+        if type(result) is bytes:
+            call.reply(result)
+        elif result is not None:
+            work = call.follow(cast(Awaitable[bytes], result))
+            if method.waits:
+                self._waiting[call] = None
+                work.add_done_callback(lambda _: self._waiting.pop(call, None))
+
+    def _serve_after(
+        self,
+        news: asyncio.Future[None],
+        method: Method,
+        call: Call,
+        serve: Callable[[], Outcome],
+        *,
+        needed: bool = False,
+    ) -> None:
+        """Serve a call once this member knows more about its caller.
+
+        Args:
+            needed: whether the call fails if that is not possible. Else what is known must do.
+        """
+
+        def go_on() -> bool:
+            error = None if news.cancelled() else news.exception()
+            if call.over:
+                return False
+            try:
+                if needed and error is not None:
+                    raise error
+                result = serve()
+            except Exception as failure:
+                call.fail(failure)
+            else:
+                self._settle(method, call, result)
+            return False
+
+        news.add_done_callback(lambda _: Wakeup(self.scheduler, Work.REQUESTS, go_on).now())
+
+    def _serve(self, method: Method, call: Call, body: bytes, *, final: bool = False) -> Outcome:
+        """Parse a request, check it, and pass it to its handler. `final`: see `_admit`."""
+        try:
+            message = method.parse(body)
+        except DecodeError as error:
+            text = f"grpc: error unmarshalling request: {error}"
+            raise EtcdError(Status(Code.INTERNAL, text)) from None
+        method.received += 1
+        if self.learner:
+            require_voter(method, message)
+        return self._admit(method, call, message, final=final)
+
+    def _admit(self, method: Method, call: Call, message: Any, *, final: bool) -> Outcome:
+        """Check a request, and pass it to its handler.
+
+        Args:
+            final: whether the gatekeeper knows the newest rules. If not, a refusal must wait.
+        """
+        gatekeeper = self.gatekeeper
+        if gatekeeper is not None:
+            try:
+                gatekeeper.check(call, message)
+            except EtcdError:
+                if final:
+                    raise
+                again = partial(self._admit, method, call, message, final=True)
+                self._serve_after(gatekeeper.catch_up(), method, call, again, needed=True)
+                return None
+        if method.waits and self._stopped:
+            raise EtcdError(STOPPED)
+        result: Outcome = method.serve(call, message)
+        return result
+
+    def _begin(self, plan: Plan, clients: Clients) -> list[int]:
+        """Settle what holds for all calls of a plan; return the counter of their clients."""
+        if plan.refusal is not None:
+            raise EtcdError(plan.refusal)
+        plan.calls = _counter(clients, plan.version)
+        return plan.calls
+
+    def _deadline(self, plan: Plan, timeout: bytes) -> float:
+        return self.deadlines.after(parse_timeout(timeout or plan.timeout or b""))
+
+    def refuse(self, plan: Plan, caller: Caller, number: int, status: Status) -> None:
+        """Answer a unary call that has no message, or no whole one."""
+        plan.method.started += 1
+        Call(plan, caller, number).reply(plan.refusal or status)
+
+    async def invoke(
+        self, path: str, metadata: Mapping[bytes, bytes], message: bytes, peer: str = ""
+    ) -> bytes:
+        """Make a unary call from inside the process. Raises EtcdError."""
+        plan = self.plan(path, metadata)
+        if isinstance(plan, Status):
+            raise EtcdError(plan)
+        inside = _Inside(peer)
+        self.call(plan, inside, 0, b"", message)
+        try:
+            return await inside.result
+        finally:
+            while inside.streams:
+                inside.streams.popitem()[1].leave()
+            del inside.result  # its exception refers to this frame
+
+    async def run(self, plan: Plan, pipe: Pipe, timeout: bytes = b"") -> Status:
+        """Serve a streaming call in the current task; return how it has ended.
+
+        Raises CancelledError if the task is cancelled: the client has gone.
+        """
+        call = Call(plan, pipe, 0)
+        if plan.method.pipelined:
+            duplex = PipeDuplex(pipe)
+            Pipeline(self, call, duplex).begin(timeout)
+            return await duplex.ended()
+        task = asyncio.current_task()
+        assert task is not None
+        call.serve_in(task)
+        status = OK
+        try:
+            if (news := self.open_stream(call, timeout)) is not None:
+                await asyncio.wait((news,))
+                news.exception()
+            requests = Requests(self, plan.method, pipe, call)
+            await plan.method.serve(call, requests, requests.send)
+        except asyncio.CancelledError:
+            status = call.reason
+            if status is not CANCELED:
+                task.uncancel()
+            elif task.cancelling():
+                raise
+        except Exception as error:
+            status = call.status_of(error)
+        finally:
+            self.close_stream(call, status)
+        return status
+
+    def open_stream(self, call: Call, timeout: bytes) -> asyncio.Future[None] | None:
+        """Count and check a streaming call. Return news about its caller to wait for, if any.
+
+        Raises EtcdError. In any case, `close_stream` must follow.
+        """
+        plan = call._plan
+        plan.method.started += 1
+        self._streams[call] = None
+        if self._stopped:
+            raise EtcdError(STOPPED)
+        (plan.calls or self._begin(plan, self._stream_clients))[0] += 1
+        if plan.hasleader and not self.has_leader():
+            raise EtcdError(NO_LEADER)
+        if self.learner:
+            require_voter(plan.method, None)
+        if timeout or plan.timeout is not None:
+            call.deadline = self._deadline(plan, timeout)
+            self.deadlines.add(call)
+        return None if plan.credentials is None else self.news(call)
+
+    def close_stream(self, call: Call, status: Status) -> None:
+        """Forget a streaming call that has ended."""
+        del self._streams[call]
+        call.close(status)
+
+    def parse_streamed(self, method: Method, payload: bytes) -> Any:
+        """Count and parse a request of a streaming call. Raises EtcdError."""
+        check_size(len(payload), self.max_recv_bytes)
+        self.received_bytes += len(payload) + PREFIX_BYTES
+        try:
+            message = method.parse(payload)
+        except DecodeError as error:
+            text = f"grpc: failed to unmarshal the received message: {error}"
+            raise EtcdError(Status(Code.INTERNAL, text)) from None
+        method.received += 1
+        return message
+
+    def _unknown(self, path: str) -> Status:
+        service, slash, name = path.removeprefix("/").rpartition("/")
+        if not slash:
+            text = f'malformed method name: "{path}"'
+        elif any(method.service == service for method in self.methods.values()):
+            text = f"unknown method {name} for service {service}"
+        else:
+            text = f"unknown service {service}"
+        return Status(Code.UNIMPLEMENTED, text)
+
+
+class _Inside:
+    """The caller of `GrpcRouter.invoke`."""
+
+    def __init__(self, peer: str) -> None:
+        self.peer = peer
+        self.streams: dict[int, Any] = {}
+        self.result: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+
+    def answer(self, number: int, message: bytes) -> None:
+        self.streams.clear()
+        if not self.result.done():
+            self.result.set_result(message)
+
+    def refuse(self, number: int, status: Status) -> None:
+        self.streams.clear()
+        if not self.result.done():
+            self.result.set_exception(EtcdError(status))
+
+
+class Requests:
+    """The requests of a streaming call, parsed, and the way back.
+
+    Nothing is read ahead, so a handler that does not read stops its client.
+    """
+
+    __slots__ = ("_call", "_method", "_pipe", "_router")
+
+    def __init__(self, router: GrpcRouter, method: Method, pipe: Pipe, call: Call) -> None:
+        self._router = router
+        self._method = method
+        self._pipe = pipe
+        self._call = call
+
+    def __aiter__(self) -> Requests:
+        return self
+
+    async def __anext__(self) -> Any:
+        """Return the next request. A half-close ends the iteration, not the call (WCH-46).
+
+        Raises EtcdError on bad framing, CancelledError if the client has gone.
+        """
+        try:
+            return await self._next()
+        except EtcdError:
+            self._method.receive_failures += 1
+            raise
+
+    async def _next(self) -> Any:
+        payload = await self._pipe.receive()
+        if payload is None:
+            raise StopAsyncIteration
+        await self._router.scheduler.turn()  # one piece of a body may hold 100,000 messages
+        request = self._router.parse_streamed(self._method, payload)
+        await self._admit(request)
+        return request
+
+    async def _admit(self, request: Any) -> None:
+        """Check the caller, and again by the newest rules before a refusal."""
+        gatekeeper = self._router.gatekeeper
+        if gatekeeper is None:
+            return
+        try:
+            gatekeeper.check(self._call, request)
+        except EtcdError:
+            await gatekeeper.catch_up()
+            gatekeeper.check(self._call, request)
+
+    async def send(self, messages: bytes | Sequence[bytes]) -> None:
+        """Send one serialized message, or several together. Only one sender at a time."""
+        if isinstance(messages, bytes):
+            messages = (messages,)
+        await self._pipe.send(messages)
+        self._method.sent += len(messages)
+        self._router.sent_bytes += sum(map(len, messages)) + PREFIX_BYTES * len(messages)
+
+    def push(self, pieces: Sequence[bytes], number: int) -> Awaitable[None] | None:
+        """Send the pieces of a number of messages that have their prefixes, without waiting.
+        Returns what to await before the next ones, None if there is room for them."""
+        self._method.sent += number
+        self._router.sent_bytes += sum(map(len, pieces))
+        return self._pipe.push(pieces)
+
+
+async def single_request(requests: AsyncIterator[Any]) -> Any:
+    """Return the request of a server-streaming call. Raises EtcdError (INTERNAL) without one."""
+    async for request in requests:
+        return request
+    raise EtcdError(NO_MESSAGE)
+
+
+def _later(seconds: float, call: Callable[[], None]) -> None:
+    asyncio.get_running_loop().call_later(seconds, call)
+
+
+def _counter(clients: Clients, version: bytes) -> list[int]:
+    """Return the counter of a version. Refuse one that is not UTF-8 (GEN-14)."""
+    found = clients.get(version)
+    if found is not None:
+        return found
+    try:
+        version.decode()
+    except UnicodeDecodeError:
+        raise EtcdError(INVALID_CLIENT_API_VERSION) from None
+    if len(clients) >= MAX_CLIENT_VERSIONS:
+        version = OTHER_VERSION
+    return clients.setdefault(version, [0])
+
+
+def require_voter(method: Method, message: Any) -> None:
+    """Refuse a request (None for a stream) that a learner does not serve (GEN-15)."""
+    if method.on_learner is None or not method.on_learner(message):
+        raise EtcdError(NOT_SUPPORTED_FOR_LEARNER)

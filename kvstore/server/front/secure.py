@@ -1,0 +1,210 @@
+"""TLS below the connections of a port.
+
+`Door` takes a connection from the socket: its first byte tells TLS from plain text, then OpenSSL
+shakes hands in memory (`ssl.MemoryBIO`). After that the protocol for the client gets a transport
+that looks like asyncio's. The trade-off: asyncio's own TLS would be less code, but holds 300 KiB
+for each connection.
+
+A handshake takes a millisecond of this thread. So on a busy member it is background work, and
+those who only make requests come first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from kvstore.server.front.turn import Turn
+from kvstore.server.problems import Problems
+from kvstore.server.scheduling.scheduler import Work
+from kvstore.server.sockets import end_sending, peer_of
+from kvstore.tls.contexts import ServerTls, Session, shown_by
+from kvstore.tls.failures import describe
+from kvstore.tls.stream import RECORD_BYTES, SecureTransport
+from kvstore.tls.verify import Refused
+
+if TYPE_CHECKING:
+    from kvstore.server.front.listener import Listener
+    from kvstore.server.front.wire import Greeting
+
+__all__ = ["CLIENT_HELLO", "HANDSHAKE_S", "RECORD_BYTES", "Door", "SecureTransport"]
+
+HANDSHAKE_S: Final = 10.0
+"""Time for a client to complete the handshake, seconds. Waiting for this server does not count."""
+
+CLIENT_HELLO: Final = 0x16
+"""The first byte of a TLS connection. No plain request begins with it."""
+
+_NOT_TLS: Final = "tls: first record does not look like a TLS handshake"
+
+log = logging.getLogger("kvstore.front.secure")
+
+
+class Door(asyncio.Protocol):
+    """A connection until its handshake is done, and what decrypts it from then on."""
+
+    def __init__(
+        self,
+        port: Listener,
+        turn: Turn,
+        tls: ServerTls,
+        problems: Problems,
+        greet: Callable[[Door], Greeting],
+        *,
+        plain: bool,
+    ) -> None:
+        """Take a new connection.
+
+        Args:
+            greet: makes the protocol behind the door, which replaces this one at the port.
+            plain: let connections without TLS pass, too.
+        """
+        self._port = port
+        self._turn = turn
+        self._tls = tls
+        self._problems = problems
+        self._greet = greet
+        self._plain = plain
+        self._since = asyncio.get_running_loop().time()
+        self._queued_at: float | None = None
+        self._raw: asyncio.Transport
+        self._refused = False
+        self._inside: SecureTransport | None = None
+        self._session: ssl.SSLObject | None = None
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self._raw = transport
+        self._port.replaced(None, self)
+
+    def data_received(self, data: bytes) -> None:
+        if self._inside is not None:
+            self._inside.received(data)
+            return
+        if self._refused:
+            return
+        if self._session is None:
+            if data[0] != CLIENT_HELLO:
+                self._pass_plain(data)
+                return
+            self._session = self._tls.context().wrap_bio(
+                self._incoming, self._outgoing, server_side=True
+            )
+        self._incoming.write(data)
+        if not self._turn.scheduler.has_time():
+            self._raw.pause_reading()
+            self._queued_at = asyncio.get_running_loop().time()
+            self._turn.put_off(self, busy=False, work=Work.BACKGROUND)
+        else:
+            self._shake_hands()
+
+    def _pass_plain(self, data: bytes) -> None:
+        if not self._plain:
+            self._refuse(_NOT_TLS)
+            return
+        greeting = self._greet(self)
+        self._raw.set_protocol(greeting)
+        greeting.connection_made(self._raw)
+        greeting.data_received(data)
+
+    def _shake_hands(self) -> None:
+        """Go on with the handshake, as far as the client has sent its part."""
+        session = self._session
+        assert session is not None
+        try:
+            session.do_handshake()
+        except ssl.SSLWantReadError:
+            self._raw.write(self._outgoing.read())
+            return
+        except ssl.SSLError as error:
+            self._refuse(describe(error))
+            return
+        try:
+            address = self._raw.get_extra_info("peername")
+            host = str(address[0]) if isinstance(address, tuple) else ""
+            self._tls.check(shown_by(session), host)
+        except Refused as error:
+            self._refuse(str(error))
+            return
+        self._open(session)
+
+    def _open(self, session: ssl.SSLObject) -> None:
+        """Let the client in."""
+        greeting = self._greet(self)
+        inside = SecureTransport(self._raw, session, self._incoming, self._outgoing, greeting)
+        self._inside = inside
+        inside.flush()
+        greeting.connection_made(inside)
+        inside.received(b"")
+
+    def _refuse(self, reason: str) -> None:
+        """Tell the client by an alert, if there is one, and hang up."""
+        address = peer_of(self._raw.get_extra_info("peername"))
+        if self._problems.is_due(address.rpartition(":")[0], reason):
+            name = self._session.asked_for if isinstance(self._session, Session) else ""
+            log.warning(
+                "rejected connection on client endpoint",
+                extra={"remote-addr": address, "server-name": name, "error": reason},
+            )
+        # Closing at once might destroy the alert on its way, if the client is still sending.
+        self._refused = True
+        self._raw.write(self._outgoing.read())
+        end_sending(self._raw)
+
+    def eof_received(self) -> bool | None:
+        return None if self._inside is None else self._inside.protocol.eof_received()
+
+    def pause_writing(self) -> None:
+        if self._inside is not None:
+            self._inside.protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        if self._inside is not None:
+            self._inside.protocol.resume_writing()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        if self._inside is None:
+            self._port.closed(self)
+        else:
+            self._inside.lost(error)
+
+    # For the turn.
+
+    def go_on(self) -> None:
+        """Do the part of the handshake that was put off."""
+        if self._queued_at is not None:
+            self._since += asyncio.get_running_loop().time() - self._queued_at
+            self._queued_at = None
+        if not (self._refused or self._raw.is_closing()):
+            self._raw.resume_reading()
+            self._shake_hands()
+
+    def flush(self) -> None:
+        """Nothing to do: the handshake is written at once."""
+
+    # For the port, until the handshake is done.
+
+    @property
+    def idle(self) -> bool:
+        """Whether no request is under way."""
+        return True
+
+    def drain(self) -> None:
+        """Take no new requests."""
+        self._raw.close()
+
+    def abort(self) -> None:
+        """End the connection at once."""
+        self._raw.abort()
+
+    def tick(self, now: float) -> None:
+        """Hang up on a refused client, or one that does not go on with its handshake."""
+        if self._refused:
+            self._raw.abort()
+        elif self._queued_at is None and now - self._since > HANDSHAKE_S:
+            self._refuse("handshake timed out")

@@ -1,0 +1,113 @@
+"""Write coalescing for all connections of a process, and their way to the scheduler.
+
+Answers that are made together leave together: `run` sends them when its work is done, without
+another iteration of the event loop. On an idle member, it first does what that work has left for
+`soon`. A request and its messages, or a write's answer and its events, then take one iteration.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Final, Protocol
+
+from kvstore.server.scheduling.scheduler import Scheduler, Work
+
+LAZY_S: Final = 0.01
+"""Longest wait of the answer to a PING for other output. Go's gRPC sends a PING for each response
+that it gets, so answering at once would double the writes of both sides."""
+
+log = logging.getLogger("kvstore.front.turn")
+
+
+class Wire(Protocol):
+    """A connection."""
+
+    def flush(self) -> None:
+        """Send what has gathered."""
+
+    def go_on(self) -> None:
+        """Handle what was put off."""
+
+    def abort(self) -> None:
+        """End the connection at once."""
+
+
+class Turn:
+    """See above.
+
+    Attributes:
+        scheduler: decides when connections may handle their input.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, scheduler: Scheduler | None = None) -> None:
+        self.scheduler = scheduler or Scheduler()
+        self._loop = loop
+        self._touched: list[Wire] = []
+        self._lazy: dict[Wire, None] = {}
+        self._gathering = False
+        self._next: deque[Callable[[], object]] = deque()
+
+    def soon(self, work: Callable[[], object]) -> None:
+        """Do something after the present event, and after all input that has arrived with it."""
+        if self._gathering:
+            self._next.append(work)
+        else:
+            self._loop.call_soon(self.run, work)
+
+    def touch(self, wire: Wire) -> None:
+        """Flush a connection soon."""
+        if not self._touched and not self._gathering:
+            self._loop.call_soon(self.flush)
+        self._touched.append(wire)
+
+    def touch_lazily(self, wire: Wire) -> None:
+        """Flush a connection within `LAZY_S`."""
+        if not self._lazy:
+            self._loop.call_later(LAZY_S, self._touch_lazy)
+        self._lazy[wire] = None
+
+    def _touch_lazy(self) -> None:
+        lazy, self._lazy = self._lazy, {}
+        for wire in lazy:
+            self.touch(wire)
+
+    def run(self, work: Callable[[], object]) -> None:
+        """Do something that may answer many clients, and send all answers at its end."""
+        if self._gathering:
+            work()
+            return
+        self._gathering, flush_is_due, then = True, bool(self._touched), self._next
+        try:
+            work()
+            while then and self.scheduler.is_idle():
+                then.popleft()()
+        finally:
+            self._gathering = False
+            while then:
+                self._loop.call_soon(self.run, then.popleft())
+            if self._touched and not flush_is_due:
+                self.flush()
+
+    def flush(self) -> None:
+        """Send what all connections have gathered."""
+        touched, self._touched = self._touched, []
+        for wire in touched:
+            _guarded(wire, wire.flush)
+
+    def put_off(self, wire: Wire, *, busy: bool, work: Work = Work.REQUESTS) -> None:
+        """Let a connection go on in its turn. `busy`: whether it has just had one."""
+        self.scheduler.submit(work, partial(_guarded, wire, wire.go_on), served=busy)
+
+
+def _guarded(wire: Wire, step: Callable[[], None]) -> bool:
+    """Do a step of a connection, as a job. A failure ends only that connection."""
+    try:
+        step()
+    except Exception:
+        log.exception("a connection has failed")
+        wire.abort()
+    return False

@@ -1,0 +1,283 @@
+"""Websockets, by the library `wsproto`: a client's messages and a server's lines.
+
+An application sees an `Exchange`. Each message of the client is a piece of the request's body, and
+each line of the answer is a message. Compression is not offered, so no message grows on the way.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Final
+from urllib.parse import unquote
+
+import h11
+from wsproto import ConnectionType, WSConnection, events
+from wsproto.utilities import ProtocolError, RemoteProtocolError
+
+from kvstore.server.front.exchange import Exchange, Field
+from kvstore.server.front.turn import Turn
+
+if TYPE_CHECKING:
+    from kvstore.server.front.listener import Listener
+    from kvstore.server.front.site import Site
+
+MAX_MESSAGE_BYTES: Final = 16_777_216
+"""Longest message of a client, unless `Limits.body_bytes` is larger."""
+UNREAD_BYTES: Final = 1 << 20
+"""Bytes of messages that are held for the application before the client must wait."""
+PART_BYTES: Final = 200
+"""What each message, and each part of one, counts in addition to its text."""
+
+NORMAL: Final = 1000
+TOO_BIG: Final = 1009
+"""Codes of a close."""
+
+
+class Websocket(Exchange):
+    """One websocket. Its task is cancelled when the client closes it."""
+
+    def __init__(
+        self, wire: WebsocketWire, request: h11.Request, peer: str, *, secure: bool
+    ) -> None:
+        super().__init__()
+        self.method = "GET"
+        path, _, self.query = request.target.decode("latin-1").partition("?")
+        self.path = unquote(path)
+        self.fields = list(request.headers)
+        self.secure = secure
+        self.peer = peer
+        self.waits = True
+        self._wire = wire
+        self._rest = b""
+
+    @property
+    def is_websocket(self) -> bool:
+        return True
+
+    @property
+    def subprotocols(self) -> list[str]:
+        """What the client offers."""
+        offered = self.field(b"sec-websocket-protocol").decode("latin-1")
+        return [name.strip() for name in offered.split(",") if name.strip()]
+
+    def accept(self, subprotocol: str | None = None) -> None:
+        """Open the websocket. Without this, the answer is that to a plain GET."""
+        self.started = True
+        self._wire.send(events.AcceptConnection(subprotocol=subprotocol))
+
+    async def read(self) -> bytes:
+        """Return the next message."""
+        return await self._wire.message()
+
+    async def start(self, status: int, fields: Iterable[Field], length: int | None = None) -> None:
+        if not self.started:
+            self.started = True
+            refused = [*fields, *self.added, (b"connection", b"close")]
+            if length is not None:
+                refused.append((b"content-length", b"%d" % length))
+            self._wire.send(
+                events.RejectConnection(status_code=status, headers=refused, has_body=True)
+            )
+            self._wire.refused = True
+
+    async def write(self, data: bytes) -> None:
+        if self._wire.refused:
+            self._wire.send(events.RejectData(data=data, body_finished=False))
+            return
+        *lines, self._rest = (self._rest + data).split(b"\n")
+        for line in lines:
+            if line:
+                self._wire.send(events.TextMessage(data=line.decode()))
+        await self._wire.room()
+
+    async def end(self) -> None:
+        if self._wire.refused:
+            self._wire.send(events.RejectData(data=b"", body_finished=True))
+        else:
+            if self._rest:
+                self._wire.send(events.TextMessage(data=self._rest.decode()))
+            self._wire.send(events.CloseConnection(code=NORMAL))
+        self._wire.hang_up()
+
+
+class WebsocketWire(asyncio.Protocol):
+    """The connection of a websocket, from its opening request on.
+
+    Attributes:
+        refused: whether the application has answered instead of accepting it.
+    """
+
+    def __init__(
+        self,
+        port: Listener,
+        site: Site,
+        turn: Turn,
+        request: h11.Request,
+        peer: str,
+        *,
+        secure: bool,
+    ) -> None:
+        self.refused = False
+        self._port = port
+        self._site = site
+        self._turn = turn
+        self._request = request
+        self._socket = WSConnection(ConnectionType.SERVER)
+        self._peer, self._secure = peer, secure
+        self._task: asyncio.Task[None] | None = None
+        self._transport: asyncio.Transport
+        self._messages: deque[bytes] = deque()
+        self._parts: list[bytes] = []
+        self._size = 0
+        self._unread = 0
+        self._reader: asyncio.Future[None] | None = None
+        self._room: asyncio.Future[None] | None = None
+        self._events: Iterator[events.Event] | None = None
+        """What was put off."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self._transport = transport
+        request = self._request
+        try:
+            self._socket.initiate_upgrade_connection(list(request.headers), request.target)
+            for _ in self._socket.events():
+                pass
+        except RemoteProtocolError as error:
+            refusal = error.event_hint or events.RejectConnection()
+            self.send(refusal)
+            transport.close()
+            return
+        exchange = Websocket(self, request, self._peer, secure=self._secure)
+        exchange.common_name = self._site.common_name(transport)
+        self._task = self._site.run(self._site.serve_http(exchange))
+        self._task.add_done_callback(self._done)
+
+    def _done(self, task: asyncio.Task[None]) -> None:
+        if task.cancelled() or task.exception() is not None:
+            self._transport.close()
+
+    def data_received(self, data: bytes) -> None:
+        try:
+            self._socket.receive_data(data)
+        except ProtocolError:
+            self._transport.close()
+            return
+        if self._events is None:
+            self._advance(self._socket.events())
+
+    def _advance(self, arrived: Iterator[events.Event]) -> None:
+        """Handle events, while there is time."""
+        self._events, turn = None, self._turn
+        try:
+            for event in arrived:
+                self._handle(event)
+                if not turn.scheduler.has_time():
+                    self._events = arrived
+                    turn.put_off(self, busy=True)
+                    break
+        except ProtocolError:
+            self._transport.close()
+        self._read_on()
+
+    def go_on(self) -> None:
+        """Handle what was put off (`turn.Wire`)."""
+        if self._events is not None and not self._transport.is_closing():
+            self._advance(self._events)
+
+    def flush(self) -> None:
+        """Nothing to do: messages are written at once (`turn.Wire`)."""
+
+    def _read_on(self) -> None:
+        """Let the client send, unless something waits."""
+        if self._events is not None or self._room is not None or self._unread > UNREAD_BYTES:
+            self._transport.pause_reading()
+        else:
+            self._transport.resume_reading()
+
+    def _handle(self, event: events.Event) -> None:
+        if isinstance(event, events.Message):
+            part = event.data.encode() if isinstance(event.data, str) else bytes(event.data)
+            self._parts.append(part)
+            self._size += len(part) + PART_BYTES
+            if self._size > max(MAX_MESSAGE_BYTES, self._site.limits.body_bytes):
+                self.send(events.CloseConnection(code=TOO_BIG))
+                self._transport.close()
+            elif event.message_finished:
+                self._messages.append(b"".join(self._parts))
+                self._unread += len(self._messages[-1]) + PART_BYTES
+                self._parts, self._size = [], 0
+                _wake(self._reader)
+        elif isinstance(event, events.Ping):
+            self.send(event.response())
+        elif isinstance(event, events.CloseConnection):
+            self.send(event.response())
+            self._transport.close()
+
+    async def message(self) -> bytes:
+        """Return the next message."""
+        while not self._messages:
+            self._reader = asyncio.get_running_loop().create_future()
+            await self._reader
+        message = self._messages.popleft()
+        self._unread -= len(message) + PART_BYTES
+        self._read_on()
+        return message
+
+    def send(self, event: events.Event) -> None:
+        """Send an event, unless the websocket is closed."""
+        if self._transport.is_closing():
+            return
+        self._transport.write(self._socket.send(event))
+
+    def hang_up(self) -> None:
+        """Close the connection once everything is sent."""
+        self._transport.close()
+
+    def pause_writing(self) -> None:
+        self._room = asyncio.get_running_loop().create_future()
+        self._transport.pause_reading()  # pings are answered, too
+
+    def resume_writing(self) -> None:
+        room, self._room = self._room, None
+        _wake(room)
+        if not self._transport.is_closing():
+            self._read_on()
+
+    async def room(self) -> None:
+        """Wait until the socket takes more."""
+        if self._room is not None:
+            await asyncio.shield(self._room)
+
+    def eof_received(self) -> bool:
+        return False
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.resume_writing()
+        if self._task is not None:
+            self._task.cancel()
+        self._port.closed(self)
+
+    # For the port.
+
+    @property
+    def idle(self) -> bool:
+        """Whether the application has ended."""
+        return self._task is None or self._task.done()
+
+    def drain(self) -> None:
+        """Nothing to do: the call ends with the member's streams."""
+
+    def abort(self) -> None:
+        """End the connection at once."""
+        self._transport.abort()
+
+    def tick(self, now: float) -> None:
+        """Nothing becomes due."""
+
+
+def _wake(future: asyncio.Future[None] | None) -> None:
+    if future is not None and not future.done():
+        future.set_result(None)

@@ -1,0 +1,308 @@
+"""Connections as asyncio sees them: the first bytes decide between HTTP/2 and HTTP/1.1."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from kvstore.server.front.connection import GrpcConnection
+from kvstore.server.front.site import Site
+from kvstore.server.front.turn import Turn
+from kvstore.server.http2.frames import PING, PREFACE, ConnectionFailure, Error, frame
+from kvstore.server.http2.sending import nothing
+from kvstore.server.scheduling.scheduler import Work
+from kvstore.server.sockets import end_sending, peer_of
+
+if TYPE_CHECKING:
+    from kvstore.server.front.http1 import Http1Wire
+    from kvstore.server.front.listener import Listener
+    from kvstore.server.front.secure import Door
+
+GREETING_S: Final = 10.0
+"""Time for a client to say which protocol it speaks, seconds."""
+
+TICK_S: Final = 1.0
+"""Time between two looks at all connections, seconds."""
+
+WAITING_REQUESTS: Final = 100_000
+"""Requests that may wait while a connection is blocked. Its window bounds their bytes."""
+
+BUFFER_BYTES: Final = 1 << 17
+"""Bytes that may wait for the socket in this process, and again in the kernel. A watch event has to
+queue behind them, while it can pass the rest of a long answer."""
+
+GOODBYE_S: Final = 2.0
+"""Time for a client to close a connection that has ended, seconds."""
+
+DRAIN_ACK_S: Final = 0.5
+"""Time for a client to acknowledge the first GOAWAY before it gets the final one, seconds."""
+
+log = logging.getLogger("kvstore.front.wire")
+
+
+class Greeting(asyncio.Protocol):
+    """A connection whose client has not said what it speaks."""
+
+    def __init__(
+        self, port: Listener, site: Site, turn: Turn, *, http1: bool, before: Door | None = None
+    ) -> None:
+        """Take a new connection.
+
+        Args:
+            before: what has stood for it at the port until now.
+        """
+        self._port = port
+        self._site = site
+        self._turn = turn
+        self._http1 = http1
+        self._before = before
+        self._data = b""
+        self._transport: asyncio.Transport
+        self._timer: asyncio.TimerHandle
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self._transport = transport
+        self._port.replaced(self._before, self)
+        self._before = None
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(GREETING_S, transport.close)
+
+    def data_received(self, data: bytes) -> None:
+        self._data += data
+        if len(self._data) < len(PREFACE) and PREFACE.startswith(self._data):
+            return
+        self._timer.cancel()
+        transport = self._transport
+        wire: Http2Wire | Http1Wire
+        if self._data.startswith(PREFACE) or not self._http1:
+            wire = Http2Wire(self._port, self._site, self._turn)
+        else:
+            from kvstore.server.front.http1 import Http1Wire  # slow to import, and often not needed
+
+            wire = Http1Wire(self._port, self._site, self._turn)
+        transport.set_protocol(wire)
+        wire.connection_made(transport)
+        self._port.replaced(self, wire)
+        wire.data_received(self._data)
+
+    def eof_received(self) -> bool:
+        return False
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._timer.cancel()
+        self._port.closed(self)
+
+    @property
+    def idle(self) -> bool:
+        """Whether nothing is under way."""
+        return True
+
+    def drain(self) -> None:
+        """Take no new requests."""
+        self._transport.close()
+
+    def abort(self) -> None:
+        """End the connection at once."""
+        self._transport.abort()
+
+    def tick(self, now: float) -> None:
+        """Do what has become due."""
+
+
+class Http2Wire(asyncio.Protocol):
+    """An HTTP/2 connection (`turn.Wire`)."""
+
+    def __init__(self, port: Listener, site: Site, turn: Turn) -> None:
+        self.connection = GrpcConnection(
+            site.heads,
+            max_streams=site.limits.max_streams,
+            ping_s=site.limits.ping_s,
+            unfinished=site.unfinished,
+        )
+        self._port = port
+        self._site = site
+        self._turn = turn
+        self._rest = b""
+        self._loop = asyncio.get_running_loop()
+        self._transport: asyncio.Transport
+        self._secure = False
+        self._heard_at = self._loop.time()
+        self._pinged_at = 0.0
+        """When the server has asked a silent client for a sign of life; 0 if it has not."""
+        self._silence: asyncio.TimerHandle | None = None
+        self._draining = self._failed = self._over = self._asked = self._waits = False
+        self._pushing = False
+        self._goodbye: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self._transport = transport
+        transport.set_write_buffer_limits(BUFFER_BYTES)
+        self.connection.peer = peer_of(transport.get_extra_info("peername"))
+        self.connection.on_output = self._touch
+        self.connection.on_lazy_output = partial(self._turn.touch_lazily, self)
+        self._secure = transport.get_extra_info("ssl_object") is not None
+        self.connection.common_name = self._site.common_name(transport)
+        if self._secure:
+            # etcd serves TLS with Go's HTTP server, which differs from grpc-go's in these two ways.
+            self.connection.calm.ping_s = 0.0
+            self.connection.announces_unlimited = True
+
+    def _touch(self) -> None:
+        self._turn.touch(self)
+
+    def data_received(self, data: bytes) -> None:
+        self._heard_at = self._loop.time()
+        if self._rest:
+            data = self._rest + data
+        self._rest = data
+        if self._waits:
+            self._transport.pause_reading()
+        elif self._turn.scheduler.has_time():
+            self._turn.run(self._handle)
+        else:
+            self._put_off(busy=False)
+
+    def _put_off(self, *, busy: bool) -> None:
+        if not self._waits:
+            self._waits = True
+            self._turn.put_off(self, busy=busy)
+
+    def go_on(self) -> None:
+        """Handle what was put off."""
+        self._waits = False
+        if self._transport.is_closing():
+            return
+        self._turn.run(self._handle)
+        if not (self._waits or self.connection.paused):
+            self._transport.resume_reading()
+
+    def _handle(self) -> None:
+        connection, data = self.connection, self._rest
+        reads = not connection.requests or connection.blocked
+        if reads:
+            self._rest = data[connection.receive(data, self._heard_at) :]
+        self._serve()
+        if connection.busy if reads else self._rest:
+            self._put_off(busy=True)
+
+    def _serve(self) -> None:
+        connection = self.connection
+        if not connection.requests:
+            connection.hold_credit(False)  # its client may have taken back those that waited
+            return
+        if not self._asked:
+            self._asked = True
+            self._port.asked(self)
+        if not connection.blocked:
+            connection.hold_credit(False)
+            if self._site.serve(connection, self._turn.scheduler, secure=self._secure):
+                self._put_off(busy=True)
+        elif len(connection.requests) <= WAITING_REQUESTS:
+            connection.hold_credit(True)
+        else:
+            text = "too many requests from a client that does not read the answers"
+            connection.fail(ConnectionFailure(Error.ENHANCE_YOUR_CALM, text))
+
+    def flush(self) -> None:
+        """Send what has gathered."""
+        connection, transport = self.connection, self._transport
+        data = connection.take()
+        if self._over or transport.is_closing():
+            return
+        transport.write(data)
+        if connection.failure is not None and not self._failed:
+            self._failed = True
+            self._site.failed(connection.failure, connection.peer)
+        if connection.over or (self._draining and self.idle):
+            self._say_goodbye()
+            return
+        if connection.unfinished and not self._pushing:
+            self._pushing = True
+            self._turn.scheduler.submit(Work.READS, self._send_more, served=True)
+        if connection.requests and not self._waits and not connection.blocked:
+            self._put_off(busy=True)  # they have waited for this
+
+    def _send_more(self) -> bool:
+        self._pushing = False
+        self.connection.push()
+        self._turn.flush()  # writing is most of the work, so it belongs into this turn
+        return False
+
+    def _say_goodbye(self) -> None:
+        """Close the sending side, and the rest once the client has read everything.
+
+        If a socket is closed with unread data in it, the client loses what it has not read yet.
+        """
+        self._over = True
+        if self._transport.can_write_eof():
+            end_sending(self._transport)
+            self._goodbye = self._loop.call_later(GOODBYE_S, self._transport.close)
+        else:
+            self._transport.close()
+
+    def eof_received(self) -> bool:
+        return False
+
+    def pause_writing(self) -> None:
+        self.connection.pause()
+        self._transport.pause_reading()
+
+    def resume_writing(self) -> None:
+        self._heard_at = self._loop.time()  # the client reads; its pings could not be heard
+        self._transport.resume_reading()
+        self.connection.resume()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.connection.lost()
+        self.connection.on_output, self.connection.on_lazy_output = nothing, None
+        for timer in (self._silence, self._goodbye):
+            if timer is not None:
+                timer.cancel()
+        self._port.closed(self)
+
+    # For the port.
+
+    @property
+    def idle(self) -> bool:
+        """Whether no request is under way, or expected before the final GOAWAY."""
+        return self.connection.idle and not self.connection.drain_pending
+
+    def drain(self) -> None:
+        """Send the client elsewhere; what it has asked for already is answered."""
+        self._draining = True
+        self.connection.announce_drain()
+        self._loop.call_later(DRAIN_ACK_S, self.connection.drain)
+
+    def abort(self) -> None:
+        """End the connection at once."""
+        self._transport.abort()
+
+    def tick(self, now: float) -> None:
+        """Look for a client that has vanished, and for requests that are never completed."""
+        self._keep_alive(now)
+        self.connection.adjust_first_window()
+        self.connection.expire(now)
+
+    def _keep_alive(self, now: float) -> None:
+        """Ping a silent client, or give it up. What is due before the next tick gets a timer."""
+        limits, pinged = self._site.limits, self._pinged_at > self._heard_at
+        if limits.keepalive_s <= 0 or self._transport.is_closing():
+            return
+        due = self._heard_at + limits.keepalive_s
+        if pinged:
+            due = self._pinged_at + limits.keepalive_timeout_s
+        if now < due:
+            if due - now < TICK_S:
+                if self._silence is not None:
+                    self._silence.cancel()
+                self._silence = self._loop.call_at(due, self._keep_alive, due)
+        elif pinged:
+            log.info("lost a silent client", extra={"remote": self.connection.peer})
+            self._transport.abort()
+        else:
+            self._pinged_at = self._loop.time()
+            self.connection.emit(frame(PING, 0, 0, bytes(8)))

@@ -1,0 +1,142 @@
+"""The JSON gateway: turns REST requests into calls of the registered RPCs (HTP-09 to HTP-13).
+
+This application serves the paths under ``/v3/``, over HTTP/1.1, HTTP/2 and websockets. ``json_in``
+reads requests, ``json_out`` and ``status`` write answers, and ``streams`` handles streaming calls.
+Nothing here depends on a particular service.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext
+from typing import TYPE_CHECKING, Final, cast
+from weakref import WeakValueDictionary
+
+from kvstore.api.errors import GATEWAY_COMMON_NAME, Code, EtcdError, Status
+from kvstore.api.rpcs import Rpc
+from kvstore.server.auth.checks import RULES, Access
+from kvstore.server.front.exchange import Exchange, error, respond
+from kvstore.server.front.router import GrpcRouter
+from kvstore.server.gateway.convert import (
+    check_values,
+    count_values,
+    request_message,
+    response_json,
+)
+from kvstore.server.gateway.metadata import call_metadata
+from kvstore.server.gateway.routes import find_route, waits
+from kvstore.server.gateway.status import HTTP_STATUS, error_body, error_headers
+from kvstore.server.gateway.streams import OK_HEADERS, JsonStream, Requests, SingleRequest, too_long
+from kvstore.server.gateway.uploads import JsonUpload, JsonUploads
+from kvstore.server.gateway.websocket import open_websocket
+from kvstore.server.http2.sending import NARROW_WINDOW
+from kvstore.server.http2.unfinished import BACKLOG_BYTES, LOOK_S
+
+if TYPE_CHECKING:
+    from kvstore.server.front.websocket import Websocket
+
+JSON_PER_BYTE: Final = 2
+"""Bytes of JSON allowed for each byte of the longest gRPC message; base64 takes 4/3."""
+
+CALLS_OF_A_CONNECTION: Final = 64
+"""Unary calls of one HTTP/2 connection that are served at a time: their answers may be large."""
+
+_NOT_FOUND: Final = Status(Code.NOT_FOUND, "Not Found")
+_NOT_POST: Final = Status(Code.UNIMPLEMENTED, "Method Not Allowed")
+
+
+class Gateway:
+    """The application. It accepts the same longest message as its router."""
+
+    def __init__(self, router: GrpcRouter) -> None:
+        self._router = router
+        self._max_body_bytes = JSON_PER_BYTE * router.max_recv_bytes
+        self._uploads = JsonUploads(router.unfinished, self._max_body_bytes)
+        self._places: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._first_in_line = asyncio.Lock()
+
+    async def __call__(self, exchange: Exchange) -> None:
+        """Answer one request, or serve one websocket."""
+        await self._router.scheduler.turn()
+        try:
+            fields = exchange.fields
+            if exchange.is_websocket:
+                fields = open_websocket(cast("Websocket", exchange))
+            route = find_route(exchange.path)
+            if route is None:
+                raise EtcdError(_NOT_FOUND)
+            if exchange.method != "POST" and not exchange.is_websocket:
+                raise EtcdError(_NOT_POST)
+            exchange.waits = exchange.is_websocket or waits(route)
+            metadata = dict(call_metadata(fields))
+            if exchange.common_name and self._lacks_token(route, metadata):
+                await respond(exchange, error(400, GATEWAY_COMMON_NAME))
+            else:
+                await self._serve(route, exchange, metadata)
+        except EtcdError as failure:
+            body = error_body(failure.status).encode()
+            await exchange.answer(HTTP_STATUS[failure.code], error_headers(failure.status), body)
+
+    def _lacks_token(self, route: Rpc, metadata: Mapping[bytes, bytes]) -> bool:
+        """Return whether a call needs a user and has no token. Certificates name no user here."""
+        return (
+            self._router.gatekeeper is not None
+            and RULES[route.path].access is not Access.OPEN
+            and metadata.keys().isdisjoint((b"token", b"authorization"))
+        )
+
+    async def _serve(self, route: Rpc, exchange: Exchange, metadata: Mapping[bytes, bytes]) -> None:
+        router = self._router
+        if route.client_streaming:
+            requests: Requests | SingleRequest = Requests(
+                route, exchange, self._max_body_bytes, router.scheduler
+            )
+        elif route.server_streaming:
+            with self._uploads.begin(exchange) as upload:
+                requests = SingleRequest(await self._read(route, exchange, upload))
+        else:
+            await self._serve_unary(route, exchange, metadata)
+            return
+        stream = JsonStream(route.response, exchange, requests, router.scheduler)
+        plan = router.plan(route.path, metadata)
+        await stream.end(plan if isinstance(plan, Status) else await router.run(plan, stream))
+
+    async def _serve_unary(
+        self, route: Rpc, exchange: Exchange, metadata: Mapping[bytes, bytes]
+    ) -> None:
+        async with AsyncExitStack() as until_answered:
+            with self._uploads.begin(exchange) as upload:
+                message = await self._read(route, exchange, upload)
+                await until_answered.enter_async_context(self._place(exchange))
+                if len(message) > NARROW_WINDOW:
+                    await self._wait_for_backlog()
+            answer = await self._router.invoke(route.path, metadata, message, exchange.peer)
+            await self._router.scheduler.turn()
+            await exchange.answer(200, OK_HEADERS, await response_json(route.response, answer))
+
+    async def _wait_for_backlog(self) -> None:
+        """Let a long request wait its turn, as those of gRPC do. Else it might be refused."""
+        async with self._first_in_line:
+            while self._router.unfinished.backlog() >= BACKLOG_BYTES:
+                await asyncio.sleep(LOOK_S)
+
+    def _place(self, exchange: Exchange) -> AbstractAsyncContextManager[None]:
+        """Return what a unary call holds until its answer has left."""
+        if exchange.waits or not exchange.peer:
+            return nullcontext()
+        return self._places.setdefault(exchange.peer, asyncio.Semaphore(CALLS_OF_A_CONNECTION))
+
+    async def _read(self, route: Rpc, exchange: Exchange, upload: JsonUpload) -> bytes:
+        """Return the request in a body, serialized. Raises EtcdError."""
+        values = 0
+        while piece := await upload.read():
+            if len(upload.data) > self._max_body_bytes:
+                raise too_long(self._max_body_bytes)
+            values += count_values(piece)
+            check_values(route, values)
+            if exchange.is_websocket:
+                break
+            await self._router.scheduler.turn()  # small pieces arrive many at once
+        body, upload.data = bytes(upload.data), bytearray()
+        return await request_message(route, body)

@@ -1,0 +1,153 @@
+"""Streaming calls: requests from a JSON body, results as lines (HTP-11).
+
+Each response message is one line, sent as soon as it is there. Requests are taken from the body as
+they arrive, so a client may send further ones after it has seen results.
+
+If the body is not JSON, a streaming call hangs in etcd. Here it fails, before or after the first
+result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Sequence
+from typing import Final
+
+from google.protobuf.message import Message
+
+from kvstore.api.errors import Code, EtcdError, Status
+from kvstore.api.rpcs import Rpc
+from kvstore.server.front.exchange import Exchange
+from kvstore.server.front.messages import unframed
+from kvstore.server.gateway.convert import request_message, response_json
+from kvstore.server.gateway.json_in import BadJson
+from kvstore.server.gateway.json_stream import Splitter, TooLong
+from kvstore.server.gateway.status import HTTP_STATUS, error_headers, error_line
+from kvstore.server.scheduling.scheduler import Scheduler, Work
+
+TURN_BYTES: Final = 4096
+"""Bytes of a body examined in one step; 1.5 ms if all are brackets."""
+
+OK_HEADERS: Final = [
+    (b"content-type", b"application/json"),
+    (b"grpc-metadata-content-type", b"application/grpc"),
+]
+
+
+def too_long(limit: int) -> EtcdError:
+    """Return the error for a request longer than ``limit`` bytes of JSON."""
+    return EtcdError(
+        Status(
+            Code.RESOURCE_EXHAUSTED, f"received message larger than max (more than {limit} bytes)"
+        )
+    )
+
+
+class Requests:
+    """The requests of a client-streaming call, from a body that is a sequence of JSON objects."""
+
+    def __init__(
+        self, route: Rpc, exchange: Exchange, limit: int, scheduler: Scheduler | None = None
+    ) -> None:
+        self._scheduler = scheduler or Scheduler()
+        self._route = route
+        self._exchange = exchange
+        self._limit = limit
+        self._splitter = Splitter(limit)
+        self._piece = b""
+        self._at = 0
+        """Bytes of the current piece that the splitter already has."""
+        self._ended = False
+
+    async def next(self) -> bytes | None:
+        """Return the next serialized request, or None at the end.
+
+        Raises EtcdError for an invalid request, after those before it.
+        """
+        while (request := self._split()) is None:
+            if self._at >= len(self._piece):
+                if self._ended:
+                    return None
+                self._piece, self._at = await self._exchange.read(), 0
+                self._ended = not self._piece
+            part = self._piece[self._at : self._at + TURN_BYTES]
+            self._at += len(part)
+            self._splitter.feed(part)
+            await self._scheduler.turn()
+        return await request_message(self._route, request)
+
+    def _split(self) -> bytes | None:
+        try:
+            request = self._splitter.next()
+            if request is None and self._ended and self._at >= len(self._piece):
+                self._splitter.finish()
+        except BadJson as error:
+            text = f"failed to decode request: {error}"
+            raise EtcdError(Status(Code.INVALID_ARGUMENT, text)) from None
+        except TooLong:
+            raise too_long(self._limit) from None
+        return request
+
+
+class SingleRequest:
+    """The only request of a call that streams just its answer."""
+
+    def __init__(self, message: bytes) -> None:
+        self._message: bytes | None = message
+
+    async def next(self) -> bytes | None:
+        """Return the request, then None."""
+        message, self._message = self._message, None
+        return message
+
+
+class JsonStream:
+    """A streaming call as the router sees it (`router.Pipe`): one line for each response."""
+
+    def __init__(
+        self,
+        response: type[Message],
+        exchange: Exchange,
+        requests: Requests | SingleRequest,
+        scheduler: Scheduler | None = None,
+    ) -> None:
+        self._scheduler = scheduler or Scheduler()
+        self.peer = exchange.peer
+        self._response = response
+        self._exchange = exchange
+        self._requests = requests
+        self._started = False
+
+    async def receive(self) -> bytes | None:
+        """Return the next request, or None once the client has sent all. Raises EtcdError."""
+        return await self._requests.next()
+
+    def ready(self, most: int) -> list[bytes]:
+        """Return no requests: each must be converted first, which may take a while."""
+        return []
+
+    def push(self, pieces: Sequence[bytes]) -> Awaitable[None]:
+        """Send serialized responses with their prefixes."""
+        return self.send(unframed(b"".join(pieces)))
+
+    async def send(self, messages: Sequence[bytes]) -> None:
+        """Send serialized responses."""
+        lines = []
+        for message in messages:
+            lines += [b'{"result":', await response_json(self._response, message), b"}\n"]
+            await self._scheduler.turn(Work.WATCHES)
+        await self._start(200, OK_HEADERS)
+        await self._exchange.write(b"".join(lines))
+
+    async def end(self, status: Status) -> None:
+        """End the response. Before the first line, an error also sets the HTTP status."""
+        if status.code is Code.OK:
+            await self._start(200, OK_HEADERS[:1])
+        else:
+            await self._start(HTTP_STATUS[status.code], error_headers(status))
+            await self._exchange.write(error_line(status).encode())
+        await self._exchange.end()
+
+    async def _start(self, status: int, fields: list[tuple[bytes, bytes]]) -> None:
+        if not self._started:
+            self._started = True
+            await self._exchange.start(status, fields)

@@ -1,0 +1,114 @@
+"""Reads the bodies of JSON requests by the rule for uploads (`kvstore.server.http2.unfinished`).
+
+A body is read only as far as it has been granted memory, so its client waits as for a window.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+from weakref import WeakValueDictionary
+
+from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, Code, EtcdError, Status
+from kvstore.server.front.connection import SILENCE_S
+from kvstore.server.front.exchange import Exchange
+from kvstore.server.http2.sending import NARROW_WINDOW, STREAM_WINDOW
+from kvstore.server.http2.unfinished import Unfinished
+from kvstore.server.http2.uploads import Upload
+
+_NO_MEMORY: Final = Status(Code.RESOURCE_EXHAUSTED, "too many incomplete requests; try again")
+
+
+class JsonUpload(Upload):
+    """The body of one request."""
+
+    def __init__(self, source: _Source, exchange: Exchange, memory: Unfinished, limit: int) -> None:
+        self._loop = asyncio.get_running_loop()
+        super().__init__(source, self._loop.time(), self._loop.time())
+        length = exchange.field(b"content-length")
+        self.size = min(int(length), limit) if length.isdigit() else limit
+        self._exchange, self._memory = exchange, memory
+        self._granted = asyncio.Event()
+        self._silence: asyncio.Timeout | None = None
+        self._refused = False
+
+    async def read(self) -> bytes:
+        """Add the next piece to `data`, and return it; empty at the end. Raises EtcdError."""
+        first = 0 if self.size > NARROW_WINDOW and self._memory.crowded else STREAM_WINDOW
+        if self.needs_window(first) and not self._refused:
+            self._granted.clear()
+            self._memory.ask(self)
+            await self._granted.wait()
+        try:
+            async with asyncio.timeout(SILENCE_S if self.data else None) as self._silence:
+                piece = b"" if self._refused else await self._exchange.read()
+        except TimeoutError:
+            if not self._refused:
+                raise EtcdError(CONTEXT_DEADLINE_EXCEEDED) from None
+        finally:
+            self._silence = None
+        if not self._refused:
+            self.data += piece
+            self.heard_at, self.complete = self._loop.time(), not piece
+            self._memory.add(self, len(piece))
+        if self._refused:
+            raise EtcdError(_NO_MEMORY)
+        return piece
+
+    def widen(self) -> None:
+        """Read on after a grant."""
+        self._granted.set()
+        if self.granted == self.size:
+            self._exchange.expect(self.size - len(self.data))
+
+    def refuse(self) -> None:
+        """End the wait in `read`, if there is one. A complete body is served all the same."""
+        self._refused = True
+        self._granted.set()
+        if self._silence is not None and not self._silence.expired():
+            self._silence.reschedule(0)
+
+
+class _Source:
+    """The uploads of one connection (`uploads.Source`)."""
+
+    def __init__(self, memory: Unfinished) -> None:
+        self.uploads: dict[Upload, JsonUpload] = {}
+        self._memory = memory
+
+    def widen(self, upload: Upload, size: int) -> None:
+        self.uploads[upload].widen()
+
+    def refuse_upload(self, upload: Upload) -> None:
+        self.uploads[upload].refuse()
+        self.release(upload)
+
+    def newest(self) -> Upload:
+        return next(reversed(self.uploads))
+
+    def release(self, upload: Upload) -> None:
+        if self.uploads.pop(upload, None) is not None:
+            self._memory.release(upload)
+
+
+class JsonUploads:
+    """The uploads of a gateway."""
+
+    def __init__(self, memory: Unfinished, limit: int) -> None:
+        """`limit`: bytes of the longest body."""
+        self._memory, self._limit = memory, limit
+        self._sources: WeakValueDictionary[str, _Source] = WeakValueDictionary()
+
+    @contextmanager
+    def begin(self, exchange: Exchange) -> Iterator[JsonUpload]:
+        """Return the body of a request. It counts as memory until the context ends."""
+        source = self._sources.setdefault(exchange.peer, _Source(self._memory))
+        upload = JsonUpload(source, exchange, self._memory, self._limit)
+        source.uploads[upload] = upload
+        try:
+            yield upload
+        finally:
+            source.release(upload)
+            upload.data = bytearray()

@@ -1,0 +1,30 @@
+"""Gateway calls over a websocket: messages are requests, and each answer line is a message.
+
+Browsers cannot set headers on websockets, so the auth token comes from ``Sec-WebSocket-Protocol:
+Bearer, <token>`` or from a cookie ``token``. A unary call takes one message and answers with one.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from kvstore.server.front.exchange import Field
+
+if TYPE_CHECKING:
+    from kvstore.server.front.websocket import Websocket
+
+_BEARER: Final = "Bearer"
+_COOKIE: Final = "token"
+
+
+def open_websocket(websocket: Websocket) -> list[Field]:
+    """Accept a websocket; return the header fields that its call would have over HTTP."""
+    offered = websocket.subprotocols
+    websocket.accept(_BEARER if _BEARER in offered else None)
+    token = ""
+    if offered[:1] == [_BEARER] and len(offered) > 1:
+        token = offered[1]
+    for pair in websocket.field(b"cookie").decode("latin-1").split(";"):
+        key, _, found = pair.strip().partition("=")
+        token = found if key == _COOKIE else token
+    return [(b"authorization", f"{_BEARER} {token}".encode("latin-1"))] if token else []

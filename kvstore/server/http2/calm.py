@@ -1,0 +1,83 @@
+"""Tell clients that are busy from clients that only keep the server busy.
+
+Control frames cost a client less than the server, so each connection has a budget of them. Real
+clients send them in proportion to their work: grpc-go pings whenever data arrives, and the reset of
+a cancelled call often crosses its response. Requests and responses therefore add to the budget, and
+no rate of calls exhausts it. It also refills slowly with time, for keepalives.
+
+Pings are also subject to gRPC's keepalive policy, as grpc-go's server applies it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvstore.server.http2.frames import ConnectionFailure, Error
+
+FRAMES: Final = 10_000
+"""Resets, settings, empty frames and the like that a connection may send at once."""
+FRAMES_PER_S: Final = 1_000.0
+"""How fast that number grows back."""
+FRAMES_PER_REQUEST: Final = 8
+"""Earned by a request: its resets, its priority, and the continuations of the longest headers."""
+FRAMES_PER_WRITE: Final = 2
+"""Earned each time responses are sent: a ping that measures bandwidth, and a new window size."""
+MAX_FRAMES: Final = 250_000
+"""Most frames that a connection can save up, to cancel all its calls at once."""
+
+PING_STRIKES: Final = 2
+"""Pings that may come too early."""
+IDLE_PING_S: Final = 7200.0
+"""Least time between two pings while no stream is open, seconds."""
+
+
+class Calm:
+    """What one client may still do. Times are seconds of any steady clock."""
+
+    __slots__ = ("_answered", "_frames", "_pinged_at", "_rested_at", "_strikes", "ping_s")
+
+    def __init__(self, ping_s: float) -> None:
+        """Args:
+        ping_s: least time between two pings while a stream is open; 0 allows any number.
+        """
+        self.ping_s = ping_s
+        self._frames = float(FRAMES)
+        self._rested_at = -1.0
+        self._pinged_at = -IDLE_PING_S
+        self._strikes = 0
+        self._answered = False
+        """Whether a response was sent since the last ping."""
+
+    def spend(self, now: float) -> None:
+        """Count a frame that brings no request. Raises ConnectionFailure if it is one too many."""
+        self._frames = min(self._frames, MAX_FRAMES) - 1
+        if self._rested_at < 0:
+            self._rested_at = now
+        if self._frames < 0:
+            self._frames = min(FRAMES, self._frames + (now - self._rested_at) * FRAMES_PER_S)
+            self._rested_at = now
+            if self._frames < 0:
+                raise ConnectionFailure(
+                    Error.ENHANCE_YOUR_CALM, "too many frames that bring no request"
+                )
+
+    def requested(self, count: int) -> None:
+        """Note that `count` requests are being served."""
+        self._frames += count * FRAMES_PER_REQUEST
+
+    def answered(self) -> None:
+        """Note that something was sent to the client."""
+        self._frames += FRAMES_PER_WRITE
+        self._answered = True
+
+    def pinged(self, now: float, *, active: bool) -> None:
+        """Count a ping. Raises ConnectionFailure, with the text that gRPC clients expect."""
+        least_s = self.ping_s if active else IDLE_PING_S
+        early = now - self._pinged_at < least_s
+        self._pinged_at = now
+        if self._answered:
+            self._answered, self._strikes = False, 0
+        elif self.ping_s and early:
+            self._strikes += 1
+            if self._strikes > PING_STRIKES:
+                raise ConnectionFailure(Error.ENHANCE_YOUR_CALM, "too_many_pings")

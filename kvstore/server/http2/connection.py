@@ -1,0 +1,776 @@
+"""Take in what a client sends on one HTTP/2 connection (RFC 9113).
+
+Most calls of a gRPC client are two frames: a header section that was seen before, and a body in one
+piece. `Connection.receive` handles these in its loop and calls nothing else for them. All other
+frames go to a method of their kind.
+
+A stream is in one of four places. Its body is incomplete or held back (`_waiting`), it is not taken
+by the application yet (`requests`), it is being served (`streams`), or it is over. Nothing is kept
+of those that are over, except for streams that this side has ended early: their client may not know
+yet and still send (`_ignored`).
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+from kvstore.server.http2 import frames
+from kvstore.server.http2.calm import Calm
+from kvstore.server.http2.frames import (
+    ACK,
+    CONTINUATION,
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    FRAME_BYTES,
+    HEAD_BYTES,
+    HEADERS,
+    MAX_STREAM,
+    MAX_WINDOW,
+    PADDED,
+    PING,
+    PREFACE,
+    WITH_PRIORITY,
+    ConnectionFailure,
+    Error,
+    read_head,
+    read_uint32,
+)
+from kvstore.server.http2.head import MAX_LIST_BYTES, Heads, Malformed, TooLarge, check_trailers
+from kvstore.server.http2.hpack import BadBlock, Decoder, Field
+from kvstore.server.http2.sending import (
+    CONNECTION_WINDOW,
+    NARROW_WINDOW,
+    STREAM_WINDOW,
+    Sender,
+    Stream,
+)
+from kvstore.server.http2.unfinished import Unfinished
+from kvstore.server.http2.uploads import Body, Section
+
+UNLIMITED: Final = 2**32 - 1
+"""Streams of a connection, if there is no limit."""
+
+SHARE_BYTES: Final = 16_384
+"""Bytes of small frames handled at a time: a few hundred requests. Then others have their turn."""
+
+KEPT_BLOCKS: Final = 100
+KEPT_BLOCK_BYTES: Final = 1024
+"""Header blocks whose meaning is kept for the next request, and how long they may be."""
+
+IGNORED: Final = 1000
+"""Streams ended by this side whose late frames are ignored."""
+
+SKIPPED: Final = 100
+"""Gaps in the numbers of streams that are remembered, to name the right error."""
+
+BODY_BYTES: Final = 512
+"""Estimated memory of an incomplete request, not counting its bytes."""
+
+_TOO_LONG: Final = (FRAME_BYTES + 1) << 8
+_DRAIN_PING: Final = b"draining"
+
+
+class Connection(Sender):
+    """One client's connection.
+
+    Attributes:
+        requests: id -> (section, body), to be taken with `take_requests`. The body is complete, or
+            a `Stream` if the application has asked for one.
+        busy: whether `receive` has left complete frames for the next turn.
+        over: whether the connection has ended; `failure` says why. Send what is left and close it.
+        drain_pending: whether `announce_drain` waits for the client's acknowledgement.
+        announces_unlimited: whether SETTINGS names the stream limit even if there is none.
+    """
+
+    __slots__ = (
+        "_block",
+        "_blocks",
+        "_credit",
+        "_cut",
+        "_decoder",
+        "_draining",
+        "_greeted",
+        "_heads",
+        "_highest",
+        "_holds_credit",
+        "_ignored",
+        "_max_streams",
+        "_narrow",
+        "_now",
+        "_owed",
+        "_skipped",
+        "_unfinished",
+        "_waiting",
+        "announces_unlimited",
+        "busy",
+        "calm",
+        "drain_pending",
+        "failure",
+        "over",
+        "requests",
+    )
+
+    def __init__(
+        self,
+        heads: Heads,
+        *,
+        max_streams: int = UNLIMITED,
+        varying: bytes | None = None,
+        ping_s: float = 0.0,
+        unfinished: Unfinished | None = None,
+    ) -> None:
+        """Args:
+        max_streams: streams that may be open at a time.
+        varying: see `hpack.Decoder`.
+        ping_s: see `calm.Calm`.
+        unfinished: shared by all connections of a port.
+        """
+        super().__init__()
+        self.requests: dict[int, tuple[Section, bytes | Stream]] = {}
+        self.busy = self.over = self.drain_pending = self.announces_unlimited = False
+        self.failure: ConnectionFailure | None = None
+        self.calm = Calm(ping_s)
+        self._heads = heads
+        self._unfinished = unfinished or Unfinished()
+        self._decoder = Decoder(varying)
+        self._blocks: dict[bytes, Section] = {}
+        self._max_streams = max_streams
+        self._greeted = self._draining = self._narrow = False
+        self._now = 0.0
+        self._waiting: dict[int, Section | Body] = {}
+        self._cut: set[int] = set()
+        """Requests handed over although their client is still sending."""
+        self._ignored: dict[int, None] = {}
+        self._skipped: list[range] = []
+        self._highest = -1
+        """Number of the newest stream."""
+        self._credit = CONNECTION_WINDOW
+        """Bytes of bodies that the client may still send."""
+        self._holds_credit = False
+        self._owed = 0
+        """Bytes that are read, but not given back to the client yet."""
+        self._block: tuple[int, int, bytearray] | None = None
+        """(stream, flags, bytes) of a header block that goes on in the next frame."""
+
+    # What the application uses.
+
+    def take_requests(self) -> dict[int, tuple[Section, bytes | Stream]]:
+        """Return the requests that have come in."""
+        taken, self.requests = self.requests, {}
+        self.calm.requested(len(taken))
+        return taken
+
+    def return_requests(self, requests: dict[int, tuple[Section, bytes | Stream]]) -> None:
+        """Take back those of the last `take_requests` that are not served yet."""
+        self.requests = requests
+        self.calm.requested(-len(requests))
+
+    @property
+    def idle(self) -> bool:
+        """Whether no request is under way."""
+        return not (self.streams or self.requests or self._waiting)
+
+    def uploads(self, now: float) -> list[Body]:
+        """Return the requests that are not handed over yet, oldest first."""
+        for number, waiting in list(self._waiting.items()):
+            if type(waiting) is tuple:  # no byte of its body has come
+                upload = self._waiting[number] = Body(
+                    self, now, now, number=number, section=waiting
+                )
+                self._unfinished.add(upload, BODY_BYTES)
+        return [upload for upload in self._waiting.values() if type(upload) is Body]
+
+    def give_up(self, upload: Body) -> None:
+        """Wait no longer for an upload. The caller must answer it."""
+        if self._stop_waiting(upload.number) and not upload.complete:
+            self._cut.add(upload.number)
+
+    def adjust_first_window(self) -> None:
+        """Narrow the first window of all streams while memory is crowded, and widen it after."""
+        if self._narrow != self._unfinished.crowded and self._greeted and not self.over:
+            if self._narrow and self._waiting:
+                return  # they would all send more at once
+            self._narrow = not self._narrow
+            window = NARROW_WINDOW if self._narrow else STREAM_WINDOW
+            self.emit(frames.settings({frames.INITIAL_WINDOW_SIZE: window}))
+            for upload in self._waiting.values():
+                if type(upload) is Body:
+                    self._ask_for_window(upload)
+
+    # Uploads (`uploads.Source`).
+
+    def widen(self, upload: Body, size: int) -> None:
+        """Let the client send so many more bytes of an upload."""
+        upload.credit += size
+        self.emit(frames.window_update(upload.number, size))
+
+    def _hand_over(self, upload: Body) -> None:
+        """Pass an upload to the application."""
+        self._stop_waiting(upload.number)
+        self.requests[upload.number] = (self.aged(upload), bytes(upload.data))
+        if upload.granted:
+            self.on_output()  # it may have waited, and then no input follows
+
+    def aged(self, upload: Body) -> Section:
+        """Return the header section of an upload as it applies now."""
+        return upload.section
+
+    def refuse_upload(self, upload: Body) -> None:
+        """Give an upload up. Its client hears that nobody has looked at it (section 8.7)."""
+        self.reset(upload.number, Error.REFUSED_STREAM)
+
+    def newest(self) -> Body:
+        """Return the newest upload, of at least one."""
+        return next(each for each in reversed(self._waiting.values()) if type(each) is Body)
+
+    def _stop_waiting(self, number: int) -> bool:
+        """Drop an incomplete request. Returns whether there was one."""
+        waited = self._waiting.pop(number, None)
+        if type(waited) is Body:
+            self._unfinished.release(waited)
+        return waited is not None
+
+    # The end of streams, and of the connection.
+
+    def announce_drain(self) -> None:
+        """Ask the client to open no more streams, and `drain` one round trip later.
+
+        Requests that are already on their way are still served (section 6.8).
+        """
+        if not (self._draining or self.drain_pending or self.over):
+            self.drain_pending = True
+            self.emit(
+                frames.goaway(MAX_STREAM, Error.NO_ERROR), frames.frame(PING, 0, 0, _DRAIN_PING)
+            )
+
+    def drain(self) -> None:
+        """Take no new streams (section 6.8). The client may ask for them elsewhere."""
+        self.drain_pending = False
+        if not self._draining and not self.over:
+            self._draining = True
+            self._max_streams = 0
+            self.emit(frames.goaway(max(self._highest, 0), Error.NO_ERROR))
+
+    def reset(self, number: int, code: Error) -> None:
+        """End a stream from this side (section 5.4.2)."""
+        self.emit(frames.rst_stream(number, code))
+        self.ignore(number)
+        self._forget(number)
+
+    def ignore(self, number: int) -> None:
+        """Ignore what the client still sends on a stream that this side has ended."""
+        self._ignored[number] = None
+        if len(self._ignored) > IGNORED:
+            del self._ignored[next(iter(self._ignored))]
+
+    def answered(self, number: int) -> None:
+        """Clean up behind the answer to a request that had no `Stream`."""
+        self._grown.pop(number, None)
+        if number in self._cut:
+            self._cut.discard(number)
+            self.emit(frames.rst_stream(number, Error.NO_ERROR))
+            self.ignore(number)
+
+    def answered_something(self) -> None:
+        self.calm.answered()
+
+    def returned(self, size: int) -> None:
+        """Let the client send as much again as was read."""
+        self._owed += size
+        if self._owed >= CONNECTION_WINDOW // 2 and not self._holds_credit:
+            self.emit(frames.window_update(0, self._owed))
+            self._credit += self._owed
+            self._owed = 0
+
+    def hold_credit(self, holds: bool) -> None:
+        """Let the client send no more than its window, or again as much as was read."""
+        if holds != self._holds_credit:
+            self._holds_credit = holds
+            self.returned(0)
+
+    def lost(self) -> None:
+        """Tell everybody that the connection has ended."""
+        self.over = True
+        self.requests.clear()
+        uploads = [each for each in self._waiting.values() if type(each) is Body]
+        self._waiting.clear()
+        self._unfinished.release(*uploads)
+        streams, self.streams = self.streams, {}
+        for party in streams.values():
+            party.leave()
+
+    def fail(self, failure: ConnectionFailure) -> None:
+        """End the connection because its client has broken a rule (section 5.4.1)."""
+        self.failure = ConnectionFailure(failure.code, str(failure))  # without its frames
+        self.emit(frames.goaway(max(self._highest, 0), failure.code, str(failure)))
+        self.lost()
+
+    # Frames.
+
+    def receive(self, data: bytes, now: float, share: int = SHARE_BYTES) -> int:
+        """Handle frames, up to a share of so many bytes. Returns how many bytes are done with.
+
+        The rest is the beginning of a frame or, if `busy` is set, work for the next turn: pass it
+        again, followed by what has come since.
+        """
+        self._now = now
+        self.busy = False
+        if self.over:
+            return len(data)
+        try:
+            return self._receive(data, share)
+        except ConnectionFailure as failure:
+            self.fail(failure)
+        except BadBlock as error:
+            self.fail(ConnectionFailure(Error.COMPRESSION_ERROR, str(error)))
+        return len(data)
+
+    def _receive(self, data: bytes, share: int) -> int:
+        size = len(data)
+        at = 0
+        if not self._greeted:
+            at = self._greet(data)
+            if not at:
+                return 0
+        waiting, blocks, requests = self._waiting, self._blocks, self.requests
+        decoder = self._decoder
+        room = self._room()
+        share += at
+        received = 0
+        whole = self._block is None
+        while at + HEAD_BYTES <= size:
+            if at > share:
+                self.busy = True
+                break
+            word, flags, stream = read_head(data, at)
+            start = at + HEAD_BYTES
+            end = start + (word >> 8)
+            if word >= _TOO_LONG:
+                raise ConnectionFailure(Error.FRAME_SIZE_ERROR, "a frame is too long")
+            if end > size:
+                break
+            at = end
+            kind = word & 0xFF
+            if (
+                kind == HEADERS
+                and flags == END_HEADERS
+                and whole
+                and room > 0
+                and stream & 1
+                and self._highest < stream <= MAX_STREAM
+            ):
+                block = data[start:end]
+                section = blocks.get(block)
+                if section is None and (head := decoder.repeated(block)) is not None:
+                    section = (head, decoder.varied)
+                    blocks.clear()  # see `_section`
+                if section is not None:
+                    if stream > self._highest + 2:
+                        self._skip(stream)
+                    self._highest = stream
+                    room -= 1
+                    if section[0].streamed:
+                        self._begin(stream, section, ended=False)
+                        continue
+                    # The body comes next, nearly always.
+                    if end + HEAD_BYTES <= size:
+                        word, flags, number = read_head(data, end)
+                        length = word >> 8
+                        start = end + HEAD_BYTES
+                        if (
+                            number == stream
+                            and word & 0xFF == DATA
+                            and flags == END_STREAM
+                            and start + length <= size
+                            and length <= FRAME_BYTES
+                            and section[0].length in (None, length)
+                        ):
+                            at = start + length
+                            requests[stream] = (section, data[start:at])
+                            received += length
+                            continue
+                    waiting[stream] = section
+                    continue
+                self._section(flags, stream, block)
+                room -= 1
+                continue
+            if kind == DATA and flags == END_STREAM and whole:
+                # Clients with many calls often send all header blocks first, then the bodies.
+                party = waiting.get(stream)
+                length = end - start
+                if type(party) is tuple and party[0].length in (None, length):
+                    del waiting[stream]
+                    requests[stream] = (party, data[start:end])
+                    received += length
+                    continue
+            self._frame(kind, flags, stream & MAX_STREAM, data[start:end])
+            if kind == DATA:
+                share += end - start - (end - start) % 1024  # long ones cost little for their size
+            elif kind == frames.SETTINGS:
+                share -= len(self.streams)  # a new window size visits every stream
+            whole = self._block is None
+            if self._max_streams != UNLIMITED:
+                room = self._room()
+        if received:
+            self._count(received)
+            self.returned(received)
+        if at > NARROW_WINDOW and not self._narrow:
+            self.adjust_first_window()
+        return at
+
+    def _room(self) -> int:
+        return self._max_streams - len(self.streams) - len(self._waiting) - len(self.requests)
+
+    def _greet(self, data: bytes) -> int:
+        """Check the first bytes (section 3.4); return how many there are, or 0 if some lack."""
+        if not data.startswith(PREFACE):
+            if PREFACE.startswith(data):
+                return 0
+            raise ConnectionFailure(Error.PROTOCOL_ERROR, "this is not HTTP/2")
+        if len(data) < len(PREFACE) + HEAD_BYTES:
+            return 0
+        if read_head(data, len(PREFACE))[0] & 0xFF != frames.SETTINGS:
+            raise ConnectionFailure(Error.PROTOCOL_ERROR, "the first frame is not SETTINGS")
+        self._greeted = True
+        ours = {
+            frames.MAX_CONCURRENT_STREAMS: self._max_streams,
+            frames.INITIAL_WINDOW_SIZE: STREAM_WINDOW,
+            frames.MAX_HEADER_LIST_SIZE: MAX_LIST_BYTES,
+        }
+        if self._max_streams == UNLIMITED and not self.announces_unlimited:
+            del ours[frames.MAX_CONCURRENT_STREAMS]
+        self.emit(
+            frames.settings(ours),
+            frames.window_update(0, CONNECTION_WINDOW - INITIAL_CREDIT),
+        )
+        return len(PREFACE)
+
+    def _frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+        """Handle any frame."""
+        block = self._block
+        if block is not None and (kind != CONTINUATION or stream != block[0]):
+            raise ConnectionFailure(Error.PROTOCOL_ERROR, "a frame within a header block")
+        if kind > HEADERS and kind not in _FREE:
+            self.calm.spend(self._now)
+        if kind < len(_HANDLERS):  # others are ignored (section 5.5)
+            _HANDLERS[kind](self, flags, stream, payload)
+
+    def _data(self, flags: int, stream: int, payload: bytes) -> None:
+        size, ended = len(payload), bool(flags & END_STREAM)
+        self._count(size)
+        payload = _unpadded(flags, payload)
+        if not payload and not ended:
+            self.calm.spend(self._now)
+        party: Any = self._waiting.get(stream) or self.streams.get(stream)
+        self.returned(size)  # a stream that is not read must not use up the window of all
+        if type(party) is Stream and not party.ended:
+            party.arrived(payload, size, ended=ended)
+            return
+        if type(party) is tuple or (type(party) is Body and not party.complete):
+            self._part(stream, payload, size, ended=ended)
+        elif stream in self._cut:
+            if ended:
+                self._cut.discard(stream)
+        else:
+            self._late(stream, "data")
+
+    def _part(self, stream: int, data: bytes, size: int, *, ended: bool) -> None:
+        """Add to a body that the application wants as a whole."""
+        upload = self._waiting[stream]
+        if isinstance(upload, tuple):
+            upload = Body(self, self._now, self._now, number=stream, section=upload)
+            self._waiting[stream] = upload
+        upload.data += data
+        upload.credit -= size
+        upload.complete = ended
+        if data:
+            upload.heard_at = self._now
+        head, length = upload.section[0], len(upload.data)
+        if upload.credit < 0:
+            self.reset(stream, Error.FLOW_CONTROL_ERROR)
+        elif head.length is not None and (length > head.length or (ended and length < head.length)):
+            self.reset(stream, Error.PROTOCOL_ERROR)
+        elif ended and not upload.granted:
+            self._hand_over(upload)
+        elif not ended and head.enough(upload.data):
+            self._hand_over(upload)
+            self._cut.add(stream)
+        else:
+            self._hold(upload, len(data), size - len(data))
+
+    def _hold(self, upload: Body, size: int, padding: int) -> None:
+        """Count new bytes of an upload, and ask for what it needs next."""
+        self._unfinished.add(upload, size + (0 if upload.held else BODY_BYTES))
+        if upload.number not in self._waiting:  # it has just been refused
+            return
+        if upload.complete:
+            self._unfinished.completed(upload, partial(self._hand_over, upload))
+            return
+        if padding:
+            self.widen(upload, padding)
+        upload.size = upload.size or upload.section[0].expected(upload.data)
+        self._ask_for_window(upload)
+
+    def _ask_for_window(self, upload: Body) -> None:
+        if upload.needs_window(NARROW_WINDOW if self._narrow else STREAM_WINDOW):
+            self._unfinished.ask(upload)
+
+    def _count(self, size: int) -> None:
+        self._credit -= size
+        if self._credit < 0:
+            raise ConnectionFailure(Error.FLOW_CONTROL_ERROR, "more data than the window allows")
+
+    def _late(self, stream: int, what: str) -> None:
+        """Handle a frame for a stream on which the client may not send it any more."""
+        if stream > self._highest or not stream & 1:
+            raise ConnectionFailure(Error.PROTOCOL_ERROR, f"{what} on stream {stream}, not open")
+        if stream in self._ignored or self._draining:
+            return
+        if stream in self.streams or self._is_open(stream):  # half-closed (section 5.1)
+            self.reset(stream, Error.STREAM_CLOSED)
+        elif what == "data":
+            self.emit(frames.rst_stream(stream, Error.STREAM_CLOSED))
+            self.ignore(stream)
+        else:
+            used = not any(stream in gap for gap in self._skipped)
+            code = Error.STREAM_CLOSED if used else Error.PROTOCOL_ERROR
+            raise ConnectionFailure(code, f"{what} on stream {stream}, which is closed")
+
+    # Header sections.
+
+    def _headers(self, flags: int, stream: int, payload: bytes) -> None:
+        if not stream & 1:
+            raise ConnectionFailure(Error.PROTOCOL_ERROR, f"a request on stream {stream}")
+        payload = _unpadded(flags, payload)
+        if flags & WITH_PRIORITY:
+            if len(payload) < 5:
+                raise ConnectionFailure(Error.FRAME_SIZE_ERROR, "HEADERS without its priority")
+            if read_uint32(payload)[0] & MAX_STREAM == stream:
+                flags |= _MALFORMED
+            payload = payload[5:]
+        if flags & END_HEADERS:
+            self._section(flags, stream, payload)
+        else:
+            self._block = (stream, flags, bytearray(payload))
+
+    def _continuation(self, flags: int, stream: int, payload: bytes) -> None:
+        if self._block is None:
+            raise ConnectionFailure(Error.PROTOCOL_ERROR, "CONTINUATION without HEADERS")
+        _, first_flags, block = self._block
+        block += payload
+        if len(block) > MAX_LIST_BYTES:
+            raise ConnectionFailure(Error.ENHANCE_YOUR_CALM, "a header block is too long")
+        if flags & END_HEADERS:
+            self._block = None
+            self._section(first_flags, stream, bytes(block))
+
+    def _section(self, flags: int, stream: int, block: bytes) -> None:
+        """Handle a complete header block. It is always decoded: the table must stay in step."""
+        decoder, before = self._decoder, self._decoder.changes
+        fields = decoder.decode(block)
+        if decoder.changes != before and self._blocks:
+            self._blocks.clear()  # the same bytes may now mean something else
+        ended = bool(flags & END_STREAM)
+        if stream <= self._highest:
+            self._trailers(stream, fields, ended=ended)
+            return
+        if stream > self._highest + 2:
+            self._skip(stream)
+        self._highest = stream
+        if self._draining:
+            return
+        try:
+            if flags & _MALFORMED:
+                raise Malformed("a stream depends on itself")
+            section = (self._heads.of(fields), decoder.varied)
+        except TooLarge:
+            self.reset(stream, Error.ENHANCE_YOUR_CALM)
+            return
+        except Malformed:
+            self.reset(stream, Error.PROTOCOL_ERROR)
+            return
+        if self._max_streams != UNLIMITED and self._room() <= 0:
+            self.reset(stream, Error.REFUSED_STREAM)
+            return
+        self._begin(stream, section, ended=ended)
+        head = section[0]
+        if decoder.changes != before:
+            decoder.remember(block, head)
+            return
+        if len(block) <= KEPT_BLOCK_BYTES:
+            if len(self._blocks) >= KEPT_BLOCKS:
+                self._blocks.clear()
+            self._blocks[block] = section
+
+    def _begin(self, stream: int, section: Section, *, ended: bool) -> None:
+        head, varied = section
+        if ended and head.length:
+            self.reset(stream, Error.PROTOCOL_ERROR)
+        elif head.streamed:
+            opened = Stream(self, stream, head, varied, ended=ended)
+            self.streams[stream] = opened
+            self.requests[stream] = (section, opened)
+        elif ended:
+            self.requests[stream] = (section, b"")
+        else:
+            self._waiting[stream] = section
+
+    def _trailers(self, stream: int, fields: list[Field], *, ended: bool) -> None:
+        """Handle the header section behind a body, which says nothing to this server."""
+        party: Any = self._waiting.get(stream) or self.streams.get(stream)
+        is_open = (
+            type(party) is tuple
+            or (type(party) is Body and not party.complete)
+            or (type(party) is Stream and not party.ended)
+        )
+        if not is_open and stream not in self._cut:
+            self._late(stream, "a header section")
+            return
+        try:
+            check_trailers(fields)
+        except Malformed:
+            ended = False
+        if not ended:
+            self.reset(stream, Error.PROTOCOL_ERROR)
+        elif type(party) is Stream:
+            party.arrived(b"", 0, ended=True)
+        elif party is None:
+            self._cut.discard(stream)
+        else:
+            self._part(stream, b"", 0, ended=True)
+
+    def _skip(self, stream: int) -> None:
+        if len(self._skipped) < SKIPPED:
+            self._skipped.append(range(self._highest + 2, stream, 2))
+
+    # The other kinds.
+
+    def _priority(self, flags: int, stream: int, payload: bytes) -> None:
+        if not stream:
+            raise ConnectionFailure(Error.PROTOCOL_ERROR, "PRIORITY on stream 0")
+        if len(payload) != 5:
+            self.reset(stream, Error.FRAME_SIZE_ERROR)
+        elif read_uint32(payload)[0] & MAX_STREAM == stream:
+            self.reset(stream, Error.PROTOCOL_ERROR)
+
+    def _rst_stream(self, flags: int, stream: int, payload: bytes) -> None:
+        if len(payload) != 4:
+            raise ConnectionFailure(Error.FRAME_SIZE_ERROR, "RST_STREAM of a wrong size")
+        if stream > self._highest or not stream & 1:
+            raise ConnectionFailure(Error.PROTOCOL_ERROR, "RST_STREAM on an idle stream")
+        if not self._forget(stream):  # else the request has paid for it
+            self.calm.spend(self._now)
+
+    def _forget(self, stream: int) -> bool:
+        """Drop a stream in whatever state it is. Returns whether it was open."""
+        waited = self._stop_waiting(stream) or self.requests.pop(stream, None) is not None
+        self._grown.pop(stream, None)
+        self._cut.discard(stream)
+        party = self.streams.pop(stream, None)
+        if party is not None:
+            party.leave()
+        return waited or party is not None
+
+    def _settings(self, flags: int, stream: int, payload: bytes) -> None:
+        if stream:
+            raise ConnectionFailure(Error.PROTOCOL_ERROR, "SETTINGS on a stream")
+        if len(payload) % 6 or (flags & ACK and payload):
+            raise ConnectionFailure(Error.FRAME_SIZE_ERROR, "SETTINGS of a wrong size")
+        if flags & ACK:
+            return
+        window = self.stream_window
+        for name, value in frames.read_settings(payload):
+            self._setting(name, value)
+            if name == frames.INITIAL_WINDOW_SIZE:
+                window = value
+        if window != self.stream_window:
+            self.resize(window)
+        self.emit(frames.frame(frames.SETTINGS, ACK, 0))
+        self.push()
+
+    def _setting(self, name: int, value: int) -> None:
+        if name == frames.INITIAL_WINDOW_SIZE:
+            if value > MAX_WINDOW:
+                raise ConnectionFailure(Error.FLOW_CONTROL_ERROR, "the window is too large")
+        elif name == frames.MAX_FRAME_SIZE:
+            if not FRAME_BYTES <= value < 2**24:
+                raise ConnectionFailure(Error.PROTOCOL_ERROR, f"frames of {value} bytes")
+        elif name == frames.ENABLE_PUSH:
+            if value > 1:
+                raise ConnectionFailure(Error.PROTOCOL_ERROR, f"ENABLE_PUSH is {value}")
+        elif name == frames.HEADER_TABLE_SIZE:
+            self.table_resized(value)
+
+    def table_resized(self, size: int) -> None:
+        """React to a new size of the client's header table. Literals do not need it."""
+
+    def _push_promise(self, flags: int, stream: int, payload: bytes) -> None:
+        raise ConnectionFailure(Error.PROTOCOL_ERROR, "a client cannot push")
+
+    def _ping(self, flags: int, stream: int, payload: bytes) -> None:
+        if stream:
+            raise ConnectionFailure(Error.PROTOCOL_ERROR, "PING on a stream")
+        if len(payload) != 8:
+            raise ConnectionFailure(Error.FRAME_SIZE_ERROR, "PING of a wrong size")
+        if not flags & ACK:
+            self.calm.pinged(self._now, active=not self.idle)
+            self.emit_lazily(frames.frame(PING, ACK, 0, payload))
+        elif self.drain_pending and payload == _DRAIN_PING:
+            self.drain()
+
+    def _goaway(self, flags: int, stream: int, payload: bytes) -> None:
+        """The client will close the connection when it has its answers."""
+        if stream:
+            raise ConnectionFailure(Error.PROTOCOL_ERROR, "GOAWAY on a stream")
+        if len(payload) < 8:
+            raise ConnectionFailure(Error.FRAME_SIZE_ERROR, "GOAWAY of a wrong size")
+
+    def _window_update(self, flags: int, stream: int, payload: bytes) -> None:
+        if len(payload) != 4:
+            raise ConnectionFailure(Error.FRAME_SIZE_ERROR, "WINDOW_UPDATE of a wrong size")
+        if stream and (stream > self._highest or not stream & 1):
+            raise ConnectionFailure(Error.PROTOCOL_ERROR, "WINDOW_UPDATE on an idle stream")
+        size = read_uint32(payload)[0] & MAX_WINDOW
+        if not size:
+            if not stream:
+                raise ConnectionFailure(Error.PROTOCOL_ERROR, "WINDOW_UPDATE of nothing")
+            self.reset(stream, Error.PROTOCOL_ERROR)
+        elif not stream or stream in self.streams or self._is_open(stream):
+            self.grow(stream, size)
+
+    def _is_open(self, stream: int) -> bool:
+        return stream in self._waiting or stream in self.requests
+
+
+INITIAL_CREDIT: Final = 65_535
+"""What a client may send before it knows the server's windows."""
+
+_MALFORMED: Final = 0x100
+"""Stands beside the flags of a header block that is refused once it is decoded."""
+
+_FREE: Final = (frames.WINDOW_UPDATE, frames.RST_STREAM)
+"""Kinds of frames that are part of a request; see `Calm` for the others."""
+
+_HANDLERS: Final = (
+    Connection._data,
+    Connection._headers,
+    Connection._priority,
+    Connection._rst_stream,
+    Connection._settings,
+    Connection._push_promise,
+    Connection._ping,
+    Connection._goaway,
+    Connection._window_update,
+    Connection._continuation,
+)
+
+
+def _unpadded(flags: int, payload: bytes) -> bytes:
+    """Remove the padding of DATA or HEADERS (section 6.1)."""
+    if not flags & PADDED:
+        return payload
+    if not payload or payload[0] >= len(payload):
+        raise ConnectionFailure(Error.PROTOCOL_ERROR, "padding longer than its frame")
+    return payload[1 : len(payload) - payload[0]]

@@ -1,0 +1,170 @@
+"""The header section of a request, checked once (RFC 9113, sections 8.2 and 8.3).
+
+Clients send the same few sections over and over. So equal ones share one `Head`, whichever
+connection they came on, and the application keeps in it what it has decided about such requests.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final
+
+from kvstore.server.http2.hpack import ENTRY_BYTES, Field
+
+MAX_FIELDS: Final = 1000
+MAX_LIST_BYTES: Final = 65_536
+"""Longest header section of a request; has room for a JWT of a few KiB."""
+
+KEPT_HEADS: Final = 1000
+KEPT_BYTES: Final = 2048
+"""Sections that are kept for later requests, and how long they may be. Clients choose the text."""
+
+WHOLE_BODY_BYTES: Final = 1 << 20
+"""Window for a body that is wanted as a whole, unless the application knows its size."""
+
+_NAME: Final = re.compile(rb"[!#$%&'*+\-.^_`|~0-9a-z]+")
+_VALUE: Final = re.compile(rb"(?!\t)[^\x00\r\n]*(?<!\t)")
+"""Allows spaces at either end, unlike section 8.2.1: gRPC's metadata may have them."""
+_LENGTH: Final = re.compile(rb"[0-9]{1,18}")
+_PSEUDO: Final = frozenset((b":method", b":scheme", b":path", b":authority"))
+_OF_CONNECTIONS: Final = frozenset(
+    (b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade")
+)
+
+
+class Malformed(Exception):
+    """A request breaks a rule of section 8; its stream ends."""
+
+
+class TooLarge(Malformed):
+    """A header section is longer than MAX_FIELDS or MAX_LIST_BYTES."""
+
+
+class Head:
+    """One header section.
+
+    Attributes:
+        fields: all regular fields, in order.
+        length: value of content-length, if there is one.
+        plan: whatever the application has made of this section.
+        streamed: whether the application wants the body piece by piece, as a `Stream`, from the
+            moment that the header section is there. Otherwise it gets the whole body.
+        enough: tells whether an incomplete body is to be handed over as it is, because the rest
+            would change nothing.
+        expected: tells from the beginning of a body how long it may become; 0 if it cannot yet.
+    """
+
+    __slots__ = (
+        "authority",
+        "enough",
+        "expected",
+        "fields",
+        "length",
+        "method",
+        "path",
+        "plan",
+        "scheme",
+        "streamed",
+    )
+
+    def __init__(self, fields: Sequence[Field]) -> None:
+        """Raises Malformed."""
+        pseudo, regular = _split(fields)
+        self.fields = regular
+        self.method = pseudo.get(b":method", b"")
+        self.path = pseudo.get(b":path", b"")
+        self.scheme = pseudo.get(b":scheme", b"")
+        self.authority = pseudo.get(b":authority", b"")
+        if not (self.method and self.path and self.scheme):
+            raise Malformed(":method, :scheme or :path is missing")
+        self.length = _length(regular)
+        self.plan: Any = None
+        self.streamed = True
+        self.enough: Callable[[bytearray], bool] = _never
+        self.expected: Callable[[bytearray], int] = _longest
+
+
+def _never(begin: bytearray) -> bool:
+    return False
+
+
+def _longest(begin: bytearray) -> int:
+    return WHOLE_BODY_BYTES
+
+
+def _split(fields: Sequence[Field]) -> tuple[dict[bytes, bytes], list[Field]]:
+    _check_size(fields)
+    pseudo: dict[bytes, bytes] = {}
+    regular: list[Field] = []
+    for name, value in fields:
+        if name[:1] != b":":
+            _check(name, value)
+            regular.append((name, value))
+        elif regular:
+            raise Malformed("a pseudo-header field follows a regular one")
+        elif name not in _PSEUDO or name in pseudo:
+            raise Malformed(f"the pseudo-header field {name!r} is unknown or repeated")
+        else:
+            pseudo[name] = value
+    return pseudo, regular
+
+
+def _check_size(fields: Sequence[Field]) -> None:
+    if len(fields) > MAX_FIELDS:
+        raise TooLarge(f"{len(fields)} header fields, more than {MAX_FIELDS}")
+    if size_of(fields) > MAX_LIST_BYTES:
+        raise TooLarge(f"a header section of more than {MAX_LIST_BYTES} bytes")
+
+
+def size_of(fields: Iterable[Field]) -> int:
+    """Return the size of a section as SETTINGS_MAX_HEADER_LIST_SIZE counts it."""
+    return sum(ENTRY_BYTES + len(name) + len(value) for name, value in fields)
+
+
+def _check(name: bytes, value: bytes) -> None:
+    if not _NAME.fullmatch(name):
+        raise Malformed(f"the field name {name!r} has characters that are not allowed")
+    if not _VALUE.fullmatch(value):
+        raise Malformed(f"the value of {name!r} has characters that are not allowed")
+    if name in _OF_CONNECTIONS or (name == b"te" and value != b"trailers"):
+        raise Malformed(f"the field {name!r} is not for HTTP/2")
+
+
+def _length(fields: Iterable[Field]) -> int | None:
+    lengths = {value for name, value in fields if name == b"content-length"}
+    if not lengths:
+        return None
+    value = lengths.pop()
+    if lengths or not _LENGTH.fullmatch(value):
+        raise Malformed("content-length is no number, or there are two")
+    return int(value)
+
+
+def check_trailers(fields: Sequence[Field]) -> None:
+    """Check the section behind a body (section 8.1). Raises Malformed."""
+    _check_size(fields)
+    for name, value in fields:
+        _check(name, value)
+
+
+class Heads:
+    """The header sections that were seen lately. All connections of an application share them."""
+
+    def __init__(self, look: Callable[[Head], None]) -> None:
+        """`look` gets each new section once. It sets `plan`, `streamed` and `enough`."""
+        self._look = look
+        self._kept: dict[tuple[Field, ...], Head] = {}
+
+    def of(self, fields: Sequence[Field]) -> Head:
+        """Return the head with these fields. Raises Malformed."""
+        key = tuple(fields)
+        head = self._kept.get(key)
+        if head is None:
+            head = Head(fields)
+            self._look(head)
+            if size_of(fields) <= KEPT_BYTES:
+                if len(self._kept) >= KEPT_HEADS:
+                    self._kept.clear()
+                self._kept[key] = head
+        return head

@@ -1,0 +1,420 @@
+"""What goes to the client, within the windows that it grants (RFC 9113, sections 5.2 and 6.9).
+
+An answer that fits is sent at once. What does not fit waits in its `Stream`, so a client that does
+not read one stream holds up nothing else. If several streams have something to send, each sends one
+frame in its turn.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from kvstore.server.http2.frames import (
+    CONTINUATION,
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    FRAME_BYTES,
+    HEADERS,
+    MAX_WINDOW,
+    ConnectionFailure,
+    Error,
+    head,
+    rst_stream,
+    window_update,
+)
+
+if TYPE_CHECKING:
+    from kvstore.server.http2.connection import Connection
+    from kvstore.server.http2.head import Head
+
+INITIAL_WINDOW: Final = 65_535
+"""Both windows of a client that has not said anything (section 6.9.2)."""
+
+STREAM_WINDOW: Final = INITIAL_WINDOW
+CONNECTION_WINDOW: Final = 16 << 20
+"""Bytes of requests that a client may send before the server has read them. With a smaller first
+window, a client that sends before it has seen the settings gets a negative one, which some
+mishandle."""
+
+NARROW_WINDOW: Final = 1 << 10
+"""Replaces `STREAM_WINDOW` while memory is crowded (see `unfinished`)."""
+
+TURN_BYTES: Final = 1 << 18
+"""Most bytes of waiting answers that one turn hands to the socket."""
+
+
+def nothing() -> None:
+    """Do nothing: the default of callbacks."""
+
+
+class Sender:
+    """The sending half of a connection.
+
+    Attributes:
+        out: frames that are to be sent, in order.
+        on_output: called when `out` gets its first frame.
+        on_lazy_output: called instead for a frame of `emit_lazily`; None: no frame waits.
+        paused: whether the socket takes no more for now; set it with `pause` and `resume`.
+        window: bytes of bodies that the client takes on all streams.
+        stream_window: the same for each new stream.
+        waiting_bytes: bytes of answers that wait for a window or for the socket.
+        kept_bytes: `Stream.kept` of all streams.
+        streams: id -> what serves the request. It has a method `leave`, which is called if the
+            client gives the request up. The application adds what it cannot answer at once.
+    """
+
+    __slots__ = (
+        "_grown",
+        "_lazy",
+        "_lead",
+        "_ready",
+        "_sent",
+        "kept_bytes",
+        "on_lazy_output",
+        "on_output",
+        "out",
+        "paused",
+        "stream_window",
+        "streams",
+        "waiting_bytes",
+        "window",
+    )
+
+    def __init__(self) -> None:
+        self.out: list[bytes | memoryview] = []
+        self.on_output: Callable[[], None] = nothing
+        self.on_lazy_output: Callable[[], None] | None = None
+        self._lazy: list[bytes] = []
+        self.paused = False
+        self.window = self.stream_window = INITIAL_WINDOW
+        self.waiting_bytes = self.kept_bytes = 0
+        self.streams: dict[int, Any] = {}
+        self._grown: dict[int, int] = {}
+        """What the client has added to the windows of streams that have no `Stream`."""
+        self._ready: dict[int, Stream] = {}
+        """Streams with something to send and an open window of their own."""
+        self._sent = 0
+        """Bytes of answers in `out`."""
+        self._lead = b""
+        """What the next header block must begin with (RFC 7541, section 4.2)."""
+
+    def emit(self, *parts: bytes | memoryview) -> None:
+        """Send whole frames."""
+        if not self.out:
+            self.on_output()
+        self.out += parts
+
+    def emit_lazily(self, frame: bytes) -> None:
+        """Send a frame that may wait a moment for others, to save a write of its own."""
+        if self.out or self.on_lazy_output is None:
+            self.emit(frame)
+            return
+        if not self._lazy:
+            self.on_lazy_output()
+        self._lazy.append(frame)
+
+    def section(self, number: int, block: bytes, *, last: bool) -> None:
+        """Send a header section; `last` ends the answer with it."""
+        if self._lead:
+            block, self._lead = self._lead + block, b""
+        self._sent += len(block)
+        kind, flags = HEADERS, END_STREAM if last else 0
+        while len(block) > FRAME_BYTES:
+            self.emit(head(FRAME_BYTES, kind, flags, number), block[:FRAME_BYTES])
+            block = block[FRAME_BYTES:]
+            kind = CONTINUATION
+            flags = 0
+        self.emit(head(len(block), kind, flags | END_HEADERS, number) + block)
+
+    def take(self) -> bytes:
+        """Return everything that is to be sent now. If `unfinished` is set then, call this again in
+        the next turn."""
+        if self._lazy:
+            self.out[:0], self._lazy = self._lazy, []
+        data = b"".join(self.out)
+        self.out.clear()
+        if self._sent:
+            self._sent = 0
+            self.answered_something()
+        return data
+
+    def answered_something(self) -> None:
+        """Note that a part of an answer leaves."""
+
+    @property
+    def unfinished(self) -> bool:
+        """Whether more could be sent."""
+        return bool(self._ready) and self.window > 0 and not self.paused
+
+    def waiting_buffers(self) -> dict[int, int]:
+        """Return the sizes of the buffers that hold `waiting_bytes`, by their identity."""
+        streams = (stream for stream in self.streams.values() if type(stream) is Stream)
+        return {id(p.obj): memoryview(p.obj).nbytes for stream in streams for p in stream.queue}
+
+    def pause(self) -> None:
+        """Send no more bodies: the socket's buffer is full."""
+        self.paused = True
+
+    def resume(self) -> None:
+        """Go on after `pause`."""
+        self.paused = False
+        self.push()
+
+    def push(self) -> None:
+        """Send what the windows allow, one frame of each stream in turn."""
+        ready = self._ready
+        while ready and self.window > 0 and not self.paused and self._sent < TURN_BYTES:
+            number = next(iter(ready))
+            stream = ready.pop(number)
+            size = stream.send_one(min(self.window, FRAME_BYTES))
+            self.window -= size
+            self._sent += size
+            self.waiting_bytes -= size
+            if stream.queue:
+                if stream.window > 0:
+                    ready[number] = stream
+            else:
+                stream.drained()
+
+    def grow(self, number: int, size: int) -> None:
+        """Note that the client takes more, on one stream or (0) on all of them."""
+        if not number:
+            self.window += size
+            if self.window > MAX_WINDOW:
+                raise ConnectionFailure(Error.FLOW_CONTROL_ERROR, "the window is too large")
+            self.push()
+            return
+        stream = self.streams.get(number)
+        if type(stream) is not Stream:
+            total = self._grown[number] = self._grown.get(number, 0) + size
+            if total + self.stream_window > MAX_WINDOW:
+                self.reset(number, Error.FLOW_CONTROL_ERROR)
+            return
+        stream.window += size
+        if stream.window > MAX_WINDOW:
+            self.reset(number, Error.FLOW_CONTROL_ERROR)
+        elif stream.queue and stream.window > 0:
+            self._ready[number] = stream
+            self.push()
+
+    def resize(self, size: int) -> None:
+        """Apply a new initial window, which changes the windows of all streams (section 6.9.2).
+
+        Nothing is sent yet: the client may count on the new window only once it is acknowledged.
+        """
+        change = size - self.stream_window
+        self.stream_window = size
+        for number, stream in self.streams.items():
+            if type(stream) is Stream:
+                stream.window += change
+                if stream.window > MAX_WINDOW:
+                    raise ConnectionFailure(Error.FLOW_CONTROL_ERROR, "a window is too large")
+                if stream.window <= 0:
+                    self._ready.pop(number, None)
+                elif stream.queue:
+                    self._ready[number] = stream
+
+    def reset(self, number: int, code: Error) -> None:
+        """End a stream from this side (section 5.4.2)."""
+        raise NotImplementedError
+
+
+class Stream:
+    """One request and its answer, where either is longer than a frame or takes its time.
+
+    Attributes:
+        id: the stream's number.
+        head: of the request.
+        varied: see `hpack.Decoder`.
+        ended: whether the whole request has arrived.
+        gone: whether the client has given up, or the connection is lost. Nothing is sent any more.
+        on_change: called when more has arrived, when there is room to write, and when it is gone.
+        window: bytes of the answer that the client takes.
+        queue: parts of the answer that wait.
+        kept: bytes of the request that wait in memory.
+    """
+
+    __slots__ = (
+        "_connection",
+        "_credit",
+        "_expected",
+        "_held",
+        "_received",
+        "_tail",
+        "ended",
+        "gone",
+        "head",
+        "id",
+        "kept",
+        "on_change",
+        "queue",
+        "varied",
+        "window",
+    )
+
+    def __init__(
+        self,
+        connection: Connection,
+        number: int,
+        head: Head | None = None,
+        varied: bytes = b"",
+        *,
+        ended: bool = True,
+    ) -> None:
+        self.id = number
+        self.head = head
+        self.varied = varied
+        self.ended = ended
+        self.gone = False
+        self.kept = 0
+        self.on_change: Callable[[], None] = nothing
+        self.window = connection.stream_window + connection._grown.pop(number, 0)
+        self.queue: deque[memoryview] = deque()
+        self._connection = connection
+        self._credit = STREAM_WINDOW
+        """Bytes that the client may still send. It may not have heard of a narrow window yet."""
+        self._expected = head.length if head is not None else None
+        self._held = 0
+        """Bytes that have arrived, and are not given back to the client yet."""
+        self._received: list[bytes] = []
+        self._tail: bytes | None = None
+        """The header section behind the answer, once that is complete; empty if there is none."""
+
+    # The request.
+
+    def read(self) -> bytes:
+        """Take what has arrived of the body. The client may then send as much again."""
+        data = self._received[0] if len(self._received) == 1 else b"".join(self._received)
+        self._received.clear()
+        self.keep(-self.kept)
+        if self._held >= NARROW_WINDOW // 2:
+            self.widen(self._held)
+            self._held = 0
+        return data
+
+    def keep(self, size: int) -> None:
+        """Count so many more bytes of the request as kept, until the next `read`."""
+        self.kept += size
+        self._connection.kept_bytes += size
+
+    def widen(self, size: int) -> None:
+        """Let the client send so many more bytes."""
+        if not (self.ended or self.gone):
+            self._connection.emit(window_update(self.id, size))
+            self._credit += size
+
+    @property
+    def unread(self) -> bool:
+        """Whether `read` would return something."""
+        return bool(self._received)
+
+    def arrived(self, data: bytes, size: int, *, ended: bool) -> None:
+        """Take in a piece of the body; `size` includes padding."""
+        self._credit -= size
+        self._held += size
+        self.keep(size)
+        if self._credit < 0:
+            self._connection.reset(self.id, Error.FLOW_CONTROL_ERROR)
+            return
+        if data:
+            self._received.append(data)
+        if self._expected is not None:
+            self._expected -= len(data)
+            if self._expected < 0 or (ended and self._expected):
+                self._connection.reset(self.id, Error.PROTOCOL_ERROR)
+                return
+        self.ended = ended
+        self.on_change()
+
+    # The answer.
+
+    def respond(self, block: bytes) -> None:
+        """Send the header section of the answer."""
+        if not self.gone:
+            self._connection.section(self.id, block, last=False)
+
+    def write(self, data: bytes | memoryview) -> bool:
+        """Send a part of the body. Returns whether it has left: if not, wait for `on_change`."""
+        connection = self._connection
+        if self.gone or not data:
+            return not self.queue
+        size = len(data)
+        if (
+            not self.queue
+            and not connection.paused
+            and size <= FRAME_BYTES
+            and size <= self.window
+            and size <= connection.window
+            and connection._sent < TURN_BYTES
+        ):
+            self.window -= size
+            connection.window -= size
+            connection._sent += size
+            connection.emit(head(size, DATA, 0, self.id), data)
+            return True
+        self.queue.append(memoryview(data))
+        connection.waiting_bytes += size
+        if self.window > 0:
+            connection._ready[self.id] = self
+            connection.push()
+        return not self.queue
+
+    def finish(self, trailers: bytes = b"") -> None:
+        """End the answer, with a header section or without one."""
+        if self.gone or self._tail is not None:
+            return
+        self._tail = trailers
+        if not self.queue:
+            self.drained()
+
+    def abort(self, code: Error = Error.INTERNAL_ERROR) -> None:
+        """End the answer where it is, so that the client does not take it for complete."""
+        if not self.gone:
+            self._connection.reset(self.id, code)
+
+    def leave(self) -> None:
+        """Note that the stream has ended from the other side, or with its connection."""
+        self.gone = True
+        connection = self._connection
+        connection._ready.pop(self.id, None)
+        connection.waiting_bytes -= sum(map(len, self.queue))
+        self.queue.clear()
+        self.keep(-self.kept)
+        self.on_change()
+
+    # For `Sender`.
+
+    def send_one(self, most: int) -> int:
+        """Send one frame of what waits; return its size."""
+        first, most = self.queue[0], min(most, self.window)
+        if len(first) <= most:
+            piece = self.queue.popleft()
+        else:
+            piece = first[:most]
+            self.queue[0] = first[most:]
+        size = len(piece)
+        self.window -= size
+        self._connection.emit(head(size, DATA, 0, self.id), piece)
+        return size
+
+    def drained(self) -> None:
+        """Go on once nothing waits any more."""
+        if self._tail is None:
+            self.on_change()
+            return
+        connection = self._connection
+        if self._tail:
+            connection.section(self.id, self._tail, last=True)
+        else:
+            connection.emit(head(0, DATA, END_STREAM, self.id))
+        connection.streams.pop(self.id, None)
+        self.gone = True
+        if not self.ended:
+            # The client need not send the rest (section 8.1).
+            connection.emit(rst_stream(self.id, Error.NO_ERROR))
+            connection.ignore(self.id)
+        self.keep(-self.kept)
+        self.on_change()

@@ -1,0 +1,264 @@
+"""Memory for the uploads of all connections: requests that have begun to arrive.
+
+The rule, which `tests/server/http2/test_upload_rule.py` checks for random mixes of senders:
+
+1. An upload gets more window whenever it has used what it had, in steps that double it. So a slow
+   or paused one takes at most twice what it has sent, and nobody waits until memory is really full.
+2. Steps alone could fill memory with halves. Once they have taken `STEP_BYTES`, an upload waits to
+   be *admitted* instead, and then gets a window for all of its rest. Uploads that have come quickly
+   so far have a lane of their own, so they do not wait for slow ones (unless hundreds wait, and a
+   narrow first window hides their rate). One that stalls loses its place, but keeps its window.
+3. Of each budget, a connection takes at most half of what the others leave.
+4. Complete uploads wait, and keep their memory, while the application has a backlog.
+5. Nothing is refused below `UNFINISHED_BYTES`. Only stalled uploads and clients that
+   ignore a `crowded` member's narrow first windows can reach that. The stalled ones go first, and
+   may be sent again.
+
+The trade-off: a long request costs a round trip more, or a few beside many others.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict
+from collections.abc import Callable
+from typing import Final
+
+from kvstore.server.http2.sending import STREAM_WINDOW
+from kvstore.server.http2.uploads import Account, Queue, Source, Upload
+
+UNFINISHED_BYTES: Final = 256 << 20
+"""Default of `Unfinished.most`."""
+
+STEP_BYTES: Final = 128 << 20
+"""Memory of the uploads that are not admitted. Within its first quarter, one step is enough."""
+
+LANE_BYTES: Final = 24 << 20
+"""Memory of the admitted uploads, in each of the two lanes."""
+
+BACKLOG_BYTES: Final = 32 << 20
+"""Backlog at which complete uploads wait. A slow disk must write this much well within the request
+timeout."""
+
+CROWDED_BYTES: Final = 32 << 20
+"""Bytes in first windows, and in the backlog above its limit, at which first windows shrink."""
+
+QUICK_BYTES_PER_S: Final = 1 << 20
+"""Rate from which an upload takes the quick lane."""
+
+LOOK_S: Final = 0.01
+"""Time between two looks at the backlog while uploads wait, seconds."""
+
+STALL_LOOKS: Final = 25
+STALL_BYTES: Final = 4096
+QUICK_STALL_BYTES: Final = 65_536
+"""A connection stalls in a lane if it uses fewer bytes of its windows during so many looks."""
+
+STALLED_SHARE: Final = 1 / 32
+"""Share of a lane that the open windows of one connection's stalled uploads may leave at a time. A
+client that is frozen for a while must not be promised more than fits."""
+
+
+class _Lane:
+    """Uploads that are admitted, and those that wait for that."""
+
+    def __init__(self, stall_bytes: int) -> None:
+        self.stall_bytes = stall_bytes
+        self.account = Account()
+        self.queue = Queue()
+        self.admitted: dict[Upload, int] = {}
+        """Upload -> number of the look before its admission."""
+        self.newest_next = False
+
+    def take(self) -> Upload | None:
+        """Remove an upload that has room from the queue.
+
+        Every second turn is the newest's, or it would wait until all frozen ones are found out.
+        """
+        if self.account.total >= LANE_BYTES:
+            return None
+        upload = self.queue.take_newest(self._has_room) if self.newest_next else None
+        upload = upload or self.queue.take_next(self._has_room)
+        self.newest_next ^= upload is not None
+        return upload
+
+    def _has_room(self, connection: Source) -> bool:
+        return self.account.has_room(connection, LANE_BYTES)
+
+
+class Unfinished:
+    """See above.
+
+    Attributes:
+        most: bytes that may be held.
+        refused: number of requests that were given up.
+        backlog: returns the bytes of complete requests that the application still works on.
+    """
+
+    def __init__(
+        self,
+        most: int = UNFINISHED_BYTES,
+        later: Callable[[float, Callable[[], None]], object] = lambda seconds, call: None,
+    ) -> None:
+        """Args:
+        later: calls a function after some seconds.
+        """
+        self.most = most
+        self.refused = 0
+        self.backlog: Callable[[], int] = lambda: 0
+        self._later = later
+        self._held = Account()
+        self._steps = Account()
+        self._ungranted = 0
+        """Bytes that have come through first windows, and that no grant covers."""
+        self._lanes = self._slow, self._quick = _Lane(STALL_BYTES), _Lane(QUICK_STALL_BYTES)
+        self._stalled: OrderedDict[Upload, None] = OrderedDict()
+        """Uploads that have lost their place in a lane; first the one that is silent longest."""
+        self._complete = Queue()
+        self._takers: dict[Upload, Callable[[], None]] = {}
+        self._passed = 0
+        """Bytes handed over since the last look. The backlog may not include them yet."""
+        self._moved: Counter[Source] = Counter()
+        """Bytes of uploads with a grant, since the last search for stalled ones."""
+        self._looks = 0
+        self._looking = False
+
+    @property
+    def held(self) -> int:
+        """Bytes that are held."""
+        return self._held.total
+
+    @property
+    def crowded(self) -> bool:
+        """Whether first windows should be narrow."""
+        return self._ungranted + max(0, self.backlog() - BACKLOG_BYTES) > CROWDED_BYTES
+
+    def add(self, upload: Upload, size: int) -> None:
+        """Note that an upload holds so many more bytes. This may end it."""
+        self._count(upload, -1)
+        upload.held += size
+        self._count(upload, 1)
+        if upload in self._stalled:
+            self._stalled.move_to_end(upload)
+        if self._looking and upload.granted:
+            self._moved[upload.connection] += size
+        while self._held.total > self.most:
+            self._refuse_one()
+
+    def ask(self, upload: Upload) -> None:
+        """Give more window to an upload that has used its own, now or in its turn."""
+        arrived = len(upload.data)
+        if self._steps.has_room(upload.connection, STEP_BYTES):
+            roomy = self._steps.total + upload.size <= STEP_BYTES // 4
+            step = upload.size if roomy else max(2 * arrived, STREAM_WINDOW)
+            self._grant(upload, min(step, upload.size))
+            return
+        # A narrow window is too small to tell a rate.
+        least = max(STREAM_WINDOW // 2, QUICK_BYTES_PER_S * (upload.heard_at - upload.began_at))
+        quick = arrived >= least or upload.size <= STREAM_WINDOW
+        (self._quick if quick else self._slow).queue.add(upload)
+        self._admit()
+
+    def completed(self, upload: Upload, hand_over: Callable[[], None]) -> None:
+        """Call `hand_over`, now or in the upload's turn. That must release the upload."""
+        if upload.queue is not None:
+            upload.queue.remove(upload)
+        if upload in self._stalled:
+            self._count(upload, -1)
+            del self._stalled[upload]
+            self._count(upload, 1)
+        self._complete.add(upload)
+        self._takers[upload] = hand_over
+        self._hand_over()
+
+    def release(self, *uploads: Upload) -> None:
+        """Forget uploads that are handed over or given up."""
+        freed = False
+        for upload in uploads:
+            if upload.queue is not None:
+                upload.queue.remove(upload)
+            self._count(upload, -1)
+            self._stalled.pop(upload, None)
+            self._takers.pop(upload, None)
+            for lane in self._lanes:
+                freed |= lane.admitted.pop(upload, None) is not None
+        if freed:
+            self._admit()
+
+    def _count(self, upload: Upload, sign: int) -> None:
+        """Add an upload to the accounts (1), or take it out (-1)."""
+        connection, held = upload.connection, upload.held
+        self._held.add(connection, sign * held)
+        self._ungranted += sign * max(0, held - upload.granted)
+        for lane in self._lanes:
+            if upload in lane.admitted:
+                lane.account.add(connection, sign * upload.size)
+                return
+        promised = 0 if upload in self._stalled else upload.granted
+        self._steps.add(connection, sign * max(held, promised))
+
+    def _grant(self, upload: Upload, granted: int, lane: _Lane | None = None) -> None:
+        self._count(upload, -1)
+        more, upload.granted = granted - upload.granted, granted
+        if lane is not None:
+            lane.admitted[upload] = self._looks
+        self._count(upload, 1)
+        upload.connection.widen(upload, more)
+
+    def _refuse_one(self) -> None:
+        self.refused += 1
+        shares = self._held.shares
+        upload = next(iter(self._stalled), None) or max(shares, key=shares.__getitem__).newest()
+        upload.connection.refuse_upload(upload)
+
+    def _admit(self) -> None:
+        for lane in self._lanes:
+            while (upload := lane.take()) is not None:
+                self._grant(upload, upload.size, lane)
+        self._look_later()
+
+    def _hand_over(self) -> None:
+        while self._complete and self.backlog() + self._passed < BACKLOG_BYTES:
+            upload = self._complete.take_next()
+            assert upload is not None
+            self._passed += upload.size
+            self._takers[upload]()
+        self._look_later()
+
+    def _look_later(self) -> None:
+        if self._looking:
+            return
+        if self._passed or self._complete or self._slow.queue or self._quick.queue:
+            self._looking = True
+            self._later(LOOK_S, self._look)
+        else:
+            self._moved.clear()
+
+    def _look(self) -> None:
+        self._looks += 1
+        self._passed = 0
+        self._hand_over()
+        if self._looks % STALL_LOOKS == 0:
+            for lane in self._lanes:
+                if lane.queue:
+                    self._drop_stalled(lane)
+            self._moved.clear()
+        self._looking = False
+        self._admit()
+
+    def _drop_stalled(self, lane: _Lane) -> None:
+        """Take places from the connections that stall. On a slow link, each stream pauses too."""
+        promised: Counter[Source] = Counter()
+        for upload, look in list(lane.admitted.items()):
+            connection = upload.connection
+            if (
+                look + STALL_LOOKS <= self._looks
+                and not upload.complete
+                and self._moved[connection] < lane.stall_bytes
+                and promised[connection] < LANE_BYTES * STALLED_SHARE
+            ):
+                promised[connection] += upload.size - len(upload.data)
+                self._count(upload, -1)
+                del lane.admitted[upload]
+                self._stalled[upload] = None
+                self._count(upload, 1)
+                lane.newest_next = True

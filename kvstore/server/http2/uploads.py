@@ -1,0 +1,129 @@
+"""A request that arrives in several frames, and the accounts and queues that hold many of them."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any, Final, Protocol
+
+from kvstore.server.http2.head import Head
+from kvstore.server.http2.sending import STREAM_WINDOW
+
+Section = tuple[Head, bytes]
+"""A header section, and the value of the field that varies (see `hpack.Decoder`)."""
+
+_NEWEST: Final = 16
+"""Uploads that `Queue.take_newest` considers."""
+
+
+class Source(Protocol):
+    """The connection that uploads come from."""
+
+    def widen(self, upload: Any, size: int) -> None:
+        """Let the client send so many more bytes of an upload."""
+
+    def refuse_upload(self, upload: Any) -> None:
+        """Give an upload up, and release it at once. Its client may send it again."""
+
+    def newest(self) -> Upload:
+        """Return the newest upload, of at least one."""
+
+
+@dataclass(slots=True, eq=False)
+class Upload:
+    """The body of a request that the application wants as a whole. Times are in seconds."""
+
+    connection: Source
+    began_at: float
+    heard_at: float
+    """When its latest bytes arrived."""
+    data: bytearray = field(default_factory=bytearray)
+    size: int = 0
+    """Its announced length; 0 until that is known."""
+    granted: int = 0
+    """Bytes added to its first window."""
+    held: int = 0
+    """Bytes of memory that it takes."""
+    complete: bool = False
+    queue: Queue | None = None
+    """Where it waits for the server."""
+
+    def needs_window(self, first: int) -> bool:
+        """Return whether its window is too small for it, and nearly used up."""
+        used_up = len(self.data) >= self.granted + first // 2
+        return used_up and self.granted + first < self.size and self.queue is None
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class Body(Upload):
+    """An upload on a stream of HTTP/2."""
+
+    number: int
+    section: Section
+    credit: int = STREAM_WINDOW
+    """Bytes that the client may still send. It may not have heard of a narrow window yet."""
+    excused_at: float = 0.0
+    """When it was last seen sending, or waiting for the server or for an older upload."""
+
+
+class Account:
+    """Bytes, in all and by connection."""
+
+    def __init__(self) -> None:
+        self.total = 0
+        self.shares: dict[Source, int] = {}
+
+    def add(self, connection: Source, size: int) -> None:
+        """Count more bytes, or fewer if `size` is negative."""
+        self.total += size
+        if share := self.shares.get(connection, 0) + size:
+            self.shares[connection] = share
+        else:
+            self.shares.pop(connection, None)
+
+    def has_room(self, connection: Source, limit: int) -> bool:
+        """Return whether a connection has less than is free. So it leaves half to the others."""
+        return self.shares.get(connection, 0) < limit - self.total
+
+
+class Queue:
+    """Uploads that wait. Their connections take turns."""
+
+    def __init__(self) -> None:
+        self._all: OrderedDict[Upload, None] = OrderedDict()
+        self._turns: OrderedDict[Source, OrderedDict[Upload, None]] = OrderedDict()
+
+    def __bool__(self) -> bool:
+        return bool(self._all)
+
+    def add(self, upload: Upload) -> None:
+        """Append an upload that waits nowhere else."""
+        upload.queue = self
+        self._all[upload] = None
+        self._turns.setdefault(upload.connection, OrderedDict())[upload] = None
+
+    def remove(self, upload: Upload) -> Upload:
+        """Remove an upload, and return it."""
+        upload.queue = None
+        own = self._turns[upload.connection]
+        del self._all[upload], own[upload]
+        if not own:
+            del self._turns[upload.connection]
+        return upload
+
+    def take_next(self, may: Callable[[Source], bool] | None = None) -> Upload | None:
+        """Remove the oldest upload of the next connection that `may` have a turn."""
+        connection = next(filter(may, self._turns), None)
+        if connection is None:
+            return None
+        self._turns.move_to_end(connection)
+        return self.remove(next(iter(self._turns[connection])))
+
+    def take_newest(self, may: Callable[[Source], bool]) -> Upload | None:
+        """Remove one of the newest uploads, if its connection `may` have a turn."""
+        for upload in islice(reversed(self._all), _NEWEST):
+            if may(upload.connection):
+                return self.remove(upload)
+        return None

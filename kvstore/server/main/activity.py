@@ -1,0 +1,35 @@
+"""Whether clients use a member's keys. If none does, it can get the leader's entries in batches.
+
+Open connections do not tell: health checks and clients that have gone idle keep theirs.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from kvstore.server.front.router import GrpcRouter
+from kvstore.server.node.member import Member
+from kvstore.server.watch.hub import WatchHub
+
+QUIET_S: Final = 0.3
+"""Time without a call of the KV service after which a member without watches is quiet, seconds."""
+
+
+class ClientActivity:
+    """See above. Heartbeats make sure that it is asked several times a second."""
+
+    def __init__(self, router: GrpcRouter, hub: WatchHub, member: Member) -> None:
+        self._methods = [m for m in router.methods.values() if m.service == "etcdserverpb.KV"]
+        self._hub = hub
+        self._member = member
+        self._calls = 0
+        self._quiet_at = -math.inf
+
+    def has_clients(self) -> bool:
+        calls = 0
+        for method in self._methods:
+            calls += method.started
+        if calls != self._calls:
+            self._calls, self._quiet_at = calls, self._member.now + QUIET_S
+        return self._member.now < self._quiet_at or bool(self._hub.streams)

@@ -1,0 +1,205 @@
+"""``--auto-defrag``: the leader lets one member at a time defragment, and then clears NOSPACE.
+
+In each round the leader asks all members about their space, and then gives at most one order. A
+member obeys only the order of the newest round that it has answered. So an order from an earlier
+leader, or one that was delayed, cannot start a second defragmentation. A member that does not
+answer holds up no defragmentation, since it is of no use to the others anyway.
+
+The alarm is cleared only if a defragmentation has freed space, whoever asked for it. So an alarm
+that an operator or a test has raised stays, and so does one that returns. Nothing here compacts,
+and nothing touches CORRUPT.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import struct
+from typing import Final, NamedTuple
+
+from kvstore.api.errors import LEADER_CHANGED, EtcdError
+from kvstore.pb import rpc_pb2
+from kvstore.server.apply import freed_space
+from kvstore.server.main.defrag import Defragmenter
+from kvstore.server.node.request import Kind
+from kvstore.server.rpc.core import Core
+from kvstore.server.rpc.peer_calls import Handler, PeerCalls, PeerMethod
+from kvstore.server.storage.backend.contract import Backend
+
+log = logging.getLogger("server")
+
+ROUND_ELECTIONS: Final = 5
+"""Time between two rounds, in election timeouts."""
+RETRY_ROUNDS: Final = 60
+"""A member whose defragmentation has failed, as on a full disk, sits out so many."""
+WORTH_BYTES: Final = 64 * 1024 * 1024
+WORTH_OF_QUOTA: Final = 0.1
+"""The lesser of these two must be freed. Well below the quota, it must also be half of the file."""
+WELL_BELOW: Final = 0.75
+"""Share of the quota."""
+
+_ROUND: Final = struct.Struct(">QQ")
+"""The leader's term, and a number that grows within it."""
+_SPACE: Final = struct.Struct(">????")
+
+
+class Space(NamedTuple):
+    """A member's report on the space in its database.
+
+    Attributes:
+        freed: a defragmentation has shrunk it under the present alarm, or just before.
+    """
+
+    wants: bool
+    running: bool
+    well_below: bool
+    freed: bool
+
+
+def is_worthwhile(size: int, in_use: int, quota: int) -> bool:
+    """Return whether a defragmentation would free enough. All are bytes."""
+    free = size - in_use
+    enough = free >= min(WORTH_BYTES, WORTH_OF_QUOTA * quota)
+    return enough and (2 * free >= size or size > WELL_BELOW * quota)
+
+
+class AutoDefrag:
+    """Both sides. A member without the flag answers, but never wants a defragmentation."""
+
+    def __init__(
+        self, core: Core, calls: PeerCalls, backend: Backend, defragmenter: Defragmenter, on: bool
+    ) -> None:
+        self._core, self._backend, self._defragmenter, self._on = core, backend, defragmenter, on
+        self._interval_s = ROUND_ELECTIONS * core.election_s
+        self._rounds = 0
+        self._answered = b""
+        self._freed_at = self._failed_at = -math.inf
+        self._obeying: asyncio.Task[bytes] | None = None
+        self._said = ""
+        self._handlers: dict[PeerMethod, Handler] = {
+            PeerMethod.SPACE: self._space,
+            PeerMethod.DEFRAGMENT: self._obey,
+        }
+        for method, handler in self._handlers.items():
+            calls.register(method, handler)
+        defragmenter.on_freed = self._note_freed
+
+    def _alarms(self) -> list[tuple[int, int]]:
+        return self._core.member.applier.alarms.active(rpc_pb2.NOSPACE)
+
+    # Each member.
+
+    def _note_freed(self, size_before: int) -> None:
+        # The alarm of a file that was nearly full may still be on its way through the log.
+        if self._alarms() or size_before > WELL_BELOW * self._core.member.quota.limit:
+            self._freed_at = self._core.loop.time()
+            freed_space.note(self._backend)
+
+    async def _space(self, round_: bytes) -> bytes:
+        if round_ < self._answered:
+            raise EtcdError(LEADER_CHANGED)
+        self._answered, quota = round_, self._core.member.quota
+        if not self._alarms() and self._core.loop.time() > self._freed_at + self._interval_s:
+            freed_space.forget(self._backend)
+        well_below = quota.size + self._backend.uncommitted_bytes <= WELL_BELOW * quota.limit
+        freed = freed_space.is_noted(self._backend)
+        running = self._defragmenter.running or not (self._obeying is None or self._obeying.done())
+        return _SPACE.pack(*Space(self._wants(), running, well_below, freed))
+
+    def _wants(self) -> bool:
+        core, backend = self._core, self._backend
+        return (
+            self._on
+            and core.loop.time() > self._failed_at + RETRY_ROUNDS * self._interval_s
+            and core.store.finished_compact_revision >= core.store.compact_revision
+            and is_worthwhile(backend.size(), backend.size_in_use(), core.member.quota.limit)
+        )
+
+    async def _obey(self, round_: bytes) -> bytes:
+        if round_ != self._answered:
+            raise EtcdError(LEADER_CHANGED)
+        # The leader may stop waiting, but the outcome must be noted.
+        self._obeying = asyncio.ensure_future(self._defragment())
+        return await asyncio.shield(self._obeying)
+
+    async def _defragment(self) -> bytes:
+        """Return b"" unless it has freed space."""
+        before = self._backend.size()
+        try:
+            await self._defragmenter.defragment()
+        except EtcdError:
+            before = 0  # the defragmenter has logged why
+        if self._backend.size() >= before:
+            self._failed_at = self._core.loop.time()
+            return b""
+        return b"freed"
+
+    # The leader.
+
+    async def run(self) -> None:
+        """Hold a round now and then, while this member leads."""
+        while True:
+            await asyncio.sleep(self._interval_s)
+            while self._core.member.is_leader and await self._round():
+                pass
+
+    async def _round(self) -> bool:
+        """Return whether a member has freed space, so that the next one may follow at once."""
+        raft, self._rounds = self._core.member.raft, self._rounds + 1
+        round_ = _ROUND.pack(raft.term, self._rounds)
+        ids = sorted(self._core.cluster.members, key=lambda each: (each == raft.id, each))
+        answers = await asyncio.gather(*(self._ask(i, PeerMethod.SPACE, round_) for i in ids))
+        spaces = {
+            member_id: Space(*_SPACE.unpack_from(answer))
+            for member_id, answer in zip(ids, answers, strict=True)
+            if answer
+        }
+        if 2 * len(spaces) <= len(ids) or any(space.running for space in spaces.values()):
+            return False
+        if wanting := [member_id for member_id, space in spaces.items() if space.wants]:
+            log.info("starting an automatic defragmentation", extra={"member": f"{wanting[0]:x}"})
+            return bool(await self._ask(wanting[0], PeerMethod.DEFRAGMENT, round_))
+        await self._clear(ids, spaces)
+        return False
+
+    async def _ask(self, member_id: int, method: PeerMethod, round_: bytes) -> bytes:
+        """Call a member and return its answer, or b"" if the call fails."""
+        core = self._core
+        try:
+            if member_id == core.member.raft.id:
+                return await self._handlers[method](round_)
+            return await core.peer_call(member_id, method, round_, core.request_timeout_s)
+        except (EtcdError, ConnectionError, TimeoutError):
+            return b""
+
+    async def _clear(self, ids: list[int], spaces: dict[int, Space]) -> None:
+        alarms = self._alarms()
+        why = _why_it_stays(ids, spaces) if alarms else ""
+        if why and why != self._said:
+            log.warning("the NOSPACE alarm is not cleared automatically: %s", why)
+        self._said = why
+        if why or not alarms:
+            return
+        log.info("clearing the NOSPACE alarm: all members are well below their quotas")
+        for member_id, _ in alarms:
+            request = rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=member_id, alarm="NOSPACE")
+            try:
+                await self._core.propose(Kind.ALARM, request.SerializeToString())
+            except EtcdError as error:
+                log.warning("could not clear the NOSPACE alarm yet: %s", error)
+                return
+
+
+def _why_it_stays(ids: list[int], spaces: dict[int, Space]) -> str:
+    for member_id in ids:
+        if member_id not in spaces:
+            return f"member {member_id:x} does not answer"
+        if not spaces[member_id].well_below:
+            return (
+                f"member {member_id:x} uses over {WELL_BELOW:.0%} of its quota; delete keys or"
+                " compact, and kvstore du shows which helps"
+            )
+    if not any(space.freed for space in spaces.values()):
+        return "no defragmentation has freed space since it was raised; run kvstore alarm disarm"
+    return ""

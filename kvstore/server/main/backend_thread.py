@@ -1,0 +1,187 @@
+"""The single thread that commits, copies and packs the backend.
+
+LMDB writes belong on one thread (the GIL is released while they sync), so the event loop hands the
+work over and carries on. One lock keeps three things from overlapping: a commit, a defragmentation,
+and the moment when a received snapshot is handed to Raft, because its installation replaces the
+file. The trade-off: while a defragmentation copies, applied writes pile up in the pending buffer
+(the quota counts them there) and the log is not compacted.
+
+Writes also wait while a nearly full disk has borrowers (`loans`), so that a backup or a snapshot
+does not make the file grow. Once too many wait, the borrowers are aborted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import Executor
+from contextlib import asynccontextmanager
+from functools import partial
+from threading import Event, Lock
+from typing import TypeVar
+
+from kvstore.server.main.loans import RECALLED, Failure, Loans
+from kvstore.server.node.member import Member
+from kvstore.server.storage.backend.contract import Backend
+from kvstore.server.storage.errors import CopyFailed
+from kvstore.server.storage.room import COMMITS_BYTES, SPARE_BYTES
+
+T = TypeVar("T")
+
+INSTALL_POLL_S = 0.01
+"""How often to check whether Raft's pending snapshot has been installed, seconds."""
+YIELD_S = 0.002
+"""Time that the event loop leaves to a commit after a batch, once the next commit is due."""
+GROWTH = 2
+"""Most bytes of the file for one byte written: a value above half a page takes a whole one."""
+
+
+class BackendThread:
+    """See the module docstring. Call all methods on the event loop.
+
+    Attributes:
+        lock: held while the backend's file is written or replaced.
+        loans: work that uses disk space which the member may need.
+    """
+
+    def __init__(
+        self,
+        member: Member,
+        backend: Backend,
+        observe_commit: Callable[[float], None],
+        thread: Executor,
+    ) -> None:
+        """Args:
+        observe_commit: gets the duration of each commit, seconds.
+        thread: has exactly one thread, used for nothing else.
+        """
+        self.lock = asyncio.Lock()
+        self.loans = Loans()
+        self._member = member
+        self._backend = backend
+        self._observe_commit = observe_commit
+        self._loop = asyncio.get_running_loop()
+        self._due = asyncio.Event()
+        self._thread = thread
+        self._committing = Lock()
+
+    async def run(self, work: Callable[[], T]) -> T:
+        """Run `work` on the thread, after everything queued before it."""
+        return await self._loop.run_in_executor(self._thread, work)
+
+    def wait(self) -> None:
+        """Block the event loop until the thread is idle."""
+        self._thread.submit(lambda: None).result()
+
+    def shutdown(self) -> None:
+        """Stop the thread."""
+        self._thread.shutdown()
+
+    # Commits.
+
+    async def commit_forever(self, interval_s: float) -> None:
+        """Commit once per interval, and earlier when a commit is due."""
+        due = self._due
+        while True:
+            timer = self._loop.call_later(interval_s, due.set)
+            try:
+                await due.wait()
+            finally:
+                timer.cancel()
+            due.clear()
+            self._member.commits_wait = self._is_short_of_space() and self._writes_can_wait()
+            if not self._member.commits_wait:
+                await self.commit()
+
+    def _is_short_of_space(self) -> bool:
+        """Return whether there are borrowers, and a commit would leave the disk nearly full."""
+        backend = self._backend
+        return bool(self.loans) and backend.room() < SPARE_BYTES + GROWTH * backend.pending_bytes
+
+    def _writes_can_wait(self) -> bool:
+        """Return whether the pending writes are few, and need at most half of the space left."""
+        backend = self._backend
+        left = backend.room() + backend.size() - backend.size_in_use()
+        return backend.pending_bytes <= min(COMMITS_BYTES, left // (2 * GROWTH))
+
+    def commit_due(self) -> None:
+        """Commit now instead of at the end of the interval, and wait a moment for a running commit.
+
+        LMDB gives up the GIL for each key, and a busy event loop is slow to hand it back. Without
+        this wait, commits would fall behind, and each would be larger than the last.
+        """
+        self._due.set()
+        if self._committing.acquire(timeout=YIELD_S):
+            self._committing.release()
+
+    async def commit(self) -> None:
+        """Make everything applied durable. Cancelling the caller does not stop a commit."""
+        if self._member.has_uncommitted or self.lock.locked():  # usually there is nothing to do
+            await asyncio.shield(asyncio.ensure_future(self._commit_alone()))
+
+    @asynccontextmanager
+    async def reading_commit(self, failure: Failure) -> AsyncIterator[None]:
+        """Commit, then let the caller keep that commit or a later one (`Loans.until_recalled`)."""
+        await self.commit()
+        async with self.loans.until_recalled(failure):
+            yield
+
+    async def _commit_alone(self) -> None:
+        async with self.lock:
+            await self._commit_locked()
+
+    async def _commit_locked(self) -> None:
+        if self._is_short_of_space() and not self._writes_can_wait():
+            await self.loans.recall()
+        begun: asyncio.Future[asyncio.Future[None] | None] = self._loop.create_future()
+        self._member.machine.between_entries(partial(self._begin_commit, begun))
+        commit = await begun
+        if commit is None:
+            return
+        started = time.perf_counter()
+        await commit
+        self._observe_commit(time.perf_counter() - started)
+        self._member.end_commit()
+
+    def _begin_commit(self, begun: asyncio.Future[asyncio.Future[None] | None]) -> None:
+        """Freeze the writes and queue their commit in one go, so that `wait` cannot miss it."""
+        if not begun.cancelled():
+            commit = self._member.begin_commit()
+            begun.set_result(
+                commit and self._loop.run_in_executor(self._thread, self._write, commit)
+            )
+
+    def _write(self, commit: Callable[[], None]) -> None:
+        with self._committing:
+            commit()
+
+    # Defragmentation.
+
+    async def defragment(self, stop: Callable[[], bool]) -> None:
+        """Pack the backend's file and switch to the packed one (MNT-18). Never cancel this.
+
+        Args:
+            stop: polled while this runs; True aborts it with `CopyFailed`.
+
+        Raises:
+            CopyFailed, CorruptBackend: the old file stays in use.
+            Another exception: the process must end.
+        """
+        async with self.lock:
+            await self._commit_locked()
+            while self._member.installing:
+                if stop():
+                    raise CopyFailed("the backend", "the server is stopping")
+                await asyncio.sleep(INSTALL_POLL_S)
+            recalled = Event()
+            with self.loans.borrow(recalled.set):
+                try:
+                    await self.run(lambda: self._backend.pack(lambda: stop() or recalled.is_set()))
+                except CopyFailed as error:
+                    if recalled.is_set():
+                        raise CopyFailed(error.path, RECALLED) from error
+                    raise
+                let_go = self._backend.switch()
+                self._member.quota.measure()
+                await self.run(let_go)

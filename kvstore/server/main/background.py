@@ -1,0 +1,131 @@
+"""Background work of a running member: tick and compact."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable
+
+from kvstore.server.config.config import Config
+from kvstore.server.front.router import GrpcRouter
+from kvstore.server.main.measurements import Measurements
+from kvstore.server.main.membership import Membership
+from kvstore.server.main.quota_warning import QuotaWarning
+from kvstore.server.rpc.core import Core
+from kvstore.server.scheduling.scheduler import Work
+
+log = logging.getLogger("server")
+
+
+class Tasks:
+    """Background tasks. A task that fails ends the process, because none may fail silently."""
+
+    def __init__(self, fatal: Callable[[BaseException], None]) -> None:
+        self._fatal = fatal
+        self._running: set[asyncio.Task[None]] = set()
+
+    def spawn(self, work: Awaitable[None]) -> None:
+        """Run `work` until it ends or `cancel` is called."""
+        task = asyncio.ensure_future(self._guarded(work))
+        self._running.add(task)
+        task.add_done_callback(self._running.discard)
+
+    async def cancel(self) -> None:
+        """Cancel all tasks and wait until they have ended."""
+        for task in self._running:
+            task.cancel()
+        await asyncio.gather(*self._running, return_exceptions=True)
+
+    async def _guarded(self, work: Awaitable[None]) -> None:
+        try:
+            await work
+        except asyncio.CancelledError:
+            raise
+        except Exception as error:
+            self._fatal(error)
+
+
+class Ticker:
+    """The clock of one member: drives Raft, leases, watches and the member's own removal."""
+
+    def __init__(
+        self,
+        config: Config,
+        core: Core,
+        router: GrpcRouter,
+        membership: Membership,
+        measured: Measurements,
+    ) -> None:
+        self._interval = config.heartbeat_s
+        self._core = core
+        self._router = router
+        self._membership = membership
+        self._measured = measured
+        self._quota_warning = QuotaWarning(core.member.quota)
+
+    async def run(self) -> None:
+        """Tick once per heartbeat interval until cancelled."""
+        interval, core, loop = self._interval, self._core, self._core.loop
+        due = loop.time() + interval
+        leaderless_since = loop.time()
+        while True:
+            while (progress_due := core.hub.next_tick(loop.time())) < due:
+                await asyncio.sleep(progress_due - loop.time())
+                core.hub.tick(max(progress_due, loop.time()))
+            await asyncio.sleep(max(0.0, due - loop.time()))
+            now = loop.time()
+            if now - due > interval:
+                self._late(now - due)
+            if now - due > core.election_s:
+                # Renewals sent during the stall are still unread.
+                core.lessor.extend(now - due, latest=now + core.election_s)
+            # After a stall, drop the missed ticks: a paused member would not have ticked either.
+            due = max(due + interval, now + interval / 2)
+            core.member.tick(now)
+            core.leases.tick()
+            core.hub.tick(now)
+            if core.member.raft.leader:
+                leaderless_since = now
+            elif now - leaderless_since > 3 * core.election_s:
+                self._router.leaderless()
+            self._membership.tick(now)
+            self._quota_warning.check()
+
+    def _late(self, late_s: float) -> None:
+        """Report late heartbeats."""
+        core = self._core
+        if not core.member.is_leader:
+            return
+        self._measured.late_heartbeats += len(core.cluster.members) - 1
+        fields = {
+            "heartbeat-interval": f"{self._interval * 1000:.0f}ms",
+            "exceeded-duration": f"{late_s * 1000:.0f}ms",
+        }
+        log.warning("leader failed to send out heartbeats on time", extra=fields)
+
+
+async def compact_forever(
+    config: Config, core: Core, due: asyncio.Event, measured: Measurements
+) -> None:
+    """Remove compacted revisions, in steps that leave time for everything else."""
+    due.set()  # the last stop may have interrupted a compaction (CMP-09)
+    while True:
+        await due.wait()
+        due.clear()
+        await core.scheduler.turn(Work.BACKGROUND)
+        while _compact_step(core, config.compaction_batch_limit, measured):
+            await asyncio.sleep(config.compaction_sleep_s)
+            await core.scheduler.turn(Work.BACKGROUND)
+
+
+def _compact_step(core: Core, batch: int, measured: Measurements) -> bool:
+    if core.store.finished_compact_revision >= core.store.compact_revision:
+        return core.member.compact_step(batch)
+    started = time.perf_counter()
+    more = core.member.compact_step(batch)
+    measured.compaction_step(time.perf_counter() - started, more=more)
+    if not more:
+        fields = {"compact-revision": core.store.finished_compact_revision}
+        log.info("finished scheduled compaction", extra=fields)
+    return more

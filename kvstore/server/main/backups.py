@@ -1,0 +1,163 @@
+"""Take images of the store for Maintenance.Snapshot: database files that etcd can read.
+
+A separate process (`conversion`) does the work, so neither requests nor commits wait for it. Only
+while it opens the backend's file, no commit may run.
+
+If the disk has room, the image is an unnamed file in the data directory: the client can take its
+time, and nothing is left behind however this process ends. Otherwise the client receives the image
+while it is being made. The trade-off there: the store keeps an old commit until the client has
+everything, so the database grows with everything written meanwhile. Either kind is aborted if the
+member needs the space (`loans`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import tempfile
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import BinaryIO
+
+from kvstore.server.main.conversion import Conversion, failed
+from kvstore.server.main.loans import Failure
+from kvstore.server.rpc.snapshot import PIECE_BYTES, Image
+from kvstore.server.storage.backend.contract import Backend
+from kvstore.server.storage.room import SPARE_BYTES
+from kvstore.system.files import reopenable
+
+log = logging.getLogger("snapshot")
+
+
+@dataclass(slots=True)
+class FileImage:
+    """A complete image. See `rpc.snapshot.Image`."""
+
+    file: BinaryIO
+    size: int
+    sha256: bytes
+
+    @property
+    def urgent(self) -> bool:
+        return False
+
+    async def read(self, count: int) -> bytes:
+        """Read in a thread, because the disk may be slow."""
+        return await asyncio.get_running_loop().run_in_executor(None, self.file.read, count)
+
+    async def digest(self) -> bytes:
+        return self.sha256
+
+
+@dataclass(slots=True)
+class PipedImage:
+    """An image that is still being made. See `rpc.snapshot.Image`."""
+
+    conversion: Conversion
+    pipe: asyncio.StreamReader
+    size: int
+
+    @property
+    def urgent(self) -> bool:
+        return True
+
+    async def read(self, count: int) -> bytes:
+        try:
+            return await self.pipe.readexactly(count)
+        except asyncio.IncompleteReadError:
+            await self.conversion.told("sha256")  # raises the reason
+            raise
+
+    async def digest(self) -> bytes:
+        return bytes.fromhex(await self.conversion.told("sha256"))
+
+
+class Backups:
+    """Takes images, one at a time."""
+
+    def __init__(
+        self,
+        directory: Path,
+        backend: Backend,
+        reading_commit: Callable[[Failure], AbstractAsyncContextManager[None]],
+        commits: asyncio.Lock,
+        observe: Callable[[float], None],
+    ) -> None:
+        """Args:
+        directory: the backend's folder, which gets the image files.
+        reading_commit: see `BackendThread.reading_commit`.
+        commits: lock that keeps commits from starting while it is held.
+        observe: gets the duration of each image, seconds.
+        """
+        self._directory = directory
+        self._backend = backend
+        self._reading_commit = reading_commit
+        self._commits = commits
+        self._observe = observe
+        self._one = asyncio.Lock()
+
+    @asynccontextmanager
+    async def open(self) -> AsyncIterator[Image]:
+        """Take an image of everything applied so far and keep it while the context is open.
+
+        Raises:
+            EtcdError: the image cannot be taken, for example because a value is damaged.
+        """
+        async with AsyncExitStack() as held:
+            async with self._one:
+                started = time.perf_counter()
+                await held.enter_async_context(self._reading_commit(failed))
+                need = self._backend.size_in_use() * 5 // 4 + SPARE_BYTES
+                if self._backend.room() < need:
+                    image: Image = await self._pipe(held)
+                else:
+                    image = await self._file(held)
+                took = time.perf_counter() - started
+            self._observe(took)
+            log.info(
+                "sending database snapshot to client",
+                extra={"total-bytes": image.size, "took": f"{took:.3f}s"},
+            )
+            yield image
+
+    async def _file(self, held: AsyncExitStack) -> FileImage:
+        try:
+            file = held.enter_context(tempfile.TemporaryFile(dir=self._directory))  # noqa: SIM115
+        except OSError as error:
+            raise failed(f"cannot create a file in {self._directory}: {error}") from error
+        async with AsyncExitStack() as until_made:
+            conversion = await self._convert(file.fileno(), until_made)
+            size = await conversion.told("size")
+            digest = bytes.fromhex(await conversion.told("sha256"))
+        file.seek(0)
+        return FileImage(file, size, digest)
+
+    async def _pipe(self, held: AsyncExitStack) -> PipedImage:
+        out, into = os.pipe()
+        reader = asyncio.StreamReader(limit=PIECE_BYTES)
+        protocol = asyncio.StreamReaderProtocol(reader)
+        loop = asyncio.get_running_loop()
+        transport, _ = await loop.connect_read_pipe(lambda: protocol, os.fdopen(out, "rb"))
+        held.callback(transport.close)
+        try:
+            conversion = await self._convert(into, held)
+        finally:
+            os.close(into)
+        return PipedImage(conversion, reader, await conversion.told("size"))
+
+    async def _convert(self, target: int, held: AsyncExitStack) -> Conversion:
+        """Start writing an image. The store keeps the image's state until `held` closes."""
+        async with self._commits:
+            source = held.enter_context(self._backend.pinned_file())
+            try:
+                with reopenable(source, self._directory) as path:
+                    conversion = await Conversion.start(source, target, path)
+                    held.push_async_callback(conversion.end)
+                    await conversion.opened()
+            except OSError as error:
+                raise failed(str(error)) from error
+        return conversion

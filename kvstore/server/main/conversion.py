@@ -1,0 +1,93 @@
+"""The server's side of the process that converts the backend's file to an etcd database."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import os
+import sys
+from typing import Any, Final
+
+from kvstore.api.errors import Code, EtcdError, Status
+from kvstore.server.snapshot.convert import OPENED
+
+log = logging.getLogger("snapshot")
+
+OPEN_S: Final = 30.0
+"""Longest wait for the process to start and open the backend, seconds; commits wait as long."""
+
+
+class Conversion:
+    """A running `kvstore.server.snapshot.convert`. Its methods raise EtcdError if it has failed."""
+
+    def __init__(self, process: asyncio.subprocess.Process) -> None:
+        self._process = process
+
+    @classmethod
+    async def start(cls, source: int, target: int, path: str) -> Conversion:
+        """Start it on the descriptors of a backend's file and of a file or pipe to write.
+
+        Args:
+            path: opens `source` in the new process; LMDB takes no descriptor.
+        """
+        try:
+            process = await asyncio.create_subprocess_exec(
+                sys.executable,
+                "-P",  # import only from where this process does, not from the current directory
+                "-m",
+                "kvstore.server.snapshot.convert",
+                path,
+                str(target),
+                pass_fds=(source, target),
+                env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=asyncio.subprocess.PIPE,
+                stderr=asyncio.subprocess.PIPE,
+            )
+        except OSError as error:
+            raise failed(f"cannot start a process: {error}") from error
+        return cls(process)
+
+    async def opened(self) -> None:
+        """Wait until the process has a view of the file that commits cannot change."""
+        try:
+            async with asyncio.timeout(OPEN_S):
+                line = await self._line()
+        except TimeoutError:
+            raise failed(f"the process did not open the backend within {OPEN_S:.0f} s") from None
+        if line != OPENED:
+            raise await self._failure(line)
+
+    async def told(self, field: str) -> Any:
+        """Wait for one of the fields that `kvstore.server.snapshot.convert` reports."""
+        line = await self._line()
+        try:
+            return json.loads(line)[field]
+        except (ValueError, KeyError):
+            raise await self._failure(line) from None
+
+    async def end(self) -> None:
+        """Kill the process if it is still running."""
+        if self._process.returncode is None:
+            self._process.kill()
+            await self._process.wait()
+
+    async def _line(self) -> bytes:
+        assert self._process.stdout is not None
+        return await self._process.stdout.readline()
+
+    async def _failure(self, line: bytes) -> EtcdError:
+        """Return the error that the process reported in `line`, or else its standard error."""
+        try:
+            return failed(json.loads(line)["error"])
+        except (ValueError, KeyError):
+            _, left = await self._process.communicate()
+            reason = left.decode(errors="replace").strip()
+            return failed(reason or f"it ended with {self._process.returncode}")
+
+
+def failed(reason: str) -> EtcdError:
+    """Log why there is no image and return the error for the client."""
+    log.error("could not take a snapshot: %s", reason)
+    return EtcdError(Status(Code.UNKNOWN, f"could not take a snapshot: {reason}"))

@@ -1,0 +1,71 @@
+"""Warn before certificates expire: in the log at start and once a day, and by a metric.
+
+An expired certificate ends all new connections at once, on all members that got theirs on the same
+day. The files are read each time, because they may be renewed while the server runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from kvstore.server.config.config import Config
+from kvstore.tls.settings import OWN_CERTIFICATE
+
+DAY_S: Final = 86_400.0
+
+log = logging.getLogger("server")
+
+
+def certificate_files(config: Config) -> dict[str, Path]:
+    """Return the files with the certificates that this member uses, by the name of their flag."""
+    found = {}
+    for settings in (config.client_tls, config.peer_tls):
+        for field in ("cert_file", "client_cert_file", "trusted_ca_file"):
+            if path := getattr(settings, field):
+                found[settings.flag(field).lstrip("-")] = Path(path)
+        if settings.auto and not settings.cert_file:
+            name = settings.flag("auto_tls").lstrip("-")
+            found[name] = Path(config.data_dir, *settings.auto_place, OWN_CERTIFICATE)
+    return found
+
+
+def seconds_left(files: Mapping[str, Path]) -> dict[str, float]:
+    """Return the seconds until each certificate expires; negative if it has.
+
+    Files without a certificate are left out: one may be half written at the moment, and at start
+    they are an error.
+    """
+    now, found = datetime.now(UTC), {}
+    for name, path in files.items():
+        from kvstore.tls.certificates import valid_until  # `cryptography` is slow to import
+
+        try:
+            found[name] = (valid_until(path.read_bytes()) - now).total_seconds()
+        except (OSError, ValueError):
+            continue
+    return found
+
+
+def warn_of_expiry(files: Mapping[str, Path]) -> None:
+    """Log a line for each certificate that expires soon, or has expired."""
+    for name, left_s in seconds_left(files).items():
+        from kvstore.tls.certificates import EXPIRES_SOON
+
+        if left_s < EXPIRES_SOON.total_seconds():
+            log.warning(
+                "a certificate %s: renew it; a running server uses the new file without a restart",
+                "has expired" if left_s < 0 else "expires soon",
+                extra={"flag": name, "file": str(files[name]), "days-left": int(left_s // DAY_S)},
+            )
+
+
+async def warn_daily(files: Mapping[str, Path]) -> None:
+    """Log these lines now and every day."""
+    while True:
+        warn_of_expiry(files)
+        await asyncio.sleep(DAY_S)

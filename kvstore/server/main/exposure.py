@@ -1,0 +1,66 @@
+"""Say at start who may do what: a warning for each kind of port that strangers could use.
+
+Ports on loopback addresses and unix sockets get none. A wider address may be safe, too, behind a
+firewall, which this server cannot see. So it warns and starts, as etcd does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from ipaddress import ip_address
+
+from kvstore.server.config.config import Config
+from kvstore.server.members.urls import is_tls, is_unix, split_host_port
+
+
+def peer_warnings(config: Config) -> list[str]:
+    """Return what strangers can do by the peer ports."""
+    plain, secure = _open_addresses(config.listen_peer_urls)
+    danger = "whoever reaches it controls the cluster"
+    found = []
+    if plain:
+        found.append(f"peer port open on {plain} without TLS: {danger}")
+    if secure and not config.peer_tls.asks_clients:
+        found.append(
+            f"peer port open on {secure} to clients without a certificate: {danger} "
+            "(--peer-trusted-ca-file demands one)"
+        )
+    return found
+
+
+def client_warnings(config: Config, *, checks_users: bool) -> list[str]:
+    """Return what strangers can do by the client ports.
+
+    Args:
+        checks_users: whether authentication is on.
+    """
+    plain, secure = _open_addresses((*config.listen_client_urls, *config.listen_client_http_urls))
+    if checks_users:
+        danger = "whoever listens on the network gets passwords, tokens and data"
+        return [f"client port open on {plain} without TLS: {danger}"] if plain else []
+    danger = "whoever reaches it can read and change all data"
+    found = []
+    if plain:
+        found.append(f"client port open on {plain} without TLS or authentication: {danger}")
+    if secure and not config.client_tls.asks_clients:
+        found.append(
+            f"client port open on {secure} without client certificates or authentication: {danger}"
+        )
+    return found
+
+
+def _open_addresses(urls: Iterable[str]) -> tuple[str, str]:
+    """Return the addresses that other machines may reach: those without TLS, and those with it."""
+    plain: list[str] = []
+    secure: list[str] = []
+    for url in urls:
+        if not is_unix(url) and not _is_loopback(split_host_port(url)[0]):
+            (secure if is_tls(url) else plain).append(url.partition("://")[2])
+    return ", ".join(plain), ", ".join(secure)
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

@@ -1,0 +1,220 @@
+"""The sites on a member's ports: gRPC, the JSON gateway and plain HTTP paths.
+
+Client ports serve everything, unless --listen-client-http-urls moves HTTP to separate ports; then
+they serve gRPC only. Metrics ports serve /metrics and the health paths, without access control.
+They open before the client ports, so that probes get an answer while the cluster has no leader yet.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from kvstore.api.version import versions
+from kvstore.server.config.config import Config
+from kvstore.server.descriptors import client_connections, reserved_connections
+from kvstore.server.front.access import AccessControl
+from kvstore.server.front.exchange import Exchange, error, respond
+from kvstore.server.front.http import HttpRouter, health_routes, metrics_routes, status_routes
+from kvstore.server.front.listener import Listener
+from kvstore.server.front.router import GrpcRouter
+from kvstore.server.front.site import Limits, Site
+from kvstore.server.front.turn import Turn
+from kvstore.server.front.wire import BUFFER_BYTES
+from kvstore.server.gateway.app import JSON_PER_BYTE, Gateway
+from kvstore.server.gateway.routes import ALIAS, PREFIX
+from kvstore.server.main.debug_vars import debug_vars
+from kvstore.server.main.health import HealthChecks
+from kvstore.server.main.metrics import ServerMetrics
+from kvstore.server.main.welcome import DASHBOARD_VARIABLE, welcome_page, welcome_routes
+from kvstore.server.members.urls import is_tls, is_unix, split_host_port
+from kvstore.server.rpc.core import Core
+from kvstore.server.sockets import close_unix, listen_tcp, listen_unix, unix_path
+from kvstore.system.tcp import limit_unsent
+from kvstore.tls.contexts import ServerTls, with_own_certificate
+from kvstore.tls.settings import TlsSettings
+
+METRICS_CONNECTIONS: Final = 50
+"""Most connections that one metrics port accepts."""
+
+log = logging.getLogger("server")
+
+
+@dataclass(frozen=True, slots=True)
+class Sites:
+    """What a member's ports serve.
+
+    Attributes:
+        clients: gRPC, and everything else too unless that has ports of its own.
+        http: everything except gRPC.
+        metrics: for the metrics ports.
+    """
+
+    clients: Site
+    http: Site
+    metrics: Site
+
+
+def build_sites(
+    config: Config, core: Core, router: GrpcRouter, health: HealthChecks, metrics: ServerMetrics
+) -> Sites:
+    """Build the sites around the router of the gRPC services."""
+    watched = {
+        **metrics_routes(metrics.scrape),
+        **health_routes(health.health),
+        **health.probe_routes(),
+    }
+    status = status_routes(
+        version=lambda: versions(core.cluster.version),
+        variables=lambda: debug_vars(core.member.raft),
+    )
+
+    def page() -> str:
+        raft, members = core.member.raft, core.cluster.members
+        lost = [peer for peer in members if peer != raft.id and not core.member.reaches(peer)]
+        alarms = core.member.applier.alarms.active()
+        dashboard = os.environ.get(DASHBOARD_VARIABLE, "")
+        return welcome_page(raft.id, raft.leader, list(members.values()), lost, alarms, dashboard)
+
+    http = HttpRouter({**watched, **status, **welcome_routes(page)})
+    guarded = AccessControl(http, origins=config.cors, hosts=config.host_whitelist)
+    if config.enable_grpc_gateway:
+        gateway = Gateway(router)
+        http.mount(PREFIX, gateway)
+        http.mount(ALIAS, gateway)
+    limits = Limits(
+        max_streams=config.max_concurrent_streams,
+        ping_s=config.grpc_keepalive_min_s,
+        keepalive_s=config.grpc_keepalive_interval_s,
+        keepalive_timeout_s=config.grpc_keepalive_timeout_s,
+        names_users=config.client_tls.client_cert_auth,
+        body_bytes=JSON_PER_BYTE * router.max_recv_bytes,
+    )
+    http_limits = Limits(names_users=limits.names_users, body_bytes=limits.body_bytes)
+    shared = _not_grpc if config.listen_client_http_urls else guarded
+    return Sites(
+        Site(shared, router, limits), Site(guarded, limits=http_limits), Site(HttpRouter(watched))
+    )
+
+
+async def _not_grpc(exchange: Exchange) -> None:
+    """Refuse all other requests on a port that serves only gRPC."""
+    await respond(exchange, error(415, "this port serves gRPC only (--listen-client-http-urls)"))
+
+
+def client_listeners(config: Config, sites: Sites, turn: Turn) -> list[Listener]:
+    """Bind the client ports, which share one limit on connections.
+
+    Raises:
+        OSError: an address cannot be bound, a certificate cannot be used, or the process may open
+            too few descriptors; the text says which.
+    """
+    urls, http_urls = config.listen_client_urls, config.listen_client_http_urls
+    share = client_connections(len(_addresses(urls)) + len(_addresses(http_urls)))
+    grpc = Service(sites.clients, http1=not http_urls, max_connections=share)
+    http = Service(sites.http, http1=True, max_connections=share)
+    return [*_listeners(urls, grpc, config, turn), *_listeners(http_urls, http, config, turn)]
+
+
+def metrics_listeners(config: Config, sites: Sites, turn: Turn) -> list[Listener]:
+    """Bind the metrics ports. Raises OSError naming the address that cannot be bound."""
+    service = Service(
+        sites.metrics, http1=True, max_connections=reserved_connections(METRICS_CONNECTIONS)
+    )
+    return _listeners(config.listen_metrics_urls, service, config, turn)
+
+
+def check_addresses(config: Config) -> None:
+    """Bind all addresses for a moment. Raises OSError naming one that cannot be bound.
+
+    Before a first start, this shows a taken port while the data directory does not exist yet.
+    """
+    kinds = (
+        config.listen_client_urls,
+        config.listen_client_http_urls,
+        config.listen_metrics_urls,
+        config.listen_peer_urls,
+    )
+    with ExitStack() as bound:
+        for url, *_ in (same for urls in kinds for same in _addresses(urls).values()):
+            found = _bind(url, config)
+            bound.callback(found.close)
+            bound.callback(close_unix, found)
+
+
+@dataclass(frozen=True, slots=True)
+class Service:
+    """What the ports of one kind have in common; see `Listener`."""
+
+    site: Site
+    http1: bool
+    max_connections: int
+
+
+def _listeners(
+    urls: tuple[str, ...], service: Service, config: Config, turn: Turn
+) -> list[Listener]:
+    """Bind some URLs. Those that differ only in ``http`` and ``https`` share a port."""
+    tls = None
+    if any(is_tls(url) for url in urls):
+        tls = ServerTls(_tls_settings(config), ("h2", "http/1.1") if service.http1 else ("h2",))
+    _warn_of_plain(urls, config)
+    return [
+        Listener(
+            service.site,
+            _bind(same[0], config),
+            turn,
+            http1=service.http1,
+            max_connections=service.max_connections,
+            tls=tls if any(is_tls(url) for url in same) else None,
+            plain=not all(is_tls(url) for url in same),
+        )
+        for same in _addresses(urls).values()
+    ]
+
+
+def _addresses(urls: tuple[str, ...]) -> dict[str, list[str]]:
+    """Group URLs by what is behind their scheme."""
+    found: dict[str, list[str]] = {}
+    for url in urls:
+        found.setdefault(url.partition("://")[2], []).append(url)
+    return found
+
+
+def _tls_settings(config: Config) -> TlsSettings:
+    urls = (*config.listen_client_urls, *config.listen_client_http_urls)
+    hosts = [split_host_port(url)[0] for url in urls if not is_unix(url)]
+    settings = config.client_tls
+    return with_own_certificate(settings, Path(config.data_dir, *settings.auto_place), hosts)
+
+
+def _warn_of_plain(urls: tuple[str, ...], config: Config) -> None:
+    """Name what is ignored on ports without TLS, in etcd's words."""
+    for url in urls:
+        if is_tls(url) or url in config.listen_metrics_urls:
+            continue
+        if config.client_tls.on:
+            log.warning(
+                "scheme is http or unix while key and cert files are present; "
+                "ignoring key and cert files",
+                extra={"client-url": url},
+            )
+        if config.client_tls.client_cert_auth:
+            log.warning(
+                "scheme is http or unix while --client-cert-auth is enabled; "
+                "ignoring client cert auth for this URL",
+                extra={"client-url": url},
+            )
+
+
+def _bind(url: str, config: Config) -> socket.socket:
+    if is_unix(url):
+        return listen_unix(unix_path(url))
+    bound = listen_tcp(*split_host_port(url), config.client_sockets)
+    limit_unsent(bound, BUFFER_BYTES)  # its connections inherit this
+    return bound

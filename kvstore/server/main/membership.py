@@ -1,0 +1,174 @@
+"""Follow the member list: connect to peers, serve the list, carry out this member's removal, and
+let the cluster level rise once all members support a higher one.
+
+The list changes with applied entries and installed snapshots.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import logging
+from collections.abc import Callable
+
+from kvstore.api.errors import EtcdError
+from kvstore.api.version import VERSION, versions
+from kvstore.server.formats import CLAIMS_LEVEL, LEVEL
+from kvstore.server.front.router import GrpcRouter
+from kvstore.server.main.identities import Identities
+from kvstore.server.main.outside import Transport
+from kvstore.server.members.changes import encode_level
+from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.node.request import Kind
+from kvstore.server.node.retirement import Retirement
+from kvstore.server.peer.handshake import (
+    CLAIMS_HEADER,
+    CLUSTER_LEVEL_HEADER,
+    CONNECTED_HEADER,
+    HISTORY_HEADER,
+    PEER_PROTOCOL_HEADER,
+    SEED_HEADER,
+    Standing,
+)
+from kvstore.server.peer.http import Page, Pages
+from kvstore.server.rpc.core import Core
+
+log = logging.getLogger("server")
+
+FRESH_S = 1.0
+"""How long ``/members`` waits for the newest list before it returns the local one, seconds."""
+
+
+class Membership:
+    """See the module docstring.
+
+    Attributes:
+        retirement: progress of this member's own removal.
+        end_service: called when this member, once removed, must stop serving clients.
+        stop: called when it must shut down.
+    """
+
+    def __init__(
+        self, core: Core, transport: Transport, router: GrpcRouter, identities: Identities | None
+    ) -> None:
+        self._identities = identities
+        self.retirement = Retirement()
+        self.end_service: Callable[[], object] = lambda: None
+        self.stop: Callable[[], None] = lambda: None
+        self._core = core
+        self._cluster = core.cluster
+        self._own_id = core.member.raft.id
+        self._transport = transport
+        self._router = router
+        self._stopping = False
+        self._said = False
+        self._known_level = 0
+
+    def changed(self) -> None:
+        """React to a changed member list, Raft configuration or cluster level."""
+        cluster, core = self._cluster, self._core
+        if cluster.level != self._known_level:
+            self._known_level = cluster.level
+            fields = {"cluster-level": cluster.level, "supported-level": LEVEL}
+            log.info("cluster level", extra=fields)
+            core.level_news.set()
+            core.level_news = asyncio.Event()
+        self._transport.set_peers({i: info.peer_urls for i, info in cluster.members.items()})
+        self._router.learner = core.member.raft.is_learner
+        if self._own_id in cluster.removed:
+            self.retirement.applied(core.loop.time())
+        if self._identities is not None:
+            self._identities.changed()
+
+    def told_removed(self, by: int) -> None:
+        """Note that another member refuses this one because it was removed."""
+        self.retirement.told(by, self._core.loop.time())
+
+    def level(self) -> int:
+        """Return the cluster level, as far as this member knows."""
+        return self._cluster.level
+
+    def history(self) -> int:
+        """Return the id of this member's history, 0 while it has none."""
+        return self._identities.history if self._identities else 0
+
+    def decide_level(self) -> None:
+        """As the leader, raise the cluster level if all members are there and support more."""
+        member = self._core.member
+        if member.is_leader:
+            supported = {**self._transport.stats.levels, self._own_id: LEVEL}
+            if self.history():  # no member can have that without supporting claims
+                supported = dict.fromkeys(self._cluster.members, CLAIMS_LEVEL) | supported
+            level = self._cluster.level_due(supported)
+            if level is not None:
+                member.propose_as_leader(Kind.CLUSTER_LEVEL, encode_level(level), level)
+
+    def tick(self, now: float) -> None:
+        """Decide on the cluster level, and carry out this member's own removal, step by step
+        (CLU-11)."""
+        self.decide_level()
+        if self._identities is not None:
+            self._identities.tick(now)
+        retirement = self.retirement
+        if not retirement.noticed or self._stopping:
+            return
+        if not self._said:
+            self._said = True
+            log.error(
+                "the member has been permanently removed from the cluster; it stops",
+                extra={"member_id": f"{self._own_id:x}"},
+            )
+        voters = [info.id for info in self._cluster.voters() if info.id != self._own_id]
+        if retirement.due(voters, now):
+            self._stopping = True
+            self.stop()
+        elif not retirement.serves(now):
+            self.end_service()
+
+    def standing(self, peer: int) -> Standing:
+        """Return how this member regards another."""
+        if peer in self._cluster.members:
+            return Standing.MEMBER
+        if peer not in self._cluster.removed:
+            return Standing.STRANGER
+        return Standing.REMOVED if self._core.member.refuses(peer) else Standing.BARRED
+
+    def pages(self) -> Pages:
+        """Return the HTTP pages of the peer port (HTP-06, HTP-15)."""
+        return {"/members": self._members, "/version": self._version}
+
+    async def _members(self) -> Page:
+        # A member that was just added asks, and this one may not have applied the addition yet.
+        with contextlib.suppress(EtcdError, TimeoutError):
+            if self._core.member.raft.leader:
+                async with asyncio.timeout(FRESH_S):
+                    await self._core.read_index()
+        claims = ((i, *info.claim) for i, info in self._cluster.members.items() if info.claim)
+        headers = {
+            "X-Etcd-Cluster-Id": f"{self._cluster.cluster_id:x}",
+            PEER_PROTOCOL_HEADER: VERSION,
+            CLUSTER_LEVEL_HEADER: str(self._cluster.level),
+            HISTORY_HEADER: f"{self.history():x}",
+            SEED_HEADER: self._identities.seed if self._identities else "",
+            CLAIMS_HEADER: " ".join("{:x}:{:x}:{:x}".format(*claim) for claim in claims),
+            CONNECTED_HEADER: " ".join(f"{peer:x}" for peer in self._transport.stats.connected),
+        }
+        members = [_json_member(info) for _, info in sorted(self._cluster.members.items())]
+        return Page(json.dumps(members, separators=(",", ":")).encode() + b"\n", headers)
+
+    async def _version(self) -> Page:
+        found = versions(self._cluster.version)
+        return Page(json.dumps(found, separators=(",", ":")).encode(), {})
+
+
+def _json_member(info: MemberInfo) -> dict[str, object]:
+    """Return a member as etcd's ``/members`` shows it, without empty fields."""
+    member: dict[str, object] = {"id": info.id, "peerURLs": info.peer_urls}
+    if info.is_learner:
+        member["isLearner"] = True
+    if info.name:
+        member["name"] = info.name
+    if info.client_urls:
+        member["clientURLs"] = info.client_urls
+    return member

@@ -1,0 +1,174 @@
+"""Everything a member needs from outside its process, and the real implementation.
+
+The simulation passes its own `Outside`; the rest of this package runs there unchanged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import random
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from concurrent.futures import Executor, ThreadPoolExecutor
+from pathlib import Path
+from typing import Final, Protocol
+
+from kvstore.server.bootstrap.datadir import State
+from kvstore.server.config.config import Config
+from kvstore.server.members.urls import is_tls, is_unix, split_host_port
+from kvstore.server.node.ports import LogWriter, Network
+from kvstore.server.peer.secure import without_idle_auto
+from kvstore.server.peer.snapshots import Source
+from kvstore.server.peer.stats import Stats
+from kvstore.server.peer.transport import PeerHandler, PeerTransport, Replied
+from kvstore.server.scheduling.scheduler import after_input
+from kvstore.server.storage.ring import open_ring
+from kvstore.server.storage.wal import ring_writer
+from kvstore.server.storage.wal.log import Wal
+from kvstore.server.storage.wal.ring_writer import RingWriter
+from kvstore.server.storage.wal.writer import WalWriter
+from kvstore.tls.contexts import with_own_certificate
+from kvstore.tls.settings import TlsSettings
+from raft import Message
+
+log = logging.getLogger("server")
+
+FATAL_EXIT: Final = 1
+
+
+class Log(LogWriter, Protocol):
+    """A log writer that can be closed."""
+
+    def close(self) -> Awaitable[None]:
+        """Write what is queued, then release the log."""
+
+
+class Transport(Network, Protocol):
+    """Connections to the other members."""
+
+    stats: Stats
+    handler: PeerHandler
+    """Set once, before `set_peers`."""
+    gather: Callable[[Callable[[], object]], object]
+    quick_call: Callable[[int, int, bytes], bytes | None]
+    """See `PeerTransport` for these two."""
+
+    def listen(self, urls: Sequence[str]) -> Awaitable[None]:
+        """Open the peer ports. Raises OSError naming the address that cannot be bound."""
+
+    def set_peers(self, peers: Mapping[int, tuple[str, ...]]) -> None:
+        """Follow the member list: member id -> peer URLs."""
+
+    def call(self, peer: int, method: int, payload: bytes, timeout_s: float) -> Awaitable[bytes]:
+        """Call another member. Raises its EtcdError, ConnectionError, or TimeoutError."""
+
+    def start_call(
+        self, peer: int, method: int, payload: bytes, done: Replied
+    ) -> Callable[[], None]:
+        """Do the same without a timeout. Return a function that cancels the call."""
+
+    def send_snapshot(self, message: Message, source: Source) -> Awaitable[bool]:
+        """Stream a snapshot to `message.to`; return whether it was installed there."""
+
+    def close(self) -> Awaitable[None]: ...
+
+
+class Outside(Protocol):
+    """Randomness, the processor, the log's disk, a thread, the other members, and the exit."""
+
+    random: random.Random
+
+    def processor_time(self) -> float:
+        """Return seconds of a clock that advances while the member works."""
+
+    def next_iteration(self, work: Callable[[], None]) -> None:
+        """Run `work` in the loop's next iteration, after the input that has arrived by then."""
+
+    def log_writer(
+        self, persisted: Callable[[int], None], observe: Callable[[int, float, float], None]
+    ) -> Log:
+        """Args:
+        persisted: gets the token of each batch once it is durable, on the event loop.
+        observe: gets the bytes, write seconds and sync seconds of each write, on any thread.
+        """
+
+    def on_full_disk(self, make_room: Callable[[], None]) -> None:
+        """Have the log's thread call `make_room` if a new segment does not fit."""
+
+    def transport(self, state: State) -> Transport:
+        """Return this member's connections. There are none before `set_peers`."""
+
+    def backend_thread(self) -> Executor:
+        """Return an executor with one thread, used only for the backend."""
+
+    def fatal(self, error: BaseException) -> None:
+        """End the process at once: after a failed write or a broken invariant, nothing is safe."""
+
+
+class Machine:
+    """The real `Outside`: this machine."""
+
+    def __init__(self, config: Config, wal: Wal) -> None:
+        self.random = random.Random()
+        self._config = config
+        self._wal = wal
+        self._loop = asyncio.get_running_loop()
+
+    processor_time = staticmethod(time.perf_counter)
+
+    def next_iteration(self, work: Callable[[], None]) -> None:
+        after_input(work)
+
+    def log_writer(
+        self, persisted: Callable[[int], None], observe: Callable[[int, float, float], None]
+    ) -> Log:
+        ring = open_ring(ring_writer.CAPACITY)
+        if ring is not None:
+            return RingWriter(self._wal, ring, persisted, self.fatal, metrics=observe)
+        log.info("a thread writes the log: io_uring is unavailable or not safe to use here")
+        return WalWriter(
+            self._wal,
+            on_done=persisted,
+            on_error=self.fatal,
+            call_soon=self._loop.call_soon_threadsafe,
+            metrics=observe,
+        )
+
+    def on_full_disk(self, make_room: Callable[[], None]) -> None:
+        self._wal.make_room = make_room
+
+    def transport(self, state: State) -> PeerTransport:
+        return PeerTransport(
+            state.cluster.cluster_id,
+            state.member_id,
+            self._config.peer_sockets,
+            self._config.initial_advertise_peer_urls,
+            tls=_peer_tls(self._config),
+        )
+
+    def backend_thread(self) -> Executor:
+        return ThreadPoolExecutor(1, thread_name_prefix="backend")
+
+    def fatal(self, error: BaseException) -> None:
+        log.critical("fatal: %s", error, exc_info=error)
+        logging.shutdown()
+        os._exit(FATAL_EXIT)
+
+
+def _peer_tls(config: Config) -> TlsSettings:
+    """Return the settings for connections between members, with this member's certificate."""
+    settings = without_idle_auto(config.peer_tls)
+    urls = [url for url in config.listen_peer_urls if is_tls(url)]
+    if settings.on:
+        for url in set(config.listen_peer_urls).difference(urls):
+            log.warning(
+                "scheme is http or unix while key and cert files are present; "
+                "ignoring key and cert files",
+                extra={"peer-url": url},
+            )
+    if not urls:
+        return settings
+    hosts = [split_host_port(url)[0] for url in urls if not is_unix(url)]
+    return with_own_certificate(settings, Path(config.data_dir, *settings.auto_place), hosts)

@@ -1,0 +1,156 @@
+"""The gRPC services of a member, registered from their protobuf descriptors."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+from kvstore.api.rpcs import rpcs_of
+from kvstore.server.apply.parse import parse_txn
+from kvstore.server.config.config import Config
+from kvstore.server.front.calls import StreamKind, Timing
+from kvstore.server.front.router import GrpcRouter, UnaryHandler
+from kvstore.server.main.backend_thread import BackendThread
+from kvstore.server.main.backups import Backups
+from kvstore.server.main.defrag import Defragmenter
+from kvstore.server.main.slow import SlowRequests
+from kvstore.server.rpc.auth import AuthService
+from kvstore.server.rpc.cluster import ClusterService, Reconfiguration
+from kvstore.server.rpc.core import Core
+from kvstore.server.rpc.downgrade import DowngradeService
+from kvstore.server.rpc.election import ElectionService
+from kvstore.server.rpc.health import HealthService
+from kvstore.server.rpc.kv import KVService
+from kvstore.server.rpc.lease import LeaseService
+from kvstore.server.rpc.lock import LockService
+from kvstore.server.rpc.maintenance import MaintenanceService
+from kvstore.server.rpc.peer_calls import PeerCalls
+from kvstore.server.rpc.queue import WaitQueues
+from kvstore.server.rpc.range_stream import RangeStreamService
+from kvstore.server.rpc.snapshot import SnapshotService
+from kvstore.server.rpc.watch import WatchService
+from kvstore.server.storage.backend.contract import Backend
+
+RANGE_PATH: Final = "/etcdserverpb.KV/Range"
+PUT_PATH: Final = "/etcdserverpb.KV/Put"
+TXN_PATH: Final = "/etcdserverpb.KV/Txn"
+
+ON_LEARNER: Final[dict[str, Callable[[Any], bool]]] = {
+    "/etcdserverpb.Maintenance/Status": lambda request: True,
+    "/etcdserverpb.Maintenance/Snapshot": lambda stream: True,
+    RANGE_PATH: lambda request: bool(request.serializable),
+}
+"""Requests that a learner serves; it refuses all others (GEN-15)."""
+WAITING: Final = frozenset({"Lock", "Campaign"})
+"""Unary RPCs that wait for other clients."""
+PIPELINED: Final = frozenset({"LeaseKeepAlive"})
+"""Streams in which each request gets one response."""
+
+_WORD = re.compile(r"(?<=[a-z])(?=[A-Z])")
+
+
+@dataclass(slots=True)
+class Services:
+    """The services whose state or counters other parts need."""
+
+    kv: KVService
+    lease: LeaseService
+    cluster: ClusterService
+    maintenance: MaintenanceService
+    health: HealthService
+
+
+def register_services(
+    router: GrpcRouter,
+    config: Config,
+    core: Core,
+    calls: PeerCalls,
+    reconfiguration: Reconfiguration,
+    backend: Backend,
+    backups: Backups,
+    defragmenter: Defragmenter,
+    thread: BackendThread,
+) -> Services:
+    """Create all services of a member and register them."""
+    made = Services(
+        KVService(core),
+        LeaseService(core, calls),
+        ClusterService(core, calls, reconfiguration),
+        MaintenanceService(
+            core,
+            backend,
+            config.quota_backend_bytes,
+            defragmenter.defragment,
+            thread.reading_commit,
+        ),
+        HealthService(),
+    )
+    queues = WaitQueues(core, made.kv, made.lease)
+    _watch_users(router, core)
+    router.has_leader = lambda: bool(core.member.raft.leader)
+    router.unfinished.backlog = core.member.proposals.backlog
+    register(router, "KV", made.kv, RangeStreamService(core))
+    register(router, "Watch", WatchService(core))
+    register(router, "Lease", made.lease)
+    register(router, "Cluster", made.cluster)
+    snapshots = SnapshotService(backups.open, core.admit)
+    register(router, "Maintenance", made.maintenance, DowngradeService(core), snapshots)
+    register(router, "Auth", AuthService(core, config.bcrypt_cost))
+    register(router, "v3lockpb.Lock", LockService(core, queues))
+    register(router, "v3electionpb.Election", ElectionService(core, queues))
+    register(router, "grpc.health.v1.Health", made.health)
+    # This parser counts the operations on the wire, before it builds anything from them.
+    router.methods[TXN_PATH].parse = partial(parse_txn, max_txn_ops=core.max_txn_ops)
+    router.methods[TXN_PATH].quick = made.kv.quick_txn
+    router.methods[RANGE_PATH].quick = made.kv.quick_get
+    router.methods[PUT_PATH].quick = made.kv.quick_put
+    for path, allowed in ON_LEARNER.items():
+        router.methods[path].on_learner = allowed
+    SlowRequests(config, core.member.apply_times).watch(router)
+    for path, method in router.methods.items():
+        if path == RANGE_PATH or config.metrics == "extensive":
+            method.timing = Timing()
+    return made
+
+
+def _watch_users(router: GrpcRouter, core: Core) -> None:
+    """Check requests while authentication is on."""
+    users = core.member.applier.users
+
+    def changed() -> None:
+        router.gatekeeper = core.callers if users.store.enabled else None
+
+    router.news = core.callers.news
+    users.on_change = changed
+    changed()
+
+
+def register(
+    router: GrpcRouter, service: str, *parts: object, otherwise: UnaryHandler | None = None
+) -> None:
+    """Serve each RPC of a service with the method of the same name (``HashKV``: ``hash_kv``).
+
+    Args:
+        service: as for `rpcs_of`.
+        parts: the first one that has the method serves the RPC.
+        otherwise: serves the RPCs for which no part has a method.
+    """
+    for rpc in rpcs_of(service):
+        name = _WORD.sub("_", rpc.name).lower()
+        found = (getattr(part, name) for part in parts if hasattr(part, name))
+        handler: Any = next(found, otherwise)
+        if handler is None:
+            raise TypeError(f"no part serves {rpc.path}")
+        parse = rpc.request.FromString
+        if rpc.name in WAITING:
+            router.waiting_unary(rpc.path, parse, handler)
+        elif rpc.name in PIPELINED:
+            router.pipelined(rpc.path, parse, handler)
+        elif rpc.server_streaming:
+            kind: StreamKind = "bidi_stream" if rpc.client_streaming else "server_stream"
+            router.stream(rpc.path, parse, handler, kind=kind)
+        else:
+            router.unary(rpc.path, parse, handler)

@@ -1,0 +1,226 @@
+"""Snapshots to and from other members, between the transport, the backend and Raft.
+
+Sending streams one commit straight out of the backend's file: nothing is copied, and commits go on.
+Receiving prepares everything on worker threads, including the store's index, because the
+installation blocks the event loop; it then only swaps in what is ready. The trade-off: during that
+time the old and the new index are both in memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+import time
+from collections.abc import Callable
+from functools import partial
+from threading import Event
+
+from kvstore.server.bootstrap.datadir import State, check_versions, received_snapshot
+from kvstore.server.lease.lessor import Lessor
+from kvstore.server.main.backend_thread import INSTALL_POLL_S, BackendThread
+from kvstore.server.main.background import Tasks
+from kvstore.server.main.measurements import Measurements
+from kvstore.server.main.outside import Transport
+from kvstore.server.mvcc.contents import Contents, load_steps
+from kvstore.server.mvcc.steps import Steps
+from kvstore.server.mvcc.store import Store
+from kvstore.server.node.driver import Driver
+from kvstore.server.node.member import load_applied
+from kvstore.server.peer.snapshots import Chunks
+from kvstore.server.rpc.core import Core
+from kvstore.server.storage.backend.contract import REVISIONS, TABLES, Commit, NewFile
+from kvstore.server.storage.errors import CopyFailed, SnapshotRejected, StorageError
+from kvstore.server.storage.snapshot_stream import CHUNK_BYTES, IncomingSnapshot, OutgoingSnapshot
+from raft import Message, SnapshotMeta
+
+log = logging.getLogger("server")
+
+RETRY_S = 5.0
+"""Pause after a snapshot that could not be read, before Raft may send the next, seconds."""
+MANY_KEYS = 100_000
+"""Indexes with at least this many keys are exempt from garbage collection, which would block the
+process for 0.3 s per million keys."""
+
+
+class MemberSnapshots:
+    """Sends, receives and installs snapshots (`node.ports.Snapshots`).
+
+    Attributes:
+        contents: contents of the snapshot that Raft has accepted but that is not installed yet.
+        chunk_bytes: size of the chunks in snapshots sent.
+        on_damage: gets the error when this member's data cannot be read.
+        on_installed: called when a snapshot has replaced the store's contents.
+        core, thread: set once, before the first snapshot.
+    """
+
+    core: Core
+    thread: BackendThread
+
+    def __init__(
+        self,
+        state: State,
+        driver: Driver,
+        transport: Transport,
+        tasks: Tasks,
+        measured: Measurements,
+    ) -> None:
+        self.contents: Contents | None = None
+        self.chunk_bytes = CHUNK_BYTES
+        self.on_damage: Callable[[Exception], None] = lambda error: None
+        self.on_installed: Callable[[], None] = lambda: None
+        self._backend = state.backend
+        self._folder = state.snap_dir
+        self._driver = driver
+        self._transport = transport
+        self._tasks = tasks
+        self._measured = measured
+        self._receiving = asyncio.Lock()
+
+    # Out.
+
+    def send(self, message: Message) -> None:
+        """Start sending a snapshot to the recipient of a SNAPSHOT message."""
+        self._tasks.spawn(self._send(message))
+
+    async def _send(self, message: Message) -> None:
+        ok = False
+        # A member that was just added has usually not started yet.
+        if message.to in self._transport.stats.connected:
+            try:
+                async with self.thread.reading_commit(partial(CopyFailed, "another member")):
+                    ok = await self._stream(message)
+            except StorageError as error:
+                log.error("could not send a snapshot: %s", error, extra={"to": f"{message.to:x}"})
+                self.on_damage(error)
+                await asyncio.sleep(RETRY_S)
+        self.core.member.snapshot_sent(message.to, ok)
+
+    async def _stream(self, message: Message) -> bool:
+        raft, backend = self.core.member.raft, self._backend
+        commit = backend.last_commit()
+        message.snapshot = meta = load_applied(commit) or SnapshotMeta()
+
+        def useless() -> str:
+            if raft.term != message.term:
+                return "this member is no longer the leader"
+            if raft.log.snapshot_index > meta.index:
+                return "the log now begins after it"
+            return ""
+
+        source = OutgoingSnapshot(commit, useless, self.chunk_bytes)
+        fields = {"to": f"{message.to:x}", "index": meta.index, "bytes": source.size}
+        log.info("sending a snapshot", extra=fields)
+        started = time.perf_counter()
+        try:
+            sent = await self._transport.send_snapshot(message, source)
+        finally:
+            source.close()
+            self._measured.backend_copy.observe(time.perf_counter() - started)
+        if sent:
+            log.info("sent database snapshot", extra=fields)
+        return sent
+
+    # In.
+
+    async def receive(self, message: Message, chunks: Chunks) -> None:
+        """Store a snapshot, hand its message to Raft, and wait until it is installed.
+
+        Raises StorageError and whatever `chunks` raises; nothing is left of the snapshot then.
+        """
+        meta, member = message.snapshot, self.core.member
+        assert meta is not None
+        path = received_snapshot(self._folder, meta.index)
+        borrowing = self.thread.loans.until_recalled(partial(CopyFailed, str(path)))
+        async with self._receiving, borrowing:
+            file = self._backend.new_file(str(path), chunks.size)
+            taken = False
+            try:
+                contents = await self._store(meta, chunks, file)
+                # Not during a defragmentation: the installation replaces the backend's file.
+                async with self.thread.lock:
+                    self.contents = contents
+                    self._driver.receive(message)
+                    taken = member.installing
+            finally:
+                if not taken:
+                    self.contents = None
+                    file.discard()
+            while member.installing:
+                await asyncio.sleep(INSTALL_POLL_S)
+
+    async def _store(self, meta: SnapshotMeta, chunks: Chunks, file: NewFile) -> Contents:
+        in_thread = partial(asyncio.get_running_loop().run_in_executor, None)
+        incoming = IncomingSnapshot(file)
+        while chunk := await chunks.read():
+            await in_thread(incoming.write, chunk)
+        digest = await chunks.digest()
+        started = time.perf_counter()
+        commit = await in_thread(incoming.finish, digest)
+        self._measured.received_sync.observe(time.perf_counter() - started)
+        given_up = Event()
+        try:
+            return await in_thread(_read_back, commit, meta, given_up.is_set)
+        finally:
+            given_up.set()  # a thread cannot be cancelled
+
+    def install(self, meta: SnapshotMeta) -> None:
+        """Replace the store's contents with a received snapshot."""
+        core = self.core
+        # Wait for a running commit: it must not end up in the new backend.
+        self.thread.wait()
+        self._backend.replace(received_snapshot(self._folder, meta.index))
+        core.store.restore(contents=self.contents)
+        self.contents = None
+        restore_leases(core.lessor, core.store)
+        core.cluster.restore(self._backend)
+        core.member.applier.alarms.restore(self._backend)
+        core.member.applier.users.restore(self._backend)
+        core.reader.installs += 1
+        self.on_installed()
+
+
+def restore_leases(lessor: Lessor, store: Store) -> None:
+    """Attach the keys of a freshly loaded store to their leases."""
+    lessor.restore(store.take_attachments())
+    if lessor.dangling:
+        log.warning("keys with an unknown lease", extra={"count": len(lessor.dangling)})
+
+
+def _read_back(commit: Commit, meta: SnapshotMeta, stop: Callable[[], bool]) -> Contents:
+    """Check every value as stored on disk, and build the store's index from them.
+
+    Args:
+        commit: closed at the end.
+        meta: the position at which the snapshot was announced.
+        stop: polled; True aborts this.
+    """
+    collecting = gc.isenabled()
+    gc.disable()
+    try:
+        check_versions(commit, "the snapshot of the other member")
+        position = load_applied(commit)
+        if position != meta:
+            raise SnapshotRejected(f"it is at {position}, announced as {meta}")
+        for table in TABLES:
+            if table != REVISIONS:
+                for _ in commit.scan(table, b"", None):
+                    pass
+        contents = _drain(load_steps(commit), stop)
+        if len(contents.index.records) >= MANY_KEYS:
+            gc.freeze()
+        return contents
+    finally:
+        commit.close()
+        if collecting:
+            gc.enable()
+
+
+def _drain(steps: Steps[Contents], stop: Callable[[], bool]) -> Contents:
+    while not stop():
+        try:
+            next(steps)
+        except StopIteration as end:
+            contents: Contents = end.value
+            return contents
+    raise StorageError("reading the snapshot back was aborted")

@@ -1,0 +1,116 @@
+"""Checks before a membership change is proposed: its URLs, and its effect on availability.
+
+Pure functions of the member list and of this member's connections to the others. The caller
+provides the time. When the change is applied, `Cluster` checks again that it fits the list. Safety
+does not depend on this module, so different members may decide differently.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+
+from kvstore.api.errors import (
+    LEARNER_NOT_READY,
+    MEMBER_BAD_URLS,
+    MEMBER_NOT_ENOUGH_STARTED,
+    UNHEALTHY,
+    EtcdError,
+)
+from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.members.urls import UrlError, sort_urls
+
+HEALTH_INTERVAL_S = 5.0
+"""Time that a connection must have lasted to count (CLU-08, CLU-10)."""
+LEARNER_READY = 0.9
+"""Fraction of the leader's log that a learner needs to be promoted (CLU-13)."""
+MAX_PEER_URLS_BYTES = 16_384
+"""Maximum size of one member's peer URLs, joined by one byte each. Each handshake has them."""
+
+
+def check_peer_urls(urls: Collection[str]) -> tuple[str, ...]:
+    """Return the peer URLs, sorted (CLU-03).
+
+    Raises MEMBER_BAD_URLS if there are none, if one is not a URL with a port and without a path, or
+    if they exceed MAX_PEER_URLS_BYTES.
+    """
+    # Check the number first: a request has room for a million empty URLs.
+    if not 0 < len(urls) <= MAX_PEER_URLS_BYTES:
+        raise EtcdError(MEMBER_BAD_URLS)
+    if len("\n".join(urls).encode()) > MAX_PEER_URLS_BYTES:
+        raise EtcdError(MEMBER_BAD_URLS)
+    try:
+        return sort_urls(urls)
+    except UrlError:
+        raise EtcdError(MEMBER_BAD_URLS) from None
+
+
+def check_add(
+    cluster: Cluster, *, learner: bool, own_id: int, connected: Mapping[int, float], now: float
+) -> None:
+    """Check strictly whether a member may be added (CLU-06..08).
+
+    Args:
+        connected: for each connected member, since when; in seconds on the clock of `now`.
+
+    Raises MEMBER_NOT_ENOUGH_STARTED: with the new voter, the started voters would not be a quorum.
+        UNHEALTHY: this member has not been connected to such a quorum for HEALTH_INTERVAL_S.
+    """
+    voters = cluster.voters()
+    started = _started(voters)
+    # One member may always become two. Otherwise a cluster could not grow, or be restored from one
+    # member.
+    if not learner and not (started == len(voters) == 1) and started < _quorum(len(voters) + 1):
+        raise EtcdError(MEMBER_NOT_ENOUGH_STARTED)
+    if len(voters) > 1 and _active(voters, own_id, connected, now) < _quorum(len(voters) + 1):
+        raise EtcdError(UNHEALTHY)
+
+
+def check_remove(
+    cluster: Cluster, member_id: int, *, own_id: int, connected: Mapping[int, float], now: float
+) -> None:
+    """Check strictly whether a member may be removed (CLU-09, CLU-10). See `check_add`.
+
+    Learners and unreachable members may always be removed.
+    """
+    info = cluster.members.get(member_id)
+    if info is not None and info.is_learner:
+        return
+    voters = cluster.voters()
+    left = [voter for voter in voters if voter.id != member_id]
+    if _started(left) < _quorum(len(left)):
+        raise EtcdError(MEMBER_NOT_ENOUGH_STARTED)
+    if member_id != own_id and member_id not in connected:
+        return
+    if _active(voters, own_id, connected, now) - 1 < 1 + (len(voters) - 1) // 2:
+        raise EtcdError(UNHEALTHY)
+
+
+def check_promote(cluster: Cluster) -> None:
+    """Check strictly whether a learner may be promoted. Raises MEMBER_NOT_ENOUGH_STARTED."""
+    voters = cluster.voters()
+    if _started(voters) + 1 < _quorum(len(voters) + 1):
+        raise EtcdError(MEMBER_NOT_ENOUGH_STARTED)
+
+
+def check_ready(learner_match: int, leader_match: int) -> None:
+    """Raise LEARNER_NOT_READY if a learner lacks too much of the leader's log (CLU-13)."""
+    if learner_match < LEARNER_READY * leader_match:
+        raise EtcdError(LEARNER_NOT_READY)
+
+
+def _quorum(voters: int) -> int:
+    return voters // 2 + 1
+
+
+def _started(members: Iterable[MemberInfo]) -> int:
+    return sum(info.started for info in members)
+
+
+def _active(
+    members: Iterable[MemberInfo], own_id: int, connected: Mapping[int, float], now: float
+) -> int:
+    """Return how many members have been connected for long enough, including this one."""
+    return sum(
+        info.id == own_id or connected.get(info.id, now) < now - HEALTH_INTERVAL_S
+        for info in members
+    )

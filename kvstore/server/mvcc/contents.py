@@ -1,0 +1,129 @@
+"""Read a backend once and build the store's in-memory state.
+
+This is separate from the store, so that a thread can do it for a received snapshot while the store
+still serves its current data. Reading and building are separate, too, so that another process can
+do the reading (`bootstrap.reader`): that is two thirds of the work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+from kvstore.pb.kv_pb2 import KeyValue
+from kvstore.server.mvcc.compaction import META_FINISHED, META_SCHEDULED, NEVER, load_meta
+from kvstore.server.mvcc.index import KeyIndex, KeyRecord
+from kvstore.server.mvcc.keyvalue import TOMBSTONE_KEY_SIZE, decode_revision_key, key_of, varint
+from kvstore.server.mvcc.steps import SLICE_KEYS, Steps
+from kvstore.server.storage.backend.contract import REVISIONS, Readable
+
+Revision = tuple[bytes, int, int, int, int, int]
+"""What the index needs of a revision: (key, main << 1 | tombstone, sub, create revision, version,
+lease id). The last three are 0 for a tombstone."""
+
+_KNOWN_VARINTS: Final = 1 << 17
+"""Number of encoded creation revisions that are remembered while reading."""
+
+_VALUE_TAG: Final = 0x2A
+"""Begins the field `value` of a KeyValue."""
+
+
+@dataclass(frozen=True, slots=True)
+class Contents:
+    """The in-memory state of a store; see the attributes of `store.Store`."""
+
+    index: KeyIndex
+    revision: int
+    """0 for an empty store."""
+    compact_revision: int
+    finished_compact_revision: int
+    attachments: dict[bytes, int]
+    """Live keys that have a lease, with its id."""
+
+
+def load_steps(tables: Readable) -> Steps[Contents]:
+    """Read all revisions in one scan, in slices. Raises `CorruptBackend`."""
+    return build_steps(tables, read_revisions(tables))
+
+
+def read_revisions(tables: Readable) -> Iterator[list[Revision]]:
+    """Yield all revisions, oldest first, in slices. Raises `CorruptBackend`."""
+    scanned = tables.scan(REVISIONS, b"", None)
+    known: dict[bytes, int] = {}
+    """Revisions at which keys were created, by their varint."""
+    current, number, mod = 0, b"", b""
+    while pairs := list(islice(scanned, SLICE_KEYS)):
+        if len(known) > _KNOWN_VARINTS:
+            known.clear()
+        found: list[Revision] = []
+        add = found.append
+        for stored, value in pairs:
+            main, sub = decode_revision_key(stored)
+            if len(stored) == TOMBSTONE_KEY_SIZE:
+                add((key_of(value), main << 1 | 1, sub, 0, 0, 0))
+                continue
+            if main != current:
+                current, number = main, varint(main)
+                mod = b"\x18" + number + b" "
+            # Most values have a short key, a version below 2^14, a value, and no lease. Protobuf
+            # takes three times as long for them.
+            end = 2 + value[1]
+            at = value.find(mod, end)
+            created = value[end + 1 : at]
+            if created == number:
+                known[number] = main
+            create = known.get(created)
+            if create and end < 0x82:
+                at += len(mod)
+                version = value[at]
+                if version >= 0x80:
+                    at += 1
+                    version = version & 0x7F | value[at] << 7
+                left = len(value) - at - 3
+                if left >= 0 and value[at + 1] == _VALUE_TAG and version < 1 << 14:
+                    size = value[at + 2]
+                    if size >= 0x80:
+                        left -= 1
+                        size = size & 0x7F | value[at + 3] << 7
+                    if size == left:  # else it is longer, or a lease follows
+                        add((value[2:end], main << 1, sub, create, version, 0))
+                        continue
+            message = KeyValue.FromString(value)
+            create = message.create_revision
+            known[varint(create)] = create
+            add((message.key, main << 1, sub, create, message.version, message.lease))
+        yield found
+
+
+def build_steps(tables: Readable, revisions: Iterable[list[Revision]]) -> Steps[Contents]:
+    """Build the state from the result of `read_revisions`, in slices."""
+    index = KeyIndex()
+    records = index.records
+    find = records.get
+    attachments: dict[bytes, int] = {}
+    deleted: set[bytes] = set()
+    revision = 0
+    for found in revisions:
+        for key, revision, sub, create, version, lease in found:
+            record = find(key)
+            if record is None:
+                records[key] = KeyRecord(revision, sub, create, version)
+            else:
+                record.append(revision, sub)
+                record.create = create
+                record.version = version
+            if lease:
+                attachments[key] = lease
+            elif attachments:
+                attachments.pop(key, None)
+            if not version:
+                deleted.add(key)
+        yield
+    compacted = load_meta(tables, META_SCHEDULED, NEVER)
+    # Removal never goes above the compact revision, so nothing newer is missing (CMP-09).
+    newest = max(revision >> 1, compacted)
+    index.finish_load(newest, {key for key in deleted if not records[key].version})
+    finished = load_meta(tables, META_FINISHED, NEVER)
+    return Contents(index, newest, compacted, finished, attachments)

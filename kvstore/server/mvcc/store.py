@@ -1,0 +1,554 @@
+"""The multi-version store: revisions in a backend, an index in memory, and the write path.
+
+This module has single reads, write transactions, logical compaction, history for watchers, and
+pins. Ranges are in `range.py`, hashes in `hash.py`. The store does not know about requests, lease
+lifetimes or the log. The trade-off: a write changes index and pending buffer at once and cannot be
+undone. So all checks of a request must be done before its first write (TXN-14).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from itertools import repeat
+from typing import cast
+
+from kvstore.api import errors
+from kvstore.api.errors import EtcdError
+from kvstore.pb.rpc_pb2 import RangeRequest
+from kvstore.server.mvcc.compaction import (
+    META_FINISHED,
+    META_SCHEDULED,
+    CompactionPass,
+    save_meta,
+)
+from kvstore.server.mvcc.compaction_hashes import CompactionHashes
+from kvstore.server.mvcc.contents import Contents, load_steps
+from kvstore.server.mvcc.fields import Fields, Written
+from kvstore.server.mvcc.hash import HashKV, hash_kv_steps
+from kvstore.server.mvcc.keyvalue import (
+    TOMBSTONE_KEY_SIZE,
+    TOMBSTONE_MARK,
+    decode_revision_key,
+    encode_key_value,
+    encode_tombstone,
+    key_of,
+    length_delimited,
+    mod_revision_field,
+    plain_key_value,
+    range_fields,
+    range_pieces,
+    revision_key,
+    without_value,
+)
+from kvstore.server.mvcc.range import FETCH_KEYS, Range, range_steps
+from kvstore.server.mvcc.scan import scan_slice
+from kvstore.server.mvcc.steps import SLICE_BYTES, SLICE_KEYS, drain
+from kvstore.server.storage.backend.contract import REVISIONS, Backend
+from kvstore.server.storage.errors import CorruptBackend
+
+PUT = 0
+DELETE = 1
+
+Event = tuple[int, bytes, bytes, int, int]
+"""(PUT or DELETE, key, serialized KeyValue, previous main, previous sub). Previous main is 0 if the
+event creates its key, and in history also if the previous value is compacted (WCH-28)."""
+
+Changes = Sequence[list[Event]]
+"""The events of successive revisions."""
+
+FIRST_REVISION = 1
+"""The revision of an empty store (GEN-03)."""
+
+_SHORT_FIELD_BYTES = 0x81
+"""Size of the longest field whose length takes one byte."""
+
+
+def _ignore_events(_first: int, _changes: Changes) -> None:
+    pass
+
+
+class Store:
+    """All revisions of all keys.
+
+    Attributes:
+        revision: the newest readable revision.
+        newest: like `revision`, but one higher while an open transaction has written something.
+            Reads of the latest revision use it, so that a transaction sees its own writes (TXN-08).
+        half_written: whether a paused transaction has written something (`pause_write`). The index
+            is then ahead of `newest`, so readers must not take its newest revisions for granted.
+        slice_keys: keys in one step of a large write or of its events.
+        compact_revision: reads below it fail; -1 if never compacted.
+        finished_compact_revision: progress of physical removal. `physical=true` waits until it
+            reaches `compact_revision` (CMP-07).
+        compaction_hashes: hashes of the last compactions (MNT-23).
+        fields, bare_fields: answers about live keys, with values and without; see `live_fields`.
+        written: the values written last.
+        on_events: called with the changes of new revisions, and the first of these, after they are
+            readable (WCH-25).
+        begun: the events of revisions that are only in the index so far; see `begin_puts`.
+        puts, deletes, ranges, txns: number of requests carried out since start, including those
+            inside transactions.
+        put_bytes: total size of the keys and values put.
+        removed_revisions: number of revisions that compactions removed since start.
+    """
+
+    __slots__ = (
+        "_attachments",
+        "_pass",
+        "_pins",
+        "backend",
+        "bare_fields",
+        "begun",
+        "compact_revision",
+        "compaction_hashes",
+        "deletes",
+        "fields",
+        "finished_compact_revision",
+        "half_written",
+        "index",
+        "newest",
+        "on_events",
+        "put_bytes",
+        "puts",
+        "ranges",
+        "removed_revisions",
+        "revision",
+        "slice_keys",
+        "txns",
+        "written",
+    )
+
+    def __init__(self, backend: Backend, contents: Contents | None = None) -> None:
+        """Load the contents of `backend`, unless they are given. Raises CorruptBackend."""
+        self.on_events: Callable[[int, Changes], None] = _ignore_events
+        self.begun: list[list[Event]] = []
+        self.slice_keys = SLICE_KEYS
+        self.puts = self.deletes = self.ranges = self.txns = 0
+        self.put_bytes = self.removed_revisions = 0
+        self.restore(backend, contents)
+
+    def restore(self, backend: Backend | None = None, contents: Contents | None = None) -> None:
+        """Discard the in-memory state and load the backend: at start, or after a snapshot.
+
+        Args:
+            backend: the new backend, if the snapshot came with one.
+            contents: the result of `contents.load_steps`, if it was loaded before.
+
+        Readers in progress lose their pins: end them first.
+        """
+        if backend is not None:
+            self.backend = backend
+        found = drain(load_steps(self.backend)) if contents is None else contents
+        self.fields, self.bare_fields, self.written = Fields(), Fields(), Written()
+        self.index = found.index
+        self.revision = self.newest = max(found.revision, FIRST_REVISION)
+        self.half_written = False
+        self.compact_revision = found.compact_revision
+        self.finished_compact_revision = found.finished_compact_revision
+        self._attachments = found.attachments
+        self._pass: CompactionPass | None = None
+        self.compaction_hashes = CompactionHashes()
+        self._pins: dict[int, int] = {}
+
+    def take_attachments(self) -> list[tuple[bytes, int]]:
+        """Hand out, once, (key, lease id) of the keys that had a lease at the last `restore`."""
+        attachments, self._attachments = self._attachments, {}
+        return list(attachments.items())
+
+    # Reads.
+
+    def read_revision(self, requested: int) -> int:
+        """Return the revision that a read at `requested` sees; <= 0 is the latest (RNG-08).
+
+        Raises:
+            EtcdError: FUTURE_REV (RNG-09), COMPACTED (RNG-10).
+        """
+        if requested <= 0:
+            return self.newest
+        if requested > self.revision:
+            raise EtcdError(errors.FUTURE_REV)
+        if requested < self.compact_revision:
+            raise EtcdError(errors.COMPACTED)
+        return requested
+
+    def get(self, key: bytes, revision: int = 0) -> bytes | None:
+        """Return the serialized KeyValue of `key`, None if it does not exist at `revision`.
+
+        Raises:
+            EtcdError: FUTURE_REV, COMPACTED.
+        """
+        at = self.newest if revision <= 0 else self.read_revision(revision)
+        record = self.index.records.get(key)
+        if record is None:
+            return None
+        newest = record.revisions[-1]
+        if newest >> 1 <= at:
+            if newest & 1:
+                return None
+            subs = record.subs
+            return self.present_at(newest >> 1, 0 if subs is None else subs[-1])
+        seen = record.live_at(at)
+        return None if seen is None else self.present_at(*seen)
+
+    def value_at(self, main: int, sub: int) -> bytes:
+        """Return the serialized KeyValue written at (main, sub), empty if it is compacted.
+
+        The value before an event at revision m is available while m - 1 >= `compact_revision`.
+        Callers that send such a value must check this at that time (WCH-28).
+        """
+        return self.backend.get(REVISIONS, revision_key(main, sub)) or b""
+
+    def present_at(self, main: int, sub: int) -> bytes:
+        """Return the serialized KeyValue of a revision that is in the index.
+
+        Raises:
+            CorruptBackend: it is damaged or missing. An empty answer would be wrong.
+        """
+        key = revision_key(main, sub)
+        value = self.backend.get(REVISIONS, key)
+        if value is None:
+            raise CorruptBackend(REVISIONS, key, "the value is missing")
+        return value
+
+    def values_at(self, revisions: Sequence[tuple[int, int]]) -> list[bytes]:
+        """Return `present_at` for many (main, sub) at once."""
+        keys = [revision_key(main, sub) for main, sub in revisions]
+        values = self.backend.get_many(REVISIONS, keys)
+        if None in values:
+            return [self.present_at(main, sub) for main, sub in revisions]  # names the missing one
+        return cast(list[bytes], values)
+
+    def live_fields(self, keys: Sequence[bytes], *, bare: bool = False) -> list[bytes] | None:
+        """Return the fields `kvs` of a RangeResponse for live keys, as they are now.
+
+        Returns None if more than a slice of values would have to be read. Some of them are kept, so
+        a later call may succeed.
+
+        Args:
+            bare: without the values.
+
+        A long range that is read for the first time has each field in two pieces.
+        """
+        fields = self.bare_fields if bare else self.fields
+        found = list(map(fields.kept.get, keys))
+        if all(found):
+            return cast(list[bytes], found)
+        missing = [key for key, field in zip(keys, found, strict=True) if not field]
+        values = self._newest_values(missing)
+        complete = all(values)
+        if len(missing) == len(keys) and not bare and fields.is_first(keys):
+            return range_pieces(cast(list[bytes], values)) if complete else None
+        if not complete:
+            missing = [key for key, value in zip(missing, values, strict=True) if value]
+        present = [value for value in values if value]
+        encoded = range_fields(list(map(without_value, present)) if bare else present)
+        fields.keep(missing, encoded)
+        if not complete:
+            return None
+        rest = iter(encoded)
+        return [field or next(rest) for field in found]
+
+    def live_field(self, key: bytes) -> bytes:
+        """Return `live_fields` for one live key."""
+        field = self.fields.kept.get(key)
+        if field is not None:
+            return field
+        value = self.written.get(key)
+        if value is not None:
+            return length_delimited(b"\x12", value)
+        return cast(list[bytes], self.live_fields([key]))[0]  # the first value is always read
+
+    def _newest_values(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """Return the KeyValues of live keys. Some are None if there are too many for a slice."""
+        values = self.written.get_many(keys)
+        if all(values):
+            return values
+        missing = [position for position, value in enumerate(values) if not value]
+        read, start, number = 0, 0, 1
+        while start < len(missing) and read < SLICE_BYTES:
+            positions = missing[start : start + number]
+            start += number
+            stored = self.values_at(self.index.newest([keys[position] for position in positions]))
+            read += sum(map(len, stored))
+            for position, value in zip(positions, stored, strict=True):
+                values[position] = value
+            # Read as many as fit in the slice, assuming that the next values are of similar size.
+            room = (SLICE_BYTES - read) * start // (read + 1)
+            number = min(FETCH_KEYS, 4 * number, 1 + max(room, 0))
+        return values
+
+    def _forget(self, keys: Sequence[bytes]) -> None:
+        """Drop what is kept about keys that change."""
+        for fields in (self.fields, self.bare_fields):
+            if fields.kept and not fields.kept.keys().isdisjoint(keys):
+                for key in keys:
+                    fields.forget(key)
+
+    def range(self, request: RangeRequest) -> Range:
+        """Answer a range in one go (see `range_steps` for big ones). Raises EtcdError."""
+        return drain(range_steps(self, request))
+
+    # Writes.
+
+    def begin(self) -> WriteTxn:
+        """Start a write transaction. At most one may be open; to let others read, pause it."""
+        return WriteTxn(self)
+
+    def pause_write(self) -> None:
+        """Let reads see the store as it was before the open transaction, until `resume_write`."""
+        self.half_written, self.newest = self.newest != self.revision, self.revision
+
+    def resume_write(self) -> None:
+        """Let the open transaction see its own writes again."""
+        self.half_written, self.newest = False, self.revision + self.half_written
+
+    def begin_puts(self, puts: Sequence[tuple[bytes, bytes, int]]) -> int:
+        """Begin to write each (key, value, lease), at least one, at a new revision. Return that.
+
+        The index has it at once, but not its values: call `finish_puts` before anything but the
+        index is used. The caller checks the leases and updates attachments.
+        """
+        self.newest = self.revision = main = self.revision + 1
+        index, mod_field, size = self.index, mod_revision_field(main), 0
+        events: list[Event] = []
+        for key, value, lease in puts:
+            create, version, previous, previous_sub = index.put(key, main, len(events))
+            stored = encode_key_value(key, create, mod_field, version, value, lease)
+            events.append((PUT, key, stored, previous, previous_sub))
+            size += len(key) + len(value)
+        self.put_bytes += size
+        self.begun.append(events)
+        return main
+
+    def begin_put(self, data: bytes, start: int, at: int, end: int) -> int:
+        """Do `begin_puts` for the PutRequest in `data[start:end]`, which is plain, as nearly all
+        are: `at` is the result of `keyvalue.plain_put`."""
+        key = data[start + 2 : at]
+        self.newest = self.revision = main = self.revision + 1
+        create, version, previous, previous_sub = self.index.put(key, main, 0)
+        stored = plain_key_value(data, start, at, end, create, main, version)
+        self.put_bytes += end - start - (5 if end - at > _SHORT_FIELD_BYTES else 4)  # tags, lengths
+        self.begun.append([(PUT, key, stored, previous, previous_sub)])
+        return main
+
+    def finish_puts(self) -> None:
+        """Write the values of all `begun` revisions at once, and publish them."""
+        changes, self.begun = self.begun, []
+        first = self.revision - len(changes) + 1
+        keys = [event[1] for events in changes for event in events]
+        values = [event[2] for events in changes for event in events]
+        if len(keys) == len(changes):
+            revisions = list(map(revision_key, range(first, self.revision + 1), repeat(0)))
+        else:
+            revisions = [
+                revision_key(main, sub)
+                for main, events in enumerate(changes, first)
+                for sub in range(len(events))
+            ]
+        self._write_values(revisions, keys, values)
+        self.on_events(first, changes)
+
+    def _write_values(self, revisions: list[bytes], keys: list[bytes], values: list[bytes]) -> None:
+        """Store the KeyValues of puts that are in the index."""
+        self._forget(keys)
+        self.backend.put_many(REVISIONS, revisions, values)
+        self.written.add_many(keys, values)
+        self.puts += len(keys)
+
+    # Compaction.
+
+    def compact(self, revision: int) -> None:
+        """Make reads below `revision` fail at once. `compact_step` removes the data later (CMP-06).
+
+        Raises:
+            EtcdError: COMPACTED if not above the last one, FUTURE_REV (CMP-01).
+        """
+        if revision <= self.compact_revision:
+            raise EtcdError(errors.COMPACTED)
+        if revision > self.revision:
+            raise EtcdError(errors.FUTURE_REV)
+        self.compaction_hashes.schedule(self.compact_revision, revision)
+        self.compact_revision = revision
+        save_meta(self.backend, META_SCHEDULED, revision)
+
+    def compact_step(self, limit: int) -> bool:
+        """Hash a slice of a compaction, or remove up to about `limit` compacted revisions.
+
+        Returns whether there is more to do.
+
+        A pinned reader stops removal at its revision. The step then does nothing but still returns
+        True, so pause between calls instead of looping tightly.
+        """
+        if self._pass is None:
+            hashes = self.compaction_hashes
+            reach = min(hashes.needs_above(self.compact_revision), *self._pins, self.revision)
+            if reach <= self.finished_compact_revision:
+                return hashes.step(self) or self.finished_compact_revision < self.compact_revision
+            self._pass = CompactionPass(
+                self.backend, self.index, self.finished_compact_revision, reach
+            )
+        more = self._pass.step(limit)
+        self.removed_revisions += self._pass.removed
+        if more:
+            return True
+        # Written to the same buffer after the last removal, so it never becomes durable earlier.
+        self.finished_compact_revision = self._pass.reach
+        save_meta(self.backend, META_FINISHED, self._pass.reach)
+        self.index.forget_changes(self._pass.reach)
+        self._pass = None
+        return self.finished_compact_revision < self.compact_revision
+
+    @contextmanager
+    def pinned(self, revision: int) -> Iterator[None]:
+        """Protect what a read at `revision` sees from physical removal while the context is open.
+
+        A pass in progress is harmless: it reaches at most the compact revision at its start, and no
+        read can start below that.
+        """
+        pins = self._pins
+        pins[revision] = pins.get(revision, 0) + 1
+        try:
+            yield
+        finally:
+            if pins[revision] == 1:
+                del pins[revision]
+            else:
+                pins[revision] -= 1
+
+    def hash_kv(self, revision: int) -> HashKV:
+        """Hash all revisions up to `revision` in one go (see `hash_kv_steps`). Raises EtcdError."""
+        return drain(hash_kv_steps(self, revision))
+
+    # History.
+
+    def events(
+        self, start: int, stop: int, max_revisions: int, max_bytes: int | None = None
+    ) -> list[tuple[int, list[Event]]]:
+        """Return stored history: (revision, its events by sub-revision), oldest first.
+
+        Args:
+            start: first revision, inclusive, >= 1.
+            stop: exclusive.
+            max_revisions: maximum number of revisions, >= 1 (WCH-23).
+            max_bytes: stop after the revision in which the total size of the KeyValues reaches
+                this.
+
+        The cost is proportional to the result. Revisions are never split (WCH-21).
+
+        Raises:
+            EtcdError: COMPACTED if `start` is below the compact revision.
+        """
+        history: list[tuple[int, list[Event]]] = []
+        for main, event in self.history(start, stop, max_revisions, max_bytes):
+            if not history or history[-1][0] != main:
+                history.append((main, []))
+            history[-1][1].append(event)
+        return history
+
+    def history(
+        self, start: int, stop: int, max_revisions: int, max_bytes: int | None = None
+    ) -> Iterator[tuple[int, Event]]:
+        """Yield what `events` returns, one (revision, event) at a time, reading slice by slice.
+
+        A caller that lets others write in between pins `start - 1`.
+        """
+        if start < self.compact_revision:
+            raise EtcdError(errors.COMPACTED)
+        current = size = revisions = 0
+        compacted, records = self.compact_revision, self.index.records
+        cursor: bytes | None = revision_key(start, 0)
+        end, limit = revision_key(max(start, stop), 0), min(max_revisions + 1, SLICE_KEYS)
+        while cursor is not None:
+            pairs, cursor = scan_slice(self.backend, REVISIONS, cursor, end, limit)
+            for stored, value in pairs:
+                main, sub = decode_revision_key(stored)
+                if main != current:
+                    if revisions == max_revisions or (max_bytes is not None and size >= max_bytes):
+                        return
+                    current, revisions = main, revisions + 1
+                key = key_of(value)
+                previous, previous_sub = 0, 0
+                if main > compacted:
+                    previous, previous_sub = records[key].previous(main, sub)
+                kind = DELETE if len(stored) == TOMBSTONE_KEY_SIZE else PUT
+                size += len(value)
+                yield main, (kind, key, value, previous, previous_sub)
+
+
+class WriteTxn:
+    """An open write transaction. All its writes get the same main revision (TXN-17).
+
+    It cannot be rolled back. Do all checks first: an exception after a write leaves the store
+    unusable.
+    """
+
+    __slots__ = ("_events", "_mod_field", "_store", "main")
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._events: list[Event] = []
+        self.main = store.revision + 1
+        self._mod_field = mod_revision_field(self.main)
+
+    @property
+    def changed(self) -> bool:
+        """Whether anything was written so far."""
+        return bool(self._events)
+
+    def put(self, key: bytes, value: bytes, lease: int) -> None:
+        """Write one key (PUT-01..03). The caller checks the lease and updates attachments."""
+        self.put_many(((key, value, lease),))
+
+    def put_many(self, puts: Sequence[tuple[bytes, bytes, int]]) -> list[bytes]:
+        """Do `put` for each (key, value, lease), at least one. Return the keys."""
+        store, main, events, mod_field = self._store, self.main, self._events, self._mod_field
+        index_put, keys, revisions, values = store.index.put, [], [], []
+        sub, size = len(events), 0
+        for key, value, lease in puts:
+            create, version, previous, previous_sub = index_put(key, main, sub)
+            stored = encode_key_value(key, create, mod_field, version, value, lease)
+            events.append((PUT, key, stored, previous, previous_sub))
+            keys.append(key)
+            revisions.append(revision_key(main, sub))
+            values.append(stored)
+            size += len(key) + len(value)
+            sub += 1
+        store.put_bytes += size
+        store._write_values(revisions, keys, values)
+        store.newest = main
+        return keys
+
+    def delete(self, key: bytes) -> None:
+        """Write the tombstone of a live key. Raises KeyError if the key never existed."""
+        self.delete_many((key,))
+
+    def delete_many(self, keys: Sequence[bytes]) -> None:
+        """Do `delete` for each key, at least one."""
+        store, main, events, mod_field = self._store, self.main, self._events, self._mod_field
+        index_delete, forget, revisions, values = store.index.delete, store.written.forget, [], []
+        for sub, key in enumerate(keys, len(events)):
+            previous, previous_sub = index_delete(key, main, sub)
+            stored = encode_tombstone(key, mod_field)
+            events.append((DELETE, key, stored, previous, previous_sub))
+            revisions.append(revision_key(main, sub) + TOMBSTONE_MARK)
+            values.append(stored)
+            forget(key)
+        store._forget(keys)
+        store.backend.put_many(REVISIONS, revisions, values)
+        store.newest = main
+
+    def delete_range(self, start: bytes, end: bytes | None) -> list[bytes]:
+        """Delete all live keys of [start, end) in ascending order and return them (DEL-03)."""
+        keys = list(self._store.index.live.irange(start, end, (True, False)))
+        for key in keys:
+            self.delete(key)
+        return keys
+
+    def commit(self) -> int:
+        """Make the writes readable and publish them. Return the new or unchanged revision."""
+        store = self._store
+        if self._events:
+            store.revision = self.main
+            store.on_events(self.main, [self._events])
+        return store.revision

@@ -1,0 +1,126 @@
+"""How long entries take to apply: counted for the metrics, and logged if it is too long.
+
+Times are only measured here. Replicated state must not depend on them (RFT-11).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable
+from typing import Any, Final
+
+from google.protobuf.message import DecodeError
+
+from kvstore.api.errors import COMPACTED, EtcdError, Status
+from kvstore.pb import rpc_pb2
+from kvstore.server.apply.describe import describe
+from kvstore.server.histogram import FAST_S, Histogram
+from kvstore.server.node.as_user import decode_as
+from kvstore.server.node.log_lines import LogLines
+from kvstore.server.node.request import HEADER_SIZE, Kind
+
+log = logging.getLogger("apply")
+
+OPERATIONS: Final = {
+    Kind.PUT: "Put",
+    Kind.DELETE_RANGE: "DeleteRange",
+    Kind.TXN: "Txn",
+    Kind.COMPACT: "Compaction",
+    Kind.LEASE_GRANT: "LeaseGrant",
+    Kind.MIGRATED_LEASE_GRANT: "MigratedLeaseGrant",
+    Kind.LEASE_REVOKE: "LeaseRevoke",
+    Kind.PUBLISH: "ClusterMemberAttrSet",
+    Kind.CLUSTER_LEVEL: "ClusterVersionSet",
+    Kind.ALARM: "Alarm",
+    Kind.LEASE_CHECKPOINT: "LeaseCheckpoint",
+    Kind.LEASE_EXPIRE: "LeaseExpire",
+    Kind.BEGIN_LIFE: "BeginLife",
+    Kind.MEMBER_UPDATE: "MemberUpdate",
+    Kind.MEMBER_ADD: "MemberAdd",
+    Kind.MEMBER_REMOVE: "MemberRemove",
+    Kind.MEMBER_PROMOTE: "MemberPromote",
+    Kind.AUTH: "Auth",
+    Kind.AS_USER: "AsUser",
+    Kind.CLAIM: "Claim",
+}
+"""etcd's names for the kinds of requests, used in metrics and in the log. LeaseExpire,
+BeginLife and Claim are our own."""
+
+_MESSAGES: Final[dict[int, Any]] = {
+    Kind.PUT: rpc_pb2.PutRequest,
+    Kind.DELETE_RANGE: rpc_pb2.DeleteRangeRequest,
+    Kind.TXN: rpc_pb2.TxnRequest,
+    Kind.COMPACT: rpc_pb2.CompactionRequest,
+    Kind.LEASE_GRANT: rpc_pb2.LeaseGrantRequest,
+    Kind.LEASE_REVOKE: rpc_pb2.LeaseRevokeRequest,
+    Kind.ALARM: rpc_pb2.AlarmRequest,
+}
+
+
+def operation(kind: int) -> str:
+    """Return etcd's name for a kind of request."""
+    return OPERATIONS.get(Kind(kind)) or Kind(kind).name
+
+
+class ApplyTimes:
+    """Apply durations in seconds, by kind of request.
+
+    Attributes:
+        warning_s: slower applies are logged (``--warning-apply-duration``).
+        slow_count: number of slower applies.
+        lines: limits their log lines.
+        ok, failed: durations by kind. As in etcd, the answer "compacted" counts as success.
+    """
+
+    __slots__ = ("failed", "lines", "ok", "slow_count", "warning_s")
+
+    def __init__(self, warning_s: float, clock: Callable[[], float]) -> None:
+        """`clock`: seconds of any steady clock."""
+        self.warning_s = warning_s
+        self.lines = LogLines(clock)
+        self.slow_count = 0
+        self.ok: dict[int, Histogram] = {kind: Histogram(FAST_S) for kind in Kind}
+        self.failed: dict[int, Histogram] = {kind: Histogram(FAST_S) for kind in Kind}
+
+    def slow(self, data: bytes, took: float, error: Status | None = None) -> None:
+        """Count and log an entry that took longer than ``warning_s``."""
+        self.slow_count += 1
+        if not self.lines.due():
+            return
+        if data[0] == Kind.AS_USER:
+            with contextlib.suppress(EtcdError):
+                _, data = decode_as(data)
+        message = _MESSAGES.get(data[0])
+        request = operation(data[0])
+        if message is not None:
+            with contextlib.suppress(DecodeError):  # an unreadable entry may be slow, too
+                request += f":<{describe(message.FromString(data[HEADER_SIZE:]))} >"
+        self.warn(took, "", request, "" if error is None else error.message)
+
+    def observe(self, kind: int, data: bytes, count: int, took: float) -> None:
+        """Count requests of one kind that were applied in a row; `data` are the last entry's."""
+        took /= count
+        if took > self.warning_s:
+            self.slow(data, took)
+        self.ok[kind].observe_many(took, count)
+
+    def refused(self, data: bytes, took: float, error: Status) -> None:
+        """Count an entry that was answered with an error."""
+        if took > self.warning_s:
+            self.slow(data, took, error)
+        counted = self.ok if error == COMPACTED else self.failed
+        counted[data[0]].observe(took)
+
+    def warn(self, took: float, prefix: str, request: str, error: str) -> None:
+        """Log a slow request in etcd's words. Reads have their own prefix."""
+        fields: dict[str, Any] = {
+            "took": f"{took * 1000:.3f}ms",
+            "expected-duration": f"{self.warning_s * 1000:g}ms",
+            "prefix": prefix,
+            "request": request,
+            **self.lines.left_out(),
+        }
+        if error:
+            fields["error"] = error
+        log.warning("apply request took too long", extra=fields)

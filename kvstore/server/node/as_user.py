@@ -1,0 +1,162 @@
+"""Log entries that name who has asked for them (AUT-19).
+
+While authentication is on, every request of a client is checked twice: when it arrives, and when
+its entry is applied. Permissions may have changed in between, on this member or before it knew. So
+the entry has another one inside:
+
+    kind AS_USER | auth revision u64 | length of the name u16 | name | kind u8 | body
+
+The server's own requests, such as a compaction by schedule, have an empty name. An entry without
+any name comes from a member that does not know yet that authentication is on, and is refused.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Any, Final
+
+from kvstore.api.errors import UNREADABLE_ENTRY, USER_EMPTY, EtcdError
+from kvstore.pb import rpc_pb2
+from kvstore.server.apply.simple import parse_simple
+from kvstore.server.apply.users import Users, path_of
+from kvstore.server.auth.tokens import Identity
+from kvstore.server.mvcc.keyvalue import plain_put
+from kvstore.server.node.request import HEADER, HEADER_SIZE, Kind
+
+_USER: Final = struct.Struct(">QH")
+
+_NAME_AT: Final = HEADER_SIZE + _USER.size
+
+UNCHECKED: Final = (1 << 64) - 1
+"""Stands for the auth revision of a request that came while authentication was off. It is checked
+if that is on once the entry is applied."""
+
+SERVER: Final = Identity("", 0)
+"""Stands for the server itself."""
+
+_NOTHING: Final[Callable[[bytes], Any]] = lambda body: None  # noqa: E731
+"""For rules that do not look at the request."""
+
+GUARDED: Final[dict[int, tuple[str, Callable[[bytes], Any]]]] = {
+    Kind.PUT: ("/etcdserverpb.KV/Put", rpc_pb2.PutRequest.FromString),
+    Kind.DELETE_RANGE: ("/etcdserverpb.KV/DeleteRange", rpc_pb2.DeleteRangeRequest.FromString),
+    Kind.TXN: ("/etcdserverpb.KV/Txn", rpc_pb2.TxnRequest.FromString),
+    Kind.COMPACT: ("/etcdserverpb.KV/Compact", _NOTHING),
+    Kind.LEASE_GRANT: ("/etcdserverpb.Lease/LeaseGrant", _NOTHING),
+    Kind.LEASE_REVOKE: ("/etcdserverpb.Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest.FromString),
+    Kind.ALARM: ("/etcdserverpb.Maintenance/Alarm", rpc_pb2.AlarmRequest.FromString),
+    Kind.MEMBER_UPDATE: ("/etcdserverpb.Cluster/MemberUpdate", _NOTHING),
+    Kind.AUTH: ("", _NOTHING),
+}
+"""Kinds of requests that clients send, with the RPC whose rule holds and the parser for it."""
+
+_NAMED: Final = frozenset((*GUARDED, Kind.PUBLISH))
+"""Kinds that may be inside. A member publishes itself, with an empty name, at each start."""
+
+
+def encode_as(identity: Identity, kind: int, body: bytes) -> bytes:
+    """Return the body of an AS_USER entry."""
+    return _begin(identity, kind) + body
+
+
+@lru_cache(1024)
+def _begin(identity: Identity, kind: int) -> bytes:
+    name = identity.user.encode()
+    return _USER.pack(identity.revision, len(name)) + name + bytes((kind,))
+
+
+def find_request(data: bytes, revision: int) -> int:
+    """Return where the body inside an AS_USER entry begins if its user was found at an auth
+    revision. The kind is the byte before. Returns 0 for all other entries, and for odd names."""
+    if data[0] != Kind.AS_USER or len(data) < _NAME_AT:
+        return 0
+    found, size = _USER.unpack_from(data, HEADER_SIZE)
+    start = _NAME_AT + size + 1
+    if found != revision or not size or start > len(data):
+        return 0
+    return start if data[_NAME_AT : start - 1].isascii() else 0
+
+
+def user_of(data: bytes, start: int) -> str:
+    """Return the name in an entry for which `find_request` has returned `start`."""
+    return data[_NAME_AT : start - 1].decode()
+
+
+def decode_as(data: bytes) -> tuple[Identity, bytes]:
+    """Return who has asked, and the entry's data as they would be without a name.
+
+    Raises:
+        EtcdError: UNREADABLE_ENTRY.
+    """
+    try:
+        revision, size = _USER.unpack_from(data, HEADER_SIZE)
+        start = HEADER_SIZE + _USER.size
+        at = start + size
+        name, kind = data[start:at].decode(), data[at]
+    except (struct.error, UnicodeDecodeError, IndexError):
+        raise EtcdError(UNREADABLE_ENTRY) from None
+    if kind not in _NAMED:
+        raise EtcdError(UNREADABLE_ENTRY)
+    _, level, life, number = HEADER.unpack_from(data)
+    return Identity(name, revision), HEADER.pack(kind, level, life, number) + data[at + 1 :]
+
+
+def check(users: Users, identity: Identity | None, data: bytes, request: Any = None) -> None:
+    """Refuse an entry that its user may not send. Call this only while authentication is on.
+
+    At the same auth revision the answer is the same as when the request arrived. Only the keys of
+    a lease may have changed, so the usual writes, which have none, are not looked at again.
+
+    Args:
+        identity: from `decode_as`; None if the entry names nobody.
+        request: the entry's request, if it is parsed already.
+
+    Raises:
+        EtcdError: USER_EMPTY, PERMISSION_DENIED, AUTH_OLD_REVISION or UNREADABLE_ENTRY.
+    """
+    kind = data[0]
+    if kind not in GUARDED or identity is SERVER or (identity is not None and not identity.user):
+        return
+    path, parse = GUARDED[kind]
+    body = data[HEADER_SIZE:]
+    if identity is None:
+        # Members raise alarms of their own without knowing of users.
+        if kind == Kind.ALARM and _raises(body):
+            return
+        if kind == Kind.AUTH and path_of(body).endswith("/Authenticate"):
+            return
+        raise EtcdError(USER_EMPTY)
+    if identity.revision == users.store.revision and (
+        (kind == Kind.PUT and plain_put(body)) or (kind == Kind.TXN and _is_usual_txn(body))
+    ):
+        return
+    try:
+        request = parse(body) if request is None else request
+    except Exception:
+        raise EtcdError(UNREADABLE_ENTRY) from None
+    if identity.revision == UNCHECKED:
+        identity = Identity(identity.user, users.store.revision)
+    users.guard.check(path or path_of(body), request, identity)
+
+
+def _is_usual_txn(body: bytes) -> bool:
+    """Return whether a transaction is one compare, one short put, and at most a get of that key.
+
+    Members of all releases must agree on the entries that `check` skips, so the sizes are fixed.
+    """
+    txn = parse_simple(body)
+    if txn is None or len(txn[0]) != 1 or len(txn[1]) != 1:
+        return False
+    compared, (key, value, lease) = txn[0][0][0], txn[1][0]
+    short = len(compared) < 124 and len(key) < 128 and 0 < len(value) < 16_376 - len(key)
+    return short and not lease and txn[3] in ([], [(compared, 0, False)])
+
+
+def _raises(body: bytes) -> bool:
+    try:
+        action = rpc_pb2.AlarmRequest.FromString(body).action
+    except Exception:
+        raise EtcdError(UNREADABLE_ENTRY) from None
+    return bool(action == rpc_pb2.AlarmRequest.ACTIVATE)

@@ -1,0 +1,192 @@
+"""Changes of the voters, on their way into the log: one at a time, in order of arrival.
+
+Raft accepts one conf change at a time and refuses the next until the first is applied. It may also
+lose a change that a follower forwards. A client must still get a success or an error. So the leader
+queues changes here, and the member that the client called resends its change until one copy is
+applied. A second copy has no effect: the change is already made, or the id is barred.
+
+Time is passed to the queue as a parameter, and it never waits; `Member` drives it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from kvstore.api.errors import (
+    MEMBER_NOT_ENOUGH_STARTED,
+    REQUEST_TOO_MANY_REQUESTS,
+    TIMEOUT,
+    EtcdError,
+    Status,
+)
+from kvstore.server.members import changes
+from kvstore.server.node.request import HEADER, HEADER_SIZE, Kind, encode
+from raft import (
+    ConfChange,
+    ConfChangeType,
+    DropReason,
+    ProposalDropped,
+    Raft,
+    Role,
+    decode_conf_change,
+)
+
+MAX_WAITING = 64
+"""Maximum number of queued changes: requested from this member, or forwarded to it as leader.
+Further ones are refused."""
+RETRY_S = 1.0
+"""Time after which a forwarded change that is not applied yet is sent again."""
+
+Done = Callable[[bytes | Status], None]
+
+
+@dataclass(slots=True)
+class _Own:
+    """A change that a client requested from this member."""
+
+    change: ConfChange
+    done: Done
+    sent_at: float | None = None
+    """When it was last handed to Raft or to the leader; None: not under the current leader."""
+    ever_sent: bool = False
+
+
+def build(kind: int, request_id: int, body: bytes) -> ConfChange:
+    """Return the conf change for adding, removing or promoting a member.
+
+    Raises ValueError, KeyError or TypeError for anything else.
+    """
+    if kind == Kind.MEMBER_ADD:
+        info, _ = changes.decode_add(body)
+        what = ConfChangeType.ADD_LEARNER if info.is_learner else ConfChangeType.ADD_VOTER
+        one = (what, info.id)
+    elif kind == Kind.MEMBER_REMOVE:
+        one = (ConfChangeType.REMOVE, changes.decode_id(body))
+    elif kind == Kind.MEMBER_PROMOTE:
+        one = (ConfChangeType.ADD_VOTER, changes.decode_id(body))
+    else:
+        raise ValueError(f"request kind {kind} changes no voters")
+    if not 0 < one[1] < 1 << 64:
+        raise ValueError(f"member id {one[1]} is not in 1..2**64-1")
+    return ConfChange((one,), context=encode(kind, body, number=request_id))
+
+
+def read(data: bytes) -> ConfChange | None:
+    """Decode a forwarded conf change. Returns None unless it is exactly what `build` produces."""
+    try:
+        change = decode_conf_change(data)
+        kind, _, _, request_id = HEADER.unpack_from(change.context)
+        built = build(kind, request_id, change.context[HEADER_SIZE:])
+    except Exception:
+        return None
+    return change if built == change else None
+
+
+def request_id_of(change: ConfChange) -> int:
+    """Return the request id of a change."""
+    return int(HEADER.unpack_from(change.context)[3])
+
+
+class ChangeQueue:
+    """The queue of changes; see the module docstring."""
+
+    def __init__(self) -> None:
+        self._own: dict[int, _Own] = {}
+        self._line: dict[int, ConfChange] = {}
+        """Leader only: queued changes. The first may already be in the log."""
+        self._proposed = (0, 0)
+        """Term and request id of the change that this leader has in the log, unapplied."""
+
+    def __len__(self) -> int:
+        return len(self._own)
+
+    def add(self, change: ConfChange, done: Done) -> int:
+        """Queue a change requested from this member and return its request id.
+
+        Raises REQUEST_TOO_MANY_REQUESTS.
+        """
+        if len(self._own) >= MAX_WAITING:
+            raise EtcdError(REQUEST_TOO_MANY_REQUESTS)
+        request_id = request_id_of(change)
+        self._own[request_id] = _Own(change, done)
+        return request_id
+
+    def forget(self, request_id: int) -> None:
+        """Stop resending a change whose caller has gone. It may still be applied."""
+        self._own.pop(request_id, None)
+        if request_id != self._proposed[1]:
+            self._line.pop(request_id, None)
+
+    def forwarded(self, change: ConfChange) -> None:
+        """Queue a change forwarded to this leader. If the queue is full, the sender must retry."""
+        if len(self._line) < MAX_WAITING:
+            self._line.setdefault(request_id_of(change), change)
+
+    def start(self, raft: Raft, now: float) -> None:
+        """Propose the next change if this member leads. Otherwise forward changes to the leader."""
+        if not (self._own or self._line) or not raft.leader:
+            return
+        if raft.role is Role.LEADER:
+            self._start_as_leader(raft, now)
+            return
+        for own in list(self._own.values()):
+            if own.sent_at is None or now - own.sent_at >= RETRY_S:
+                try:
+                    raft.propose_conf_change(own.change)
+                except ProposalDropped:
+                    return
+                own.sent_at, own.ever_sent = now, True
+
+    def _start_as_leader(self, raft: Raft, now: float) -> None:
+        for request_id, own in self._own.items():
+            if own.sent_at is None:
+                own.sent_at = now
+                self._line.setdefault(request_id, own.change)
+        while self._line and self._proposed[0] != raft.term:
+            request_id, change = next(iter(self._line.items()))
+            try:
+                raft.propose_conf_change(change)
+            except ProposalDropped as dropped:
+                if dropped.reason is not DropReason.CONF_CHANGE_INVALID:
+                    return  # retry later: another change is pending, or the leadership is moving
+                # Only removing the last voter is invalid. `finish` answers a caller on this member;
+                # one on another member gets no answer from here.
+                del self._line[request_id]
+                self.finish(request_id, MEMBER_NOT_ENOUGH_STARTED)
+                continue
+            self._proposed = (raft.term, request_id)
+            if request_id in self._own:
+                self._own[request_id].ever_sent = True
+
+    def applied(self, request_id: int) -> Done | None:
+        """Remove a change that was applied, or refused then. Return its waiting callback."""
+        self._line.pop(request_id, None)
+        if request_id == self._proposed[1]:
+            self._proposed = (0, 0)
+        own = self._own.pop(request_id, None)
+        return own.done if own is not None else None
+
+    def finish(self, request_id: int, error: Status) -> None:
+        """Fail one of the changes requested from this member."""
+        own = self._own.pop(request_id, None)
+        if own is not None:
+            own.done(error)
+
+    def leader_changed(self) -> None:
+        """Start over with the new leader. Other members resend their changes to it themselves."""
+        self._line.clear()
+        self._proposed = (0, 0)
+        for own in self._own.values():
+            own.sent_at = None
+
+    def swallowed(self) -> None:
+        """Fail the changes already sent, after a snapshot was installed. The snapshot may include
+        them, and then no entry will ever report them."""
+        for request_id in [i for i, own in self._own.items() if own.ever_sent]:
+            self.finish(request_id, TIMEOUT)
+
+    def stop(self, error: Status) -> None:
+        """Fail all changes requested from this member."""
+        for request_id in list(self._own):
+            self.finish(request_id, error)

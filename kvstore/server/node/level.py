@@ -1,0 +1,65 @@
+"""What the cluster level means for log entries: who may propose one, and who may apply it.
+
+A member proposes only what the cluster level allows, so no member should meet an entry that it does
+not support. It happens to a member that runs an older version than before. It must not guess what
+the entry does: it ends before it applies anything of the batch, and a newer version goes on there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from operator import itemgetter
+
+from kvstore.api.errors import Code, EtcdError, Status
+from kvstore.server.formats import FIRST_LEVEL, LEVEL
+from kvstore.server.node.request import LEVEL_AT, NEEDS, level_of
+from raft import CONF_CHANGE, NORMAL, Entry, decode_conf_change
+
+_level_byte = itemgetter(LEVEL_AT)
+
+
+class EntryTooNew(Exception):
+    """The log has an entry that this version cannot apply. The process must end."""
+
+    def __init__(self, index: int, needs: int) -> None:
+        super().__init__(
+            f"log entry {index} needs cluster level {needs}, and this version of kvstore supports"
+            f" levels up to {LEVEL}: run this member with the newer version that the others have"
+        )
+
+
+def check_proposal(kind: int, level: int) -> None:
+    """Raise EtcdError if a kind of request needs more than the cluster level."""
+    needs = NEEDS.get(kind, FIRST_LEVEL)
+    if needs > level:
+        text = (
+            f"etcdserver: not capable: this request needs cluster level {needs}, and the cluster is"
+            f" at {level} until all its members are upgraded and running"
+        )
+        raise EtcdError(Status(Code.FAILED_PRECONDITION, text))
+
+
+def check_entries(first: int, entries: Sequence[Entry]) -> int:
+    """Raise EntryTooNew unless this version supports all entries. Return their size in bytes.
+
+    Args:
+        first: index of the first one.
+    """
+    _, kinds, datas = zip(*entries, strict=True)
+    size = sum(map(len, datas))
+    usual = set(kinds) == {NORMAL} and min(map(len, datas)) > LEVEL_AT
+    if usual and max(map(_level_byte, datas)) <= LEVEL:
+        return size
+    for index, (_, kind, data) in enumerate(entries, first):
+        needs = level_of(data if kind != CONF_CHANGE else _context(data))
+        if needs > LEVEL:
+            raise EntryTooNew(index, needs)
+    return size
+
+
+def _context(data: bytes) -> bytes:
+    """Return the request in a conf change, b"" if it is damaged: all members refuse it then."""
+    try:
+        return decode_conf_change(data).context
+    except ValueError:
+        return b""

@@ -1,0 +1,321 @@
+"""Requests on their way through the log: queued here, handed to Raft, answered once applied.
+
+A request waits in the queue until there is a leader that can take it. If that leader then fails, or
+the connection to it, nobody knows whether the request was lost. So it is handed over again, under
+the same number, for as long as its caller waits. `apply.lives` makes sure that only one copy takes
+effect.
+
+The queue, the callers and Raft meet in `Member`. Time is a parameter here.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import accumulate
+from typing import Final
+
+from kvstore.api.errors import (
+    CONTEXT_DEADLINE_EXCEEDED,
+    OUTCOME_UNKNOWN,
+    RAFT_PROPOSAL_DROPPED,
+    TIMEOUT,
+    TIMEOUT_DUE_TO_CONNECTION_LOST,
+    TIMEOUT_DUE_TO_LEADER_FAIL,
+    Status,
+)
+from kvstore.pb.rpc_pb2 import TxnRequest
+from kvstore.server.apply.lives import NO_LIFE, WINDOW, Window, encode_begin
+from kvstore.server.apply.simple import SimpleTxn
+from kvstore.server.node.request import HEADER, HEADER_SIZE, Kind, encode
+from raft import DropReason, ProposalDropped, Raft
+
+MAX_TURN_BYTES: Final = 16 * 1024 * 1024
+"""Maximum bytes handed to a leading Raft at once (but always at least one request). A queue that
+grew while there was no leader can exceed what the log accepts at once."""
+
+MAX_WAITING_BYTES: Final = 256 * 1024 * 1024
+"""Bytes of requests without an answer after which new ones are refused."""
+RECOUNT_BYTES: Final = 16 * 1024 * 1024
+"""Bytes of new requests after which all are counted again; so many more than allowed may wait."""
+LARGE_BYTES: Final = 1024
+"""Size above which a request counts in `Proposals.backlog`."""
+PARSED_TXNS: Final = 256
+PARSED_BYTES: Final = 128 * 1024
+"""Number of waiting transactions that stay parsed, and the most memory that one of them may take.
+Others are parsed again when they are applied."""
+
+Result = bytes | Status
+"""The encoded response to a request, or the error."""
+Done = Callable[[Result], None]
+HasLeft = Callable[[], bool]
+"""Returns whether a caller has stopped waiting."""
+Waiter = tuple[Done, float, float, bytes, HasLeft | None]
+"""(callback, deadline and time of the request in seconds, entry, has the caller left). The entry is
+empty if the request must not be handed over again."""
+
+
+class Proposals:
+    """The queue of requests, and the callers waiting for them.
+
+    Requests are numbered in their order. Those with numbers from `_unsent` on were never handed to
+    Raft.
+
+    Attributes:
+        waiting: number of the request -> `Waiter`.
+        parsed: number of a transaction -> its content, so that applying need not parse it again.
+        failed: number of requests answered with an error before they were applied here.
+        repeated: number of requests handed to Raft again.
+        life: this process's life in the log, or NO_LIFE until it has begun.
+        mark: identifies this process in the entry that begins its life.
+        full: whether requests should be refused because those that wait take too much memory.
+    """
+
+    __slots__ = ("_added_bytes", "_begun_at", "_election_s", "_large", "_large_bytes",
+                 "_lead_lost_at", "_member_id", "_next", "_oldest", "_queued", "_taker",
+                 "_timeout_s", "_unsent", "failed", "full", "life", "mark", "parsed",
+                 "repeated", "waiting")  # fmt: skip
+
+    def __init__(self, member_id: int, mark: int, timeout_s: float, election_s: float) -> None:
+        self.waiting: dict[int, Waiter] = {}
+        self.parsed: dict[int, TxnRequest | SimpleTxn] = {}
+        self.full = False
+        self._added_bytes = 0
+        """Bytes of the requests that came since the last `count`."""
+        self._large: deque[tuple[int, int]] = deque()
+        """(number, bytes) of large requests, from the oldest that may still wait."""
+        self._large_bytes = 0
+        self.failed = 0
+        self.repeated = 0
+        self.life = NO_LIFE
+        self.mark = mark
+        self._member_id = member_id
+        self._queued: list[bytes] = []
+        self._next = self._unsent = 1
+        self._oldest = 1
+        """No waiting request that was handed over has a lower number."""
+        self._taker = (0, 0)
+        """(term, leader) that requests were last handed to."""
+        self._begun_at = -math.inf
+        """When the entry that begins this life was proposed."""
+        self._timeout_s = timeout_s
+        self._election_s = election_s
+        self._lead_lost_at = -math.inf
+
+    def add(
+        self, kind: Kind, body: bytes, done: Done, now: float, has_left: HasLeft | None = None
+    ) -> int:
+        """Queue a request and return its number."""
+        number = self._next
+        self._next = number + 1
+        entry = encode(kind, body, self.life, number)
+        self.waiting[number] = (done, now + self._timeout_s, now, entry, has_left)
+        self._queued.append(entry)
+        size = len(entry)
+        if size > LARGE_BYTES:
+            self._large.append((number, size))
+            self._large_bytes = self.backlog() + size
+        self._added_bytes += size
+        if self._added_bytes >= RECOUNT_BYTES:
+            self.count()
+        return number
+
+    def keep_parsed(self, number: int, request: TxnRequest | SimpleTxn, size: int) -> None:
+        """Keep a waiting transaction as parsed, which takes `size` bytes, if there is room."""
+        if size <= PARSED_BYTES and len(self.parsed) < PARSED_TXNS:
+            self.parsed[number] = request
+
+    def backlog(self) -> int:
+        """Return the bytes of the large requests from the oldest unanswered one on."""
+        large, waiting = self._large, self.waiting
+        while large and not (large[0][0] in waiting and waiting[large[0][0]][3]):
+            self._large_bytes -= large.popleft()[1]
+        return self._large_bytes
+
+    def count(self) -> None:
+        """Find out whether there is room for more requests. Answers leave without being counted, as
+        there are thousands of them in a moment."""
+        self._added_bytes = 0
+        self._drop_cancelled(self._unsent)  # the others take their room in the log
+        self.full = sum(len(waiter[3]) for waiter in self.waiting.values()) > MAX_WAITING_BYTES
+
+    # To Raft.
+
+    @property
+    def queued(self) -> int:
+        """Number of requests that wait to be handed over."""
+        return len(self._queued)
+
+    def is_due(self, raft: Raft) -> bool:
+        """Whether there is something to hand over to the current leader."""
+        return bool(raft.leader) and (
+            bool(self._queued)
+            or self.life == NO_LIFE
+            or (bool(self.waiting) and self._taker != (raft.term, raft.leader))
+        )
+
+    def hand_over(self, raft: Raft, reaches: Callable[[int], bool], now: float) -> bool:
+        """Propose queued requests, up to the limit of a turn. Returns True if more can follow.
+
+        Args:
+            reaches: whether the connection to a member has room for a message.
+        """
+        if raft.leader != raft.id and not reaches(raft.leader):
+            return False
+        if self.life == NO_LIFE:
+            self._begin(raft, now)
+            return False
+        if self._taker != (raft.term, raft.leader):
+            self._repeat()
+            self._taker = (raft.term, raft.leader)
+        batch = self._next_batch(raft)
+        if not batch:
+            return False
+        try:
+            raft.propose(batch)
+        except ProposalDropped as dropped:
+            if dropped.reason is DropReason.UNCOMMITTED_LIMIT:
+                self._drop(batch)
+            return False
+        del self._queued[: len(batch)]
+        self._unsent = max(self._unsent, _number(batch[-1]) + 1)
+        return bool(self._queued)
+
+    def _begin(self, raft: Raft, now: float) -> None:
+        """Propose the entry that begins this life, unless one is on its way. It may come twice.
+        `follow` notes when it is applied."""
+        if self._taker == (raft.term, raft.leader) and now < self._begun_at + self._election_s:
+            return
+        body = encode_begin(self._member_id, self.mark, self._unsent)
+        with suppress(ProposalDropped):
+            raft.propose([encode(Kind.BEGIN_LIFE, body)])
+            self._taker, self._begun_at = (raft.term, raft.leader), now
+
+    def _repeat(self) -> None:
+        """Queue everything again that was handed over and is still awaited, in its order."""
+        self._drop_cancelled(0)
+        entries = {number: waiter[3] for number, waiter in self.waiting.items() if waiter[3]}
+        self._queued = list(entries.values())
+        self.repeated += sum(number < self._unsent for number in entries)
+
+    def _next_batch(self, raft: Raft) -> list[bytes]:
+        """Return the first queued requests: as many as the limits of this turn allow."""
+        queued = self._queued
+        most = MAX_TURN_BYTES if raft.leader == raft.id else raft.config.max_message_bytes
+        count = len(queued)
+        if sum(map(len, queued)) > most:
+            count = bisect_right(list(accumulate(map(len, queued))), most) or 1
+        if count and _number(queued[count - 1]) >= self._oldest + WINDOW:
+            # A request that falls out of the window could not be repeated.
+            open_ones = (n for n, w in self.waiting.items() if w[3] and not _is_cancelled(w))
+            self._oldest = next(open_ones, self._next)
+            count = min(count, sum(_number(entry) < self._oldest + WINDOW for entry in queued))
+        return queued[:count]
+
+    def _drop(self, batch: list[bytes]) -> None:
+        """Refuse requests that exceed what a leader may have uncommitted. Earlier copies of some
+        may be in the log: those stay queued."""
+        numbers = [number for number in map(_number, batch) if number >= self._unsent]
+        self._queued = self._queued[: len(batch) - len(numbers)] + self._queued[len(batch) :]
+        for number in numbers:
+            self.fail(number, RAFT_PROPOSAL_DROPPED)
+
+    def lost(self) -> None:
+        """Note that requests on their way to the leader may have been lost: hand them over
+        again."""
+        self._taker = (0, 0)
+
+    # This process's life.
+
+    def follow(self, begun: tuple[int, Window] | None) -> None:
+        """Follow the replicated state: this process's life has begun, or another start has ended
+        it. Requests handed over in an ended life are never repeated."""
+        life = begun[0] if begun is not None else NO_LIFE
+        if life == self.life:
+            return
+        self.life = life
+        self._taker = (0, 0)
+        for number, (done, deadline, since, entry, has_left) in list(self.waiting.items()):
+            if number < self._unsent:
+                entry = b""
+            elif entry:
+                entry = encode(entry[0], entry[HEADER_SIZE:], life, number)
+            self.waiting[number] = (done, deadline, since, entry, has_left)
+        self._queued = [waiter[3] for waiter in self.waiting.values() if waiter[3]]
+
+    def installed(self, begun: tuple[int, Window] | None) -> None:
+        """Follow a snapshot that replaced the log. If it includes a request, no entry will ever
+        answer the caller, and the response is not known."""
+        window = begun[1] if begun is not None else None
+        for number in [n for n in self.waiting if n < self._unsent]:
+            if window is None or not window.is_open(number):
+                self.fail(number, OUTCOME_UNKNOWN)
+        self.follow(begun)
+
+    # Answers.
+
+    def fail(self, number: int, status: Status) -> None:
+        """Answer a request with an error, if a caller is waiting for it."""
+        waiter = self.waiting.pop(number, None)
+        if waiter is not None:
+            self.failed += 1
+            waiter[0](status)
+
+    def listen(self, number: int, done: Done, now: float) -> None:
+        """Wait for a request without a time-out. It is not handed over again."""
+        self.waiting[number] = (done, math.inf, now, b"", None)
+
+    def leader_lost(self, now: float) -> None:
+        """Note that the leader was lost, which explains time-outs that follow."""
+        self._lead_lost_at = now
+
+    def expire(self, now: float, *, has_leader: bool) -> None:
+        """Fail requests past their deadline. `waiting` is ordered by deadline."""
+        self.parsed = {n: request for n, request in self.parsed.items() if n in self.waiting}
+        expired: dict[int, float] = {}
+        for number, (_, deadline, since, _, _) in self.waiting.items():
+            if deadline == math.inf:
+                continue  # see `listen`
+            if deadline > now:
+                break
+            expired[number] = since
+        self._time_out(expired, has_leader)
+
+    def _drop_cancelled(self, first: int) -> None:
+        """Time out the requests whose callers have left, from number `first` on."""
+        cancelled = {n: w[2] for n, w in self.waiting.items() if n >= first and _is_cancelled(w)}
+        self._time_out(cancelled, has_leader=True)
+
+    def _time_out(self, expired: dict[int, float], has_leader: bool) -> None:
+        """Fail requests, given as number -> time of the request."""
+        if not expired:
+            return
+        self._queued = [entry for entry in self._queued if _number(entry) not in expired]
+        for number, since in expired.items():
+            # Never handed to Raft, so the plain gRPC deadline code is safe (GEN-11).
+            never = number >= self._unsent
+            self.fail(number, CONTEXT_DEADLINE_EXCEEDED if never else self._late(since, has_leader))
+
+    def _late(self, since: float, has_leader: bool) -> Status:
+        """Return the time-out error that fits, one of three (RFT-06)."""
+        if self._lead_lost_at >= since - self._election_s:
+            return TIMEOUT_DUE_TO_LEADER_FAIL
+        return TIMEOUT if has_leader else TIMEOUT_DUE_TO_CONNECTION_LOST
+
+    def stop(self, status: Status) -> None:
+        """Answer all waiting requests with `status`."""
+        for number in list(self.waiting):
+            self.fail(number, status)
+
+
+def _is_cancelled(waiter: Waiter) -> bool:
+    has_left = waiter[4]
+    return has_left is not None and has_left()
+
+
+def _number(entry: bytes) -> int:
+    number: int = HEADER.unpack_from(entry)[3]
+    return number

@@ -1,0 +1,163 @@
+"""Linearizable reads by ReadIndex, many of them in one round (RFT-01..04).
+
+A round may only serve reads that arrived before it was sent. Reads that arrive during a round wait
+for the next one. Running one round at a time keeps this simple and costs at most one extra round
+trip.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from operator import itemgetter
+
+from kvstore.api.errors import TIMEOUT, Status
+from raft import Raft, ReadIndexDropped
+
+STEP_READS = 64
+"""Reads in one step. Without time, those that cost much only join the `Reader`'s queue. They must
+get there soon, because only there do clients take turns."""
+RETRY_S = 0.5
+"""Time after which a round without an answer is sent again (RFT-03)."""
+
+ReadDone = Callable[[Status | None], None]
+_Waiting = list[tuple[ReadDone, float]]
+
+
+class ReadQueue:
+    """Reads that wait for a read index, or for that index to be applied.
+
+    Attributes:
+        slow: number of rounds that had to be sent again.
+        failed: number of rounds, and of waits for one, that ended without an index.
+    """
+
+    __slots__ = (
+        "_context",
+        "_first",
+        "_free",
+        "_ready",
+        "_round",
+        "_sent_at",
+        "_waiting",
+        "failed",
+        "slow",
+    )
+
+    def __init__(self, first_context: int = 0) -> None:
+        """`first_context` keeps the rounds of two queues on one Raft apart."""
+        self._waiting: _Waiting = []
+        self._round: _Waiting = []
+        self._ready: deque[tuple[int, _Waiting]] = deque()
+        self._free: deque[tuple[ReadDone, float]] = deque()
+        """Reads that may be served."""
+        self._context = first_context
+        self._first = 0
+        self._sent_at = 0.0
+        self.slow = 0
+        self.failed = 0
+
+    def add(self, done: ReadDone, deadline: float) -> None:
+        """Queue a read. ``done(None)`` is called when the local state is fresh enough."""
+        self._waiting.append((done, deadline))
+
+    def start_round(self, raft: Raft, now: float) -> bool:
+        """Send a round for all waiting reads, unless one is in flight. Returns whether it was sent.
+
+        Without a leader, the reads keep waiting.
+        """
+        if self._round or not self._waiting or not raft.leader:
+            return False
+        self._round, self._waiting = self._waiting, []
+        self._first = self._context + 1
+        return self._send(raft, now)
+
+    def _send(self, raft: Raft, now: float) -> bool:
+        self._context += 1
+        self._sent_at = now
+        try:
+            raft.read_index(self._context)
+        except ReadIndexDropped:
+            return False
+        return True
+
+    def answered(self, context: int, index: int, applied: int) -> None:
+        """Handle a read index from Raft. The reads may be served once it is applied."""
+        # An answer to any copy of this round is valid: all its reads arrived before the first copy
+        # was sent.
+        if not self._round or not self._first <= context <= self._context:
+            return
+        served, self._round = self._round, []
+        if index <= applied:
+            self._free.extend(served)
+            return
+        self._ready.append((index, served))
+        if len(self._ready) > 1 and self._ready[-2][0] > index:
+            # Only a faulty leader returns an index that is never reached. Sorting keeps it from
+            # blocking others.
+            self._ready = deque(sorted(self._ready, key=itemgetter(0)))
+
+    def applied(self, index: int) -> None:
+        """Note that everything up to an index is applied: some reads may now be served."""
+        ready = self._ready
+        while ready and ready[0][0] <= index:
+            self._free.extend(ready.popleft()[1])
+
+    @property
+    def ready(self) -> bool:
+        """Whether `serve` has reads to serve."""
+        return bool(self._free)
+
+    def serve(self, has_time: Callable[[], bool] = lambda: True) -> bool:
+        """Serve the reads that need not wait any longer, step by step while there is time.
+
+        Returns whether some are left.
+        """
+        free = self._free
+        while free:
+            free.popleft()[0](None)
+            if not len(free) % STEP_READS and not has_time():
+                break
+        return bool(free)
+
+    def leader_changed(self) -> None:
+        """Let the reads in flight wait for the next leader.
+
+        etcd fails them, so that clients ask again (RFT-04). A read has no effect, so it can be
+        asked again here, and clients notice only that it takes longer.
+        """
+        if self._round:
+            self.slow += 1
+            self._waiting = self._round + self._waiting  # in the order of their deadlines
+            self._round = []
+
+    def tick(self, raft: Raft, now: float) -> None:
+        """Resend a lost round, and fail reads past their deadline."""
+        waiting, under_way = self._expire(self._waiting, now), self._expire(self._round, now)
+        self.failed += len(waiting) < len(self._waiting) or len(under_way) < len(self._round)
+        self._waiting, self._round = waiting, under_way
+        left = ((index, self._expire(waiting, now)) for index, waiting in self._ready)
+        self._ready = deque((index, waiting) for index, waiting in left if waiting)
+        if self._round and now - self._sent_at >= RETRY_S:
+            self.slow += 1
+            self._send(raft, now)
+
+    def _expire(self, reads: _Waiting, now: float) -> _Waiting:
+        if not reads or reads[0][1] > now:
+            return reads
+        for done, deadline in reads:
+            if deadline <= now:
+                done(TIMEOUT)
+        return [read for read in reads if read[1] > now]
+
+    def stop(self, error: Status) -> None:
+        """Fail all reads."""
+        waiting = [*self._waiting, *self._round]
+        for _, reads in self._ready:
+            waiting += reads
+        waiting += self._free
+        self._waiting, self._round = [], []
+        self._ready.clear()
+        self._free.clear()
+        for done, _ in waiting:
+            done(error)

@@ -1,0 +1,103 @@
+"""The format of a log entry of the key-value store.
+
+Byte layout of an entry's data::
+
+    kind u8 | level u8 | life u64 | number u64 | body          (big-endian)
+
+For Put, DeleteRange, Txn, Compact, LeaseGrant and LeaseRevoke the body is the client's protobuf
+message, once it has been checked. Membership changes are JSON objects
+(`membership.changes`). Those that change the voters travel as the context of a conf change, in the
+same layout.
+
+`level` is the lowest cluster level at which all members can apply the entry. `life` and `number`
+identify a request, so that a repeated one is applied only once (`apply.lives`), and the proposing
+member finds the waiting caller. Entries that are never repeated have life 0. Conf changes, too:
+their numbers only serve to find the caller.
+"""
+
+from __future__ import annotations
+
+import struct
+from enum import IntEnum
+from typing import Final
+
+from kvstore.server.apply.lives import NO_LIFE
+from kvstore.server.formats import CLAIMS_LEVEL, FIRST_LEVEL, MIGRATED_LEVEL, USERS_LEVEL
+from kvstore.server.lease.lessor import RandomBits
+
+HEADER: Final = struct.Struct(">BBQQ")
+HEADER_SIZE: Final = HEADER.size
+LEVEL_AT: Final = 1
+"""Position of the level in the header. It stays there in all versions of the format."""
+
+MAX_REQUEST_BYTES: Final = 128 * 1024 * 1024
+"""Highest request limit that a member can be configured with. Every member accepts entries of this
+size from the others, whatever its own limit: an entry accepted by one member must reach all."""
+
+
+class Kind(IntEnum):
+    """The kinds of requests in the log. The numbers are stored: never reuse one."""
+
+    PUT = 1
+    DELETE_RANGE = 2
+    TXN = 3
+    COMPACT = 4
+    LEASE_GRANT = 5
+    LEASE_REVOKE = 6
+    PUBLISH = 7
+    ALARM = 9
+    LEASE_EXPIRE = 11
+    """The leader's own revocation of an expired lease (`lease.wire`)."""
+    LEASE_CHECKPOINT = 12
+    """10 was an older checkpoint format that did not identify the grant of the lease."""
+    BEGIN_LIFE = 13
+    """The proposer starts to number its requests (`apply.lives`)."""
+    CLUSTER_LEVEL = 14
+    """8 was the cluster version, which follows from the level now."""
+    MIGRATED_LEASE_GRANT = 15
+    """A grant from a log of version 0.1.0. Its lease does not record the entry's index."""
+    MEMBER_UPDATE = 16
+    MEMBER_ADD = 17
+    """This kind and the next two only occur as the context of a conf change, never as entries."""
+    MEMBER_REMOVE = 18
+    MEMBER_PROMOTE = 19
+    AUTH = 20
+    """A change of users or roles, or a login (`apply.users`)."""
+    AS_USER = 21
+    """Another request, and who has sent it (`node.as_user`)."""
+    CLAIM = 22
+    """A start of a member's data directory (`membership.identity`)."""
+
+
+NEEDS: Final[dict[int, int]] = {
+    Kind.AUTH: USERS_LEVEL,
+    Kind.AS_USER: USERS_LEVEL,
+    Kind.MIGRATED_LEASE_GRANT: MIGRATED_LEVEL,
+    Kind.CLAIM: CLAIMS_LEVEL,
+}
+"""Kind -> the cluster level that it needs, for kinds that came after `FIRST_LEVEL`. A request that
+means something new to the members that apply it takes a new kind."""
+
+
+def encode(
+    kind: int, body: bytes, life: int = NO_LIFE, number: int = 0, level: int | None = None
+) -> bytes:
+    """Return the data of a log entry. By default, its level is that of its kind."""
+    needs = NEEDS.get(kind, FIRST_LEVEL) if level is None else level
+    return HEADER.pack(kind, needs, life, number) + body
+
+
+def level_of(data: bytes) -> int:
+    """Return the cluster level that the data of a log entry needs, 0 if they have no header."""
+    return data[LEVEL_AT] if len(data) >= HEADER_SIZE else 0
+
+
+def first_change_id(member_id: int, random: RandomBits) -> int:
+    """Return the first number of a conf change after a start.
+
+    It has 16 bits of the member's id, 0, and 47 random bits, so a change that is still in the log
+    does not answer a caller of the next start. Random bits are used instead of the time, because a
+    machine without a battery-backed clock starts at the same time again. The zero leaves room to
+    count up.
+    """
+    return (member_id & 0xFFFF) << 48 | random.getrandbits(47)

@@ -1,0 +1,94 @@
+"""Limits on the descriptors, memory and log lines that peer connections may cost this member.
+
+Anyone who reaches the peer port can claim to be a member, and a real member may be faulty. The
+messages themselves are checked elsewhere.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from weakref import WeakSet
+
+from kvstore.server.descriptors import PEER_CONNECTIONS, reserved_connections
+from kvstore.server.peer import codec
+from kvstore.server.peer.streams import Connection, Incoming
+from kvstore.server.problems import Problems
+
+log = logging.getLogger("peer")
+
+MAX_INCOMING = PEER_CONNECTIONS
+"""Most incoming connections: descriptors are reserved for so many. One more pushes out the oldest
+one without a handshake."""
+ACCEPTS = 10
+"""Most connections accepted in one turn of the event loop. Those of four turns can be open before
+`Guard` has pushed out others: with asyncio's 100, strangers could use up all descriptors."""
+MAX_STREAMS = 8
+"""Most incoming streams from one member. One more pushes out the oldest, which is dead if the
+network was broken; this side notices that late."""
+MAX_HELD_BYTES = codec.MAX_FRAME_BYTES + 64 * 1024 * 1024
+"""Most bytes of unfinished frames on all connections together. Above that, the connection that
+holds the most is closed."""
+STALL_S = 10.0
+"""How often to check for frames that have stopped growing, seconds."""
+
+
+class Guard:
+    """The connections of one member, and their limits."""
+
+    def __init__(self) -> None:
+        self.incoming: dict[asyncio.Transport, int] = {}
+        """Incoming connection -> id of the member at its other end; 0 before the handshake."""
+        self.connections: WeakSet[Connection] = WeakSet()
+        """All connections that carry frames, whichever side dialed."""
+        self.problems = Problems(lambda: asyncio.get_running_loop().time())
+        self._timer: asyncio.TimerHandle | None = None
+
+    def admit(self, transport: asyncio.Transport) -> bool:
+        """Register a new incoming connection; return False if there are too many."""
+        limit = reserved_connections(MAX_INCOMING)
+        if len(self.incoming) >= limit:
+            if self.problems.is_due("too many connections"):
+                log.warning("too many connections on the peer port", extra={"limit": limit})
+            silent = next((other for other, peer in self.incoming.items() if not peer), None)
+            if silent is None:
+                return False
+            del self.incoming[silent]
+            silent.abort()
+        self.incoming[transport] = 0
+        return True
+
+    def identify(self, transport: asyncio.Transport, peer: int) -> None:
+        """Register which member a connection comes from, after its handshake."""
+        self.incoming[transport] = peer
+        streams = self.streams_from(peer)
+        if len(streams) > MAX_STREAMS:
+            streams[0].abort()
+
+    def streams_from(self, peer: int) -> list[asyncio.Transport]:
+        """Return the connections on which a member sends its messages, oldest first."""
+        return [
+            transport
+            for transport, owner in self.incoming.items()
+            if owner == peer and isinstance(transport.get_protocol(), Incoming)
+        ]
+
+    def bound_held_bytes(self) -> None:
+        """Close the connection that holds the most bytes if all together hold too many."""
+        held = {connection: connection.reader.held for connection in self.connections}
+        if sum(held.values()) > MAX_HELD_BYTES:
+            worst = max(held, key=held.__getitem__)
+            worst.give_up(f"{held[worst]} bytes of a frame, and all connections exceed their limit")
+
+    def watch(self) -> None:
+        """Close connections on which a frame has stopped growing, now and every `STALL_S`."""
+        for connection in list(self.connections):
+            if connection.reader.stands_still():
+                connection.give_up(f"{connection.reader.held} bytes of a frame, and no more come")
+        self.stop()
+        self._timer = asyncio.get_running_loop().call_later(STALL_S, self.watch)
+
+    def stop(self) -> None:
+        """Stop `watch`."""
+        if self._timer is not None:
+            self._timer.cancel()

@@ -1,0 +1,244 @@
+"""The handshake that opens a connection between members: bytes only, no sockets.
+
+The dialing side sends once::
+
+    magic 7 bytes | major version u8 | purpose u8 | cluster id u64 | from u64 | to u64 | support
+    | length u16 | its own peer URLs, UTF-8, joined by newlines
+
+The other side answers ``status u8 | length u16 | content`` (big-endian). The content is its own
+support if it accepts, else the reason as text. The URLs are for a receiver that was away while the
+sender was added: it must dial a member that it does not know yet.
+
+Support is ``oldest u8 | newest u8 | level u8``: the minor versions of the protocol that a member
+speaks, and the highest cluster level. Both sides then speak the newest version that both know.
+Whatever else a later version has to say follows the handshake, so this layout can stay.
+
+In minor version 1, that answer is provisional, and the receiver's introduction follows its support
+(`membership.identity`). The dialing side sends its own in the same form, and gets the final answer.
+"""
+
+from __future__ import annotations
+
+import struct
+from enum import Enum, IntEnum
+from typing import Final, NamedTuple, Protocol
+
+from kvstore.server.formats import LEVEL, PEER_MAJOR, PEER_PROTOCOL, too_old_for
+from kvstore.server.storage.errors import CodecError
+
+MAGIC = b"KVPEER\n"
+PROTOCOL_VERSION = PEER_MAJOR
+MAX_URLS_BYTES = 65_535
+
+_HEAD = struct.Struct(">7sBBQQQBBBH")
+_ANSWER = struct.Struct(">BH")
+_VERSION_AT = len(MAGIC)
+_MAX_TEXT_BYTES = 1000
+
+NOT_OUR_PROTOCOL = "this is not the protocol of a peer port"
+PEER_PROTOCOL_HEADER = "X-Kvstore-Peer-Protocol"
+"""Header of the answer to ``/members``. It marks our members: etcd's cannot be joined."""
+CLUSTER_LEVEL_HEADER = "X-Kvstore-Cluster-Level"
+"""Header of the same answer: the level that a joining member must support."""
+HISTORY_HEADER = "X-Kvstore-History"
+"""The id of the member's history, in hexadecimal; 0 while it has none."""
+SEED_HEADER = "X-Kvstore-Seed"
+"""The seed of that history; empty if it began without data."""
+CLAIMS_HEADER = "X-Kvstore-Claims"
+"""``id:number:token`` of each recorded claim, in hexadecimal and separated by blanks."""
+CONNECTED_HEADER = "X-Kvstore-Connected"
+"""The ids of the members that are connected to this one, in the same notation."""
+
+
+class Purpose(IntEnum):
+    """Purpose of a connection."""
+
+    STREAM = 1
+    SNAPSHOT = 2
+    DIAL_BACK = 3
+    """The receiver asked for it, and answers with a handshake of its own: see `peer.dialback`."""
+
+
+class Verdict(IntEnum):
+    """Answer to a dialing member."""
+
+    ACCEPTED = 0
+    REFUSED = 1
+    REMOVED = 2
+    """The member was removed from the cluster forever, and the answering voter will not forget
+    it."""
+    NOT_ADMITTED = 3
+    """The introductions do not allow it, or not yet. Each side logs what it has to say."""
+
+
+class Introducer(Protocol):
+    """Decides by their introductions which members may connect (`server.identities`)."""
+
+    def introduce(self, peer: int) -> bytes:
+        """Return this member's introduction to another."""
+
+    def meet(self, peer: int, introduction: bytes, *, listed: bool) -> str:
+        """Take note of another member; return why it may not connect, "" if it may.
+
+        Args:
+            introduction: empty if its release has none.
+            listed: it has answered at a URL of the member list.
+        """
+
+
+class Standing(Enum):
+    """How this member regards one that dials it."""
+
+    MEMBER = "member"
+    STRANGER = "stranger"
+    """Unknown. It may have been added while this member was away, so it is accepted."""
+    BARRED = "barred"
+    """Removed, but this member may not say so: see `node.retirement`."""
+    REMOVED = "removed"
+
+
+class Support(NamedTuple):
+    """The versions that a member supports."""
+
+    oldest: int
+    newest: int
+    """Minor versions of the peer protocol, both inclusive."""
+    level: int
+    """Highest cluster level (`formats`)."""
+
+
+OWN: Final = Support(PEER_PROTOCOL.oldest, PEER_PROTOCOL.newest, LEVEL)
+"""What this program supports."""
+WITHOUT_INTRODUCTIONS: Final = OWN._replace(newest=0)
+
+
+class Handshake(NamedTuple):
+    """What the dialing side says about itself, and which member it expects to reach."""
+
+    version: int
+    purpose: int
+    cluster_id: int
+    from_id: int
+    to_id: int
+    urls: tuple[str, ...] = ()
+    support: Support = OWN
+
+    def encode(self) -> bytes:
+        """Return the bytes to send, without the URLs that exceed MAX_URLS_BYTES."""
+        urls = b""
+        for url in self.urls:
+            longer = b"\n".join((urls, url.encode())) if urls else url.encode()
+            if len(longer) > MAX_URLS_BYTES:
+                break
+            urls = longer
+        head = _HEAD.pack(
+            MAGIC,
+            self.version,
+            self.purpose,
+            self.cluster_id,
+            self.from_id,
+            self.to_id,
+            *self.support,
+            len(urls),
+        )
+        return head + urls
+
+
+def take_handshake(data: bytes) -> tuple[Handshake, int] | None:
+    """Parse the handshake at the start of `data`; return None while it is incomplete.
+
+    Returns the handshake and its length in bytes. If the major version differs, only the version is
+    valid, and all of `data` counts as read. Raises CodecError if this is not a handshake.
+    """
+    if data[: len(MAGIC)] != MAGIC[: len(data)]:
+        raise CodecError(NOT_OUR_PROTOCOL)
+    if len(data) > _VERSION_AT and data[_VERSION_AT] != PROTOCOL_VERSION:
+        return Handshake(data[_VERSION_AT], 0, 0, 0, 0), len(data)
+    if len(data) < _HEAD.size:
+        return None
+    _, version, purpose, cluster_id, from_id, to_id, *support, length = _HEAD.unpack_from(data)
+    end = _HEAD.size + length
+    if len(data) < end:
+        return None
+    try:
+        urls = data[_HEAD.size : end].decode()
+    except UnicodeDecodeError:
+        raise CodecError("the peer URLs of a handshake are not UTF-8") from None
+    known = tuple(urls.split("\n")) if urls else ()
+    shake = Handshake(version, purpose, cluster_id, from_id, to_id, known, Support(*support))
+    return shake, end
+
+
+def encode_answer(
+    status: Verdict, text: str = "", support: Support = OWN, introduction: bytes = b""
+) -> bytes:
+    """Return the answer to a handshake. `text` is the reason of a refusal; long ones are cut."""
+    accepted = status is Verdict.ACCEPTED
+    content = bytes(support) + introduction if accepted else text.encode()[:_MAX_TEXT_BYTES]
+    return _ANSWER.pack(status, len(content)) + content
+
+
+class Answer(NamedTuple):
+    """The answer to a handshake.
+
+    Attributes:
+        text: why it was refused; "" if it was accepted.
+        support: of the member that accepted it.
+        size: length of the answer in bytes.
+    """
+
+    status: int
+    text: str
+    support: Support
+    size: int
+    introduction: bytes = b""
+
+
+def take_answer(data: bytes) -> Answer | None:
+    """Parse the answer at the start of `data`; return None while it is incomplete.
+
+    Raises CodecError if it accepts without the versions.
+    """
+    if len(data) < _ANSWER.size:
+        return None
+    status, length = _ANSWER.unpack_from(data)
+    end = _ANSWER.size + length
+    if len(data) < end:
+        return None
+    content = data[_ANSWER.size : end]
+    if status != Verdict.ACCEPTED:
+        return Answer(status, content.decode(errors="replace"), OWN, end)
+    if length < len(OWN):
+        raise CodecError("the other member does not say which versions it supports")
+    return Answer(status, "", Support(*content[: len(OWN)]), end, content[len(OWN) :])
+
+
+def problem_with(member_id: int, support: Support, level: int) -> str:
+    """Return why another member cannot work with this one, "" if it can. Both log the text.
+
+    Args:
+        support: what that member supports.
+        level: the cluster's, as far as this member knows.
+    """
+    if support.oldest > PEER_PROTOCOL.newest or support.newest < PEER_PROTOCOL.oldest:
+        return (
+            f"member {member_id:x} speaks peer protocol {PEER_MAJOR}.{support.oldest} to"
+            f" {PEER_MAJOR}.{support.newest}, the member that it met {PEER_MAJOR}."
+            f"{PEER_PROTOCOL.oldest} to {PEER_MAJOR}.{PEER_PROTOCOL.newest}: upgrade the older one"
+            " to a version in between first"
+        )
+    return too_old_for(level, support.level, f"member {member_id:x}")
+
+
+def other_major(version: int) -> str:
+    """Return why a member with another major version of the protocol is refused."""
+    if version > PEER_MAJOR:
+        return (
+            f"peer protocol version {version} is newer than {PEER_MAJOR}, which this member speaks:"
+            " upgrade this member"
+        )
+    return (
+        f"peer protocol version {version} is that of kvstore 0.1.0, and this member speaks"
+        f" {PEER_MAJOR}: stop all members, then start them all with the newer version (see"
+        " docs/upgrading.md)"
+    )

@@ -1,0 +1,184 @@
+"""TLS between members: who may connect, and with which files.
+
+A connection on an https URL first meets the `Entrance`. Only when its certificate has been checked
+does `streams.Incoming` hear of it, so a stranger learns nothing, not even the member list.
+
+As in etcd, a certificate with names in it must belong to the address that the member calls from.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from functools import cached_property
+from ipaddress import IPv6Address, ip_address
+from typing import TYPE_CHECKING, cast
+
+from kvstore.server.peer.handshake import MAGIC, Verdict, encode_answer
+from kvstore.server.peer.resolver import Resolver
+from kvstore.server.peer.streams import HANDSHAKE_S, Incoming
+from kvstore.server.sockets import end_sending, peer_of
+from kvstore.tls.contexts import ClientTls, ServerTls, shown_by
+from kvstore.tls.failures import describe
+from kvstore.tls.reasons import BAD_CERTIFICATE
+from kvstore.tls.settings import TlsSettings
+from kvstore.tls.stream import TlsProtocol
+from kvstore.tls.verify import Identity, Refused, identify, is_for, names_to_look_up
+
+if TYPE_CHECKING:
+    from kvstore.server.peer.transport import PeerTransport
+
+log = logging.getLogger("peer")
+
+CLOSE_S = 5.0
+"""Time allowed for the other end to confirm that a connection ends."""
+
+
+def without_idle_auto(settings: TlsSettings) -> TlsSettings:
+    """Ignore ``--peer-auto-tls`` if there is a certificate, as etcd does."""
+    return replace(settings, auto=settings.auto and not settings.cert_file)
+
+
+class PeerTls:
+    """The TLS of one member's connections to the others. Files are read at the first use."""
+
+    def __init__(self, settings: TlsSettings, resolver: Resolver) -> None:
+        self._settings = settings
+        self._resolver = resolver
+
+    @cached_property
+    def server(self) -> ServerTls:
+        """For incoming connections. Raises TlsError."""
+        return ServerTls(self._settings)
+
+    @cached_property
+    def client(self) -> ClientTls:
+        """For connections to other members. Raises TlsError."""
+        return ClientTls(self._settings)
+
+    def load(self) -> None:
+        """Read all files now, so that a fault in them ends the start. Raises TlsError."""
+        _ = self.server, self.client
+
+    async def check(self, shown: Sequence[bytes], host: str) -> None:
+        """Decide about a member that calls from the address `host`. Raises Refused.
+
+        Args:
+            shown: its certificate and those of its authorities (`contexts.shown_by`).
+        """
+        self.server.check(shown, host)
+        if not shown or self._settings.skip_client_san:
+            return
+        identity = identify(shown[0])
+        names = names_to_look_up(identity, host)
+        if names and not await self._belongs(identity, names, host):
+            listed = " ".join(f'"{name}"' for name in names)
+            raise Refused(f'tls: "{host}" does not match any of DNSNames [{listed}]')
+
+    def check_dialed(self, transport: asyncio.Transport) -> None:
+        """Apply the rules for callers to a dialed member that wants to send. Raises Refused.
+
+        Otherwise a peer that may not call would get in by asking to be dialed back.
+        """
+        session = transport.get_extra_info("ssl_object")
+        if session is not None and self._settings.cert_file:
+            verified = [] if self._settings.auto else shown_by(session)
+            self.server.check(verified, None)
+
+    async def _belongs(self, identity: Identity, names: Iterable[str], host: str) -> bool:
+        """Return whether a name in a certificate is one of an address.
+
+        Both directions are looked up at a time: networks often have no names for addresses, and
+        some take long to say so.
+        """
+
+        async def is_called() -> bool:
+            with contextlib.suppress(OSError):
+                found = await self._resolver.names_of(host)
+                return any(is_for(identity, name) for name in found)
+            return False
+
+        async def is_found() -> bool:
+            for name in names:
+                with contextlib.suppress(OSError):
+                    if "*" not in name and host in await self._resolver.look_up(name):
+                        return True
+            return False
+
+        questions = [asyncio.ensure_future(question()) for question in (is_called, is_found)]
+        try:
+            for answer in asyncio.as_completed(questions):
+                if await answer:
+                    return True
+            return False
+        finally:
+            for question in questions:
+                question.cancel()
+
+
+class Entrance(asyncio.Protocol):
+    """An incoming connection until its other end has proved who it is."""
+
+    def __init__(self, owner: PeerTransport, tls: PeerTls) -> None:
+        self._owner = owner
+        self._tls = tls
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        plain = cast(asyncio.Transport, transport)
+        if self._owner.guard.admit(plain):
+            tls = TlsProtocol(plain, self._tls.server.context())
+            self._owner.keep(asyncio.ensure_future(self._open(plain, tls)))
+        else:
+            plain.abort()
+
+    async def _open(self, plain: asyncio.Transport, tls: TlsProtocol) -> None:
+        address = plain.get_extra_info("peername")
+        try:
+            async with asyncio.timeout(HANDSHAKE_S):
+                await tls.handshake()
+                await self._tls.check(shown_by(tls.session), _host(address))
+            self._owner.guard.incoming.pop(plain, None)  # from here on, the secured one counts
+            tls.open(Incoming(self._owner))
+        except (OSError, Refused) as error:
+            self._report(address, error)
+            # Closing at once could reset the connection before the other end has read why.
+            with contextlib.suppress(OSError):
+                if isinstance(error, Refused):
+                    tls.open(_Rejected())
+                else:
+                    end_sending(plain)
+                async with asyncio.timeout(CLOSE_S):
+                    await tls.closed.wait()
+        finally:
+            if self._owner.guard.incoming.pop(plain, None) is not None:
+                plain.abort()
+
+    def _report(self, address: object, error: Exception) -> None:
+        text = describe(error)
+        if self._owner.guard.problems.is_due("rejected", _host(address), text):
+            fields = {"remote-addr": peer_of(address), "error": text}
+            log.warning("rejected connection on peer endpoint", extra=fields)
+
+
+class _Rejected(asyncio.Protocol):
+    """Tells a member that its certificate is not allowed. It is too late for a TLS alert."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+
+    def data_received(self, data: bytes) -> None:
+        if data.startswith(MAGIC):
+            self._transport.write(encode_answer(Verdict.REFUSED, BAD_CERTIFICATE))
+        self._transport.close()
+
+
+def _host(address: object) -> str:
+    """Return the IP address of a connection's other end; empty for a Unix socket."""
+    if not isinstance(address, tuple):
+        return ""
+    found = ip_address(str(address[0]).partition("%")[0])
+    mapped = found.ipv4_mapped if isinstance(found, IPv6Address) else None
+    return str(mapped or found)

@@ -1,0 +1,122 @@
+"""Counters of the peer transport, by peer. They are read when metrics are scraped."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container
+from dataclasses import dataclass, field
+
+from kvstore.server.formats import LEVEL
+from kvstore.server.histogram import Histogram, exponential, joined
+
+ROUND_TRIP_S = exponential(0.0001, 2, 16)
+SNAPSHOT_S = exponential(0.1, 2, 10)
+"""Buckets of etcd_network_peer_round_trip_time_… and etcd_network_snapshot_…_duration, seconds."""
+
+REFUSED_S = 2.0
+"""How long a refusal is reported. A refused member that still runs tries again much sooner."""
+MAX_REFUSED = 64
+"""Most refusals that are remembered: the ids are those that strangers give."""
+
+_Count = Counter[int]
+
+
+@dataclass(slots=True)
+class SnapshotStats:
+    """Counts of whole snapshots in one direction."""
+
+    successes: _Count = field(default_factory=Counter)
+    failures: _Count = field(default_factory=Counter)
+    inflight: _Count = field(default_factory=Counter)
+    seconds: dict[int, Histogram] = field(default_factory=dict)
+    """Durations of the successful ones."""
+
+    def all_seconds(self) -> Histogram:
+        """Return the durations for all peers together."""
+        return joined((Histogram(SNAPSHOT_S), *self.seconds.values()))
+
+    def begin(self, peer: int) -> None:
+        self.inflight[peer] += 1
+
+    def end(self, peer: int, *, ok: bool, seconds: float) -> None:
+        """Count the end of a snapshot that `begin` has counted."""
+        self.inflight[peer] -= 1
+        if ok:
+            self.successes[peer] += 1
+            _histogram(self.seconds, peer, SNAPSHOT_S).observe(seconds)
+        else:
+            self.failures[peer] += 1
+
+
+@dataclass(slots=True)
+class Stats:
+    """Counters since start, and the peers connected now."""
+
+    sent: _Count = field(default_factory=Counter)
+    received: _Count = field(default_factory=Counter)
+    """Bytes, as in `sent`."""
+    send_failures: _Count = field(default_factory=Counter)
+    """Messages dropped for lack of a connection or of room in its buffer, and failed snapshots."""
+    receive_failures: _Count = field(default_factory=Counter)
+    """Streams that this member closed because of invalid data."""
+    connected: dict[int, float] = field(default_factory=dict)
+    """Peer -> when it connected, in the event loop's time; the earliest comes first."""
+    levels: dict[int, int] = field(default_factory=dict)
+    """Connected peer -> highest cluster level that it supports."""
+    unreachable: dict[int, str] = field(default_factory=dict)
+    """Connected peer -> why it cannot be dialed at its URLs in the member list."""
+    processes: dict[int, int] = field(default_factory=dict)
+    """Peer -> the token of its process that was accepted last (`peer.processes`)."""
+    _refused: dict[tuple[int, str], float] = field(default_factory=dict)
+    disconnects: _Count = field(default_factory=Counter)
+    round_trips: dict[int, Histogram] = field(default_factory=dict)
+    snapshots_sent: SnapshotStats = field(default_factory=SnapshotStats)
+    snapshots_received: SnapshotStats = field(default_factory=SnapshotStats)
+
+    def connect(self, peer: int, now: float, level: int = LEVEL) -> None:
+        """Note a new connection. `level` is the highest that the peer supports."""
+        self.connected[peer] = now
+        self.levels[peer] = level
+
+    def disconnect(self, peer: int) -> None:
+        """Count the loss of a connection, if there was one."""
+        if peer in self.connected:
+            del self.connected[peer], self.levels[peer]
+            self.unreachable.pop(peer, None)
+            self.disconnects[peer] += 1
+
+    def refuse(self, peer: int, reason: str, now: float) -> None:
+        """Note that a member was refused for its identity."""
+        self._refused.pop((peer, reason), None)
+        self._refused[peer, reason] = now
+        if len(self._refused) > MAX_REFUSED:
+            del self._refused[next(iter(self._refused))]
+
+    def refused(self, now: float) -> list[tuple[int, str]]:
+        """Return (member id, reason) of the recent refusals."""
+        return [refusal for refusal, at in self._refused.items() if now < at + REFUSED_S]
+
+    def longest_connected(self, peers: Container[int]) -> int | None:
+        """Return the one of `peers` that has been connected the longest, or None."""
+        return next((peer for peer in self.connected if peer in peers), None)
+
+    def forget(self, peer: int) -> None:
+        """Drop the counters of a stranger that has left, because any number of them may come."""
+        snapshots = (self.snapshots_sent, self.snapshots_received)
+        for figures in (
+            *(self.sent, self.received, self.send_failures, self.receive_failures),
+            *(self.disconnects, self.round_trips, self.processes),
+            *(part for s in snapshots for part in (s.successes, s.failures, s.inflight, s.seconds)),
+        ):
+            figures.pop(peer, None)
+
+    def round_trip(self, peer: int, seconds: float) -> None:
+        """Count one measured round trip."""
+        _histogram(self.round_trips, peer, ROUND_TRIP_S).observe(seconds)
+
+
+def _histogram(of: dict[int, Histogram], peer: int, bounds: tuple[float, ...]) -> Histogram:
+    found = of.get(peer)
+    if found is None:
+        found = of[peer] = Histogram(bounds)
+    return found

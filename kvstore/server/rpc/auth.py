@@ -1,0 +1,162 @@
+"""The Auth service: users, roles, permissions and logins (AUT-01..30).
+
+Changes go through the log. Passwords never do: the member that was asked hashes them, or compares
+them with a hash, on a thread of its own. That takes 60 ms of a processor each time, so connections
+take turns: a flood of logins on one of them delays the others by one password each.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable
+from concurrent.futures import Executor, ThreadPoolExecutor
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from kvstore.api.errors import (
+    AUTH_FAILED,
+    AUTH_OLD_REVISION,
+    REQUEST_TOO_MANY_REQUESTS,
+    EtcdError,
+)
+from kvstore.pb import rpc_pb2
+from kvstore.server.apply.users import encode_login, encode_operation
+from kvstore.server.auth import passwords
+from kvstore.server.auth.tokens import pick_letters
+from kvstore.server.formats import USERS_LEVEL
+from kvstore.server.front.calls import Call
+from kvstore.server.node.request import Kind
+from kvstore.server.rpc.core import Core
+from kvstore.server.rpc.lanes import Lanes
+
+Result = TypeVar("Result")
+
+MAX_WAITING: Final = 4096
+"""Passwords of one connection that may wait to be hashed or compared: four minutes of work. A proxy
+sends the logins of all its clients on one connection."""
+
+
+class AuthService:
+    """All RPCs of the service."""
+
+    def __init__(self, core: Core, bcrypt_cost: int, thread: Executor | None = None) -> None:
+        """`thread`: has exactly one thread, used for nothing else."""
+        self._core = core
+        self._users = core.member.applier.users
+        self._cost = passwords.usable_cost(bcrypt_cost)
+        self._thread = thread or ThreadPoolExecutor(1, "passwords")
+        self._waiting: Lanes[asyncio.Future[None]] = Lanes()
+        self._running: asyncio.Future[None] | None = None
+        """The turn of the call that has the thread."""
+        self._random = random.SystemRandom()
+
+    async def _in_turn(self, call: Call, work: Callable[[], Result]) -> Result:
+        """Run `work` in the turn of the call's connection. Raises REQUEST_TOO_MANY_REQUESTS."""
+        loop, waiting, client = self._core.loop, self._waiting, call.client
+        size = 3 * len(call.body)  # the bytes, the parsed request and the password
+        queued = len(waiting.clients.get(client, ()))
+        if queued >= MAX_WAITING or not waiting.has_room(client, size):
+            raise EtcdError(REQUEST_TOO_MANY_REQUESTS)
+        turn: asyncio.Future[None] = loop.create_future()
+        waiting.add(client, turn, size)
+        self._next_turn()
+        try:
+            await turn
+            return await self._on_thread(work)
+        finally:
+            waiting.discard(client, turn)
+            if self._running is turn:
+                self._running = None
+                self._next_turn()
+
+    def _on_thread(self, work: Callable[[], Result]) -> asyncio.Future[Result]:
+        return self._core.loop.run_in_executor(self._thread, work)
+
+    def _next_turn(self) -> None:
+        while self._running is None and self._waiting.clients:
+            turn = self._waiting.pop()
+            if not turn.cancelled():
+                self._running = turn
+                turn.set_result(None)
+
+    async def _change(self, call: Call, request: Any) -> bytes:
+        """Carry out an RPC through the log."""
+        name = call.path.rpartition("/")[2]
+        await self._core.reach(USERS_LEVEL)
+        return await self._core.propose(Kind.AUTH, encode_operation(name, request), call)
+
+    auth_enable = auth_disable = _change
+    user_delete = user_grant_role = user_revoke_role = _change
+    role_add = role_delete = role_grant_permission = role_revoke_permission = _change
+
+    async def user_add(self, call: Call, request: rpc_pb2.AuthUserAddRequest) -> bytes:
+        """Add a user. A client may bring the hash itself, as etcd's own proxies do."""
+        return await self._with_password(call, request)
+
+    async def user_change_password(
+        self, call: Call, request: rpc_pb2.AuthUserChangePasswordRequest
+    ) -> bytes:
+        """Set another password, which ends the user's tokens (AUT-14)."""
+        return await self._with_password(call, request)
+
+    async def _with_password(self, call: Call, request: Any) -> bytes:
+        hashed = await self._in_turn(call, partial(passwords.without_password, request, self._cost))
+        return await self._change(call, hashed)
+
+    async def authenticate(self, call: Call, request: rpc_pb2.AuthenticateRequest) -> bytes:
+        """Give a token to a user who knows the password (AUT-12).
+
+        Raises:
+            EtcdError: AUTH_NOT_ENABLED (clients then go on without a token, AUT-03), AUTH_FAILED.
+        """
+        core, store = self._core, self._users.store
+        while True:
+            await core.read_index()
+            revision, hashed = store.revision, store.password_hash(request.name)
+            check = partial(passwords.is_right, request.password, hashed, self._cost)
+            if not await self._in_turn(call, check):
+                raise EtcdError(AUTH_FAILED)
+            body = encode_login(request.name, revision, pick_letters(self._random))
+            try:
+                return await core.propose(Kind.AUTH, body)
+            except EtcdError as error:
+                if error.status is not AUTH_OLD_REVISION:
+                    raise
+
+    # Reads.
+
+    async def auth_status(self, call: Call, request: rpc_pb2.AuthStatusRequest) -> bytes:
+        await self._core.confirm(call, request)
+        store = self._users.store
+        response = rpc_pb2.AuthStatusResponse(enabled=store.enabled, authRevision=store.revision)
+        return self._answer(response)
+
+    async def user_get(self, call: Call, request: rpc_pb2.AuthUserGetRequest) -> bytes:
+        await self._core.confirm(call, request)
+        roles = self._users.store.user_get(request.name)
+        return self._answer(rpc_pb2.AuthUserGetResponse(roles=roles))
+
+    async def user_list(self, call: Call, request: rpc_pb2.AuthUserListRequest) -> bytes:
+        await self._core.confirm(call, request)
+        users = self._users.store.user_list()
+        return self._answer(rpc_pb2.AuthUserListResponse(users=users))
+
+    async def role_get(self, call: Call, request: rpc_pb2.AuthRoleGetRequest) -> bytes:
+        await self._core.confirm(call, request)
+        permissions = self._users.store.role_get(request.role)
+        return self._answer(rpc_pb2.AuthRoleGetResponse(perm=permissions))
+
+    async def role_list(self, call: Call, request: rpc_pb2.AuthRoleListRequest) -> bytes:
+        await self._core.confirm(call, request)
+        roles = self._users.store.role_list()
+        return self._answer(rpc_pb2.AuthRoleListResponse(roles=roles))
+
+    def _answer(self, response: Any) -> bytes:
+        return self._core.header(self._core.store.revision) + bytes(response.SerializeToString())
+
+    def close(self) -> None:
+        """End the thread, and cancel the calls that wait for it."""
+        while self._waiting.clients:
+            self._waiting.pop().cancel()
+        self._thread.shutdown(wait=False, cancel_futures=True)

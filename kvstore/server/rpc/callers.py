@@ -1,0 +1,191 @@
+"""Who sends a request, and whether that user may.
+
+A client shows a token from Authenticate, or a certificate whose common name is the user's
+(AUT-11, AUT-18). A call is checked when it arrives, and a read again once it is up to date: a
+permission that was taken away elsewhere may not be gone here yet. A token that merely expires
+between the two checks does not fail the call.
+
+The trade-off: a token that a lagging member does not know yet is worth one read index, after which
+the member has applied all logins that have succeeded. etcd waits for the token's index, even if it
+is made up.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from kvstore.api.errors import PERMISSION_DENIED, Code, EtcdError, Status
+from kvstore.pb import rpc_pb2
+from kvstore.server.apply.users import Users
+from kvstore.server.auth.checks import RULES, Access
+from kvstore.server.auth.permissions import Grants
+from kvstore.server.auth.tokens import Identity, may_come
+from kvstore.server.front.calls import Call
+
+WATCH_PATH: Final = "/etcdserverpb.Watch/Watch"
+
+_THROUGH_A_CLIENT: Final = ("/v3lockpb.", "/v3electionpb.")
+"""Services whose errors have no code of their own, since etcd's go through a client (CON-08)."""
+
+_PATHS: Final = {
+    rpc_pb2.RangeRequest: "/etcdserverpb.KV/Range",
+    rpc_pb2.TxnRequest: "/etcdserverpb.KV/Txn",
+}
+
+
+class Callers:
+    """Identifies callers and checks what they ask for, while authentication is on."""
+
+    def __init__(self, users: Users, read_index: Callable[[], asyncio.Future[None]]) -> None:
+        self._users = users
+        self._read_index = read_index
+        self.applied_index: Callable[[], int] = lambda: 0
+
+    @property
+    def on(self) -> bool:
+        """Whether requests are checked."""
+        return self._users.store.enabled
+
+    @property
+    def revision(self) -> int:
+        """The auth revision of the rules that this member knows."""
+        return self._users.store.revision
+
+    def identify(self, call: Call) -> Identity | None:
+        """Return the caller, None if it shows nothing. Raises EtcdError: INVALID_AUTH_TOKEN."""
+        users, token = self._users, call.credentials
+        revision = users.store.revision
+        if token is None:
+            name = call.common_name
+            return Identity(name, revision) if name else None
+        try:
+            identity = users.store.tokens.identify(token, revision, users.token_time())
+        except EtcdError:
+            if (admitted := self._admitted(call)) is None:
+                raise
+            return admitted
+        call.identified = identity, revision
+        return identity
+
+    def _admitted(self, call: Call) -> Identity | None:
+        """Return the caller if its token was valid for this request and cannot have been revoked.
+
+        Whatever revokes a token raises the auth revision.
+        """
+        identity, revision = getattr(call, "identified", (None, 0))
+        return identity if revision == self.revision and call.has_one_request else None
+
+    def check(self, call: Call, request: Any) -> None:
+        """Return if the caller may send this request now.
+
+        Raises:
+            EtcdError: see `auth.guard.Guard.check`; INVALID_AUTH_TOKEN.
+        """
+        path = call.path
+        if not self.on or path not in RULES or path == WATCH_PATH:
+            return
+        if RULES[path].access is Access.OPEN:
+            return  # a token that has ended must not keep its owner from a new one
+        try:
+            self._users.guard.check(path, request, self.identify(call))
+        except EtcdError as error:
+            if path.startswith(_THROUGH_A_CLIENT):
+                raise EtcdError(Status(Code.UNKNOWN, error.message)) from None
+            raise
+
+    def reader(self, call: Call, key: bytes) -> Identity | None:
+        """Return the caller if it surely may read a key: the short way for the usual calls.
+
+        If not, `check` must decide and say why.
+        """
+        identity = self._current(call)
+        if identity is None or not self._users.store.permissions.of(identity[0]).read.covers(key):
+            return None
+        return identity
+
+    def writer(self, call: Call, key: bytes) -> Identity | None:
+        """Return the caller if it surely may write a key; see `reader`."""
+        identity = self._current(call)
+        if identity is None or not self._users.store.permissions.of(identity[0]).write.covers(key):
+            return None
+        return identity
+
+    def grants(self, call: Call) -> tuple[Identity, Grants] | None:
+        """Return the caller and what it may do, or None if `check` must decide; see `reader`."""
+        store = self._users.store
+        try:
+            identity = self.identify(call)
+        except EtcdError:
+            return None
+        if identity is None or identity.revision != store.revision:
+            return None
+        return identity, store.permissions.of(identity.user)
+
+    def _current(self, call: Call) -> Identity | None:
+        """Return the caller if its identity is of the newest rules."""
+        users = self._users
+        store, token = users.store, call.credentials
+        try:
+            if token is None:
+                return self.identify(call)
+            identity = store.tokens.identify(token, store.revision, users.token_time())
+        except EtcdError:
+            admitted = self._admitted(call)
+            if admitted is None:
+                return None
+            identity = admitted
+        return identity if identity[1] == store.revision else None
+
+    async def check_watch(self, call: Call, request: rpc_pb2.WatchRequest) -> None:
+        """Do the same for a request on a Watch stream, which goes on after a refusal (WCH-52)."""
+        if not self.on:
+            return
+        try:
+            self._users.guard.check(WATCH_PATH, request, self.identify(call))
+        except EtcdError:
+            with contextlib.suppress(EtcdError):
+                await self._read_index()
+            if self.on:
+                self._users.guard.check(WATCH_PATH, request, self.identify(call))
+
+    def check_keys(self, call: Call, keys: Sequence[bytes]) -> None:
+        """Check that the caller may know keys that another member has named.
+
+        Raises:
+            EtcdError: PERMISSION_DENIED.
+        """
+        if self.on and not all(self.reader(call, key) for key in keys):
+            raise EtcdError(PERMISSION_DENIED)
+
+    def check_again(self, call: Call, request: Any) -> None:
+        """Check a read once more: the state may be newer than when it arrived (AUT-19).
+
+        Requests of other services are checked by the rule for their own content.
+        """
+        if not self.on:
+            return
+        path = _PATHS.get(type(request), call.path)
+        if call.path in RULES and RULES[call.path].access is Access.CONTENT:
+            self._users.guard.check(path, request, self.identify(call))
+
+    def catch_up(self) -> asyncio.Future[None]:
+        """Return what is done once this member has applied all changes that have succeeded."""
+        return self._read_index()
+
+    def news(self, call: Call) -> asyncio.Future[None] | None:
+        """Return what to await if the call's token may be of a login that is not applied here."""
+        assert call.credentials is not None
+        try:
+            identity = self.identify(call)
+        except EtcdError:
+            behind = may_come(call.credentials, self.applied_index())
+        else:
+            assert identity is not None
+            # A signed token. AuthEnable keeps the auth revision, and AuthDisable raises it.
+            behind = identity.revision > self.revision or (
+                identity.revision == self.revision and not self.on
+            )
+        return self._read_index() if behind else None

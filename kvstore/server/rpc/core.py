@@ -1,0 +1,312 @@
+"""Shared by all services: access to the member core, and futures for its answers."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from time import perf_counter
+from typing import Any, TypeVar
+
+from kvstore.api.errors import (
+    NO_SPACE,
+    TIMEOUT,
+    TIMEOUT_DUE_TO_CONNECTION_LOST,
+    TIMEOUT_DUE_TO_LEADER_FAIL,
+    USER_EMPTY,
+    EtcdError,
+    Status,
+)
+from kvstore.server.auth.tokens import Identity
+from kvstore.server.formats import USERS_LEVEL
+from kvstore.server.front.calls import Call, Timing
+from kvstore.server.lease.lessor import Lessor
+from kvstore.server.members.cluster import Cluster
+from kvstore.server.mvcc.store import Store
+from kvstore.server.node.as_user import SERVER, UNCHECKED, encode_as
+from kvstore.server.node.lease_keeper import LeaseKeeper
+from kvstore.server.node.member import Member
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.request import Kind
+from kvstore.server.peer.transport import Replied
+from kvstore.server.rpc.callers import Callers
+from kvstore.server.rpc.reader import Reader
+from kvstore.server.scheduling.scheduler import Scheduler
+from kvstore.server.watch.hub import WatchHub
+
+_INDEFINITE = frozenset((TIMEOUT, TIMEOUT_DUE_TO_LEADER_FAIL, TIMEOUT_DUE_TO_CONNECTION_LOST))
+"""Errors after which a request may still be applied (GEN-10)."""
+
+LEVEL_WAIT_S = 3.0
+
+Seen = TypeVar("Seen")
+
+PeerCall = Callable[[int, int, bytes, float], Awaitable[bytes]]
+"""(member id, method, payload, timeout in seconds) -> answer."""
+
+
+@dataclass(slots=True)
+class Core:
+    """One member, as the services see it."""
+
+    member: Member
+    store: Store
+    lessor: Lessor
+    leases: LeaseKeeper
+    hub: WatchHub
+    cluster: Cluster
+    peer_call: PeerCall
+    start_peer_call: Callable[[int, int, bytes, Replied], Callable[[], None]]
+    """See `PeerTransport.start_call`."""
+    soon: Callable[[Callable[[], object]], None]
+    """See `Turn.soon`."""
+    loop: asyncio.AbstractEventLoop
+    random: random.Random
+    max_txn_ops: int
+    max_txn_keys: int
+    request_timeout_s: float
+    election_s: float
+    level_news: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set and replaced when the cluster level rises."""
+    timings: dict[Kind, Timing] = field(default_factory=lambda: {kind: Timing() for kind in Kind})
+    """Duration of proposals, from here to their answer, by kind."""
+    reader: Reader = field(init=False)
+    scheduler: Scheduler = field(init=False)
+    callers: Callers = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.scheduler = self.member.scheduler
+        self.reader = Reader(self.loop, self.scheduler)
+        self.callers = Callers(self.member.applier.users, self.read_index)
+        self.callers.applied_index = lambda: self.member.applied_index
+
+    def header(self, revision: int) -> bytes:
+        """Return the header field of a response that does not come from the log."""
+        member = self.member
+        return member.header.encode(revision, member.applied_term)
+
+    async def confirm(self, call: Call, request: Any) -> None:
+        """Catch up with the leader, then check the caller by the newest rules.
+
+        Raises:
+            EtcdError: see `read_index` and `Callers.check`.
+        """
+        await self.read_index()
+        self.callers.check(call, request)
+
+    async def admit(self, call: Call, request: Any) -> None:
+        """Like `confirm`, but without a leader this member's own rules decide.
+
+        The last member of a cluster must allow a backup. This check is too weak for anything that
+        takes effect once a leader is back.
+
+        Raises:
+            EtcdError: see `Callers.check`.
+        """
+        await self.try_to_catch_up()
+        self.callers.check(call, request)
+
+    async def try_to_catch_up(self) -> None:
+        """Catch up with the leader, if there is one that answers."""
+        if self.member.raft.leader:
+            with contextlib.suppress(EtcdError):
+                await self.read_index()
+
+    async def reach(self, level: int) -> None:
+        """Wait until the cluster has a level. A new one reaches its own once its members have met.
+
+        If that takes longer than `LEVEL_WAIT_S`, what needs the level is proposed and refused.
+        """
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(LEVEL_WAIT_S):
+                while self.cluster.level < level:
+                    await self.level_news.wait()
+
+    def no_space(self) -> asyncio.Future[bytes]:
+        """Answer a write that exceeds the quota: NO_SPACE, once the alarm is raised (MNT-15)."""
+        future: asyncio.Future[bytes] = self.loop.create_future()
+        self.member.quota.alarm(partial(_resolve, future, NO_SPACE))
+        return future
+
+    def carry_out(self, call: Call, kind: Kind, caller: Identity | None = None) -> int:
+        """Replicate a call's request as it came, and answer the call once it is applied here.
+
+        Args:
+            caller: who has just been found to call, if authentication is on.
+
+        Returns:
+            The number of the request.
+        """
+        call.timing = self.timings[kind]
+        body = call.body
+        if caller is not None:
+            kind, body = Kind.AS_USER, encode_as(caller, kind, body)
+        elif self.callers.on or call.common_name:
+            kind, body = self._named(kind, body, call)
+        return self.member.propose(kind, body, call.reply, call.is_over)
+
+    def _named(self, kind: Kind, body: bytes, call: Call | None) -> tuple[Kind, bytes]:
+        """Return an entry that names the caller. Without a call, the server itself has asked.
+
+        While authentication is off, only the server and certificates are named. It may be on once
+        the entry is applied, and who has no token cannot answer a refusal by a new login.
+        """
+        identity = SERVER
+        if not self.callers.on:
+            if self.cluster.level < USERS_LEVEL:
+                return kind, body
+            if call is not None:
+                if not call.common_name or call.credentials is not None:
+                    return kind, body
+                identity = Identity(call.common_name, UNCHECKED)
+            return Kind.AS_USER, encode_as(identity, kind, body)
+        if call is not None:
+            found = self.callers.identify(call)
+            if found is None:
+                raise EtcdError(USER_EMPTY)
+            identity = found
+            if identity.revision > self.callers.revision:  # checked by older rules than it knows
+                identity = Identity(identity.user, UNCHECKED)
+        return Kind.AS_USER, encode_as(identity, kind, body)
+
+    def propose(self, kind: Kind, body: bytes, call: Call | None = None) -> asyncio.Future[bytes]:
+        """Replicate a request. The future yields the encoded response once it is applied here.
+
+        Args:
+            call: for which client; None for what the server does of its own accord.
+        """
+        future: asyncio.Future[bytes] = self.loop.create_future()
+        timing = self.timings[kind]
+        kind, body = self._named(kind, body, call)
+        self.member.propose(
+            kind,
+            body,
+            partial(_resolve_timed, future, timing, perf_counter()),
+            future.done,
+        )
+        return future
+
+    def follow(
+        self, kind: Kind, body: bytes, call: Call
+    ) -> tuple[asyncio.Future[bytes], asyncio.Future[bytes]]:
+        """Replicate a request whose outcome matters even after its caller has given up.
+
+        Returns:
+            (answer, outcome). The answer is that of `propose`. The outcome is the same, except that
+            after a timeout it keeps waiting until the request is applied. Cancel the outcome to
+            stop that.
+        """
+        answer: asyncio.Future[bytes] = self.loop.create_future()
+        outcome: asyncio.Future[bytes] = self.loop.create_future()
+        answered = partial(_resolve_timed, answer, self.timings[kind], perf_counter())
+        kind, body = self._named(kind, body, call)
+
+        def done(result: Result) -> None:
+            if not isinstance(result, bytes) and result in _INDEFINITE:
+                self.member.listen(number, partial(_resolve, outcome))
+                outcome.add_done_callback(lambda _: self.member.forget(number))
+            else:
+                _resolve(outcome, result)
+            answered(result)
+
+        number = self.member.propose(kind, body, done, answer.done)
+        return answer, outcome
+
+    def renew(self, lease_ids: Sequence[int]) -> asyncio.Future[list[int]]:
+        """Renew leases as leader; the future yields the results of `Lessor.renew`."""
+        future: asyncio.Future[list[int]] = self.loop.create_future()
+        self.leases.renew(lease_ids, partial(_resolve_renewals, future))
+        return future
+
+    async def change(self, kind: Kind, body: bytes, call: Call | None, request: Any) -> bytes:
+        """Replicate a membership change. Only the caller's own timeout applies (CLU-15).
+
+        Its entry names no user, so this is the last check of the caller.
+        """
+        await self.read_index_at_last()
+        if call is not None:
+            self.callers.check(call, request)
+        future: asyncio.Future[bytes] = self.loop.create_future()
+        request_id = self.member.propose_change(kind, body, partial(_resolve, future))
+        try:
+            return await future
+        finally:
+            self.member.changes.forget(request_id)
+            del future  # its exception refers to this frame
+
+    def compacted(self) -> asyncio.Future[bytes]:
+        """Return a future that is done once no physical compaction is running here (CMP-07)."""
+        future: asyncio.Future[bytes] = self.loop.create_future()
+        self.member.wait_compacted(partial(_resolve, future))
+        return future
+
+    def between_entries(self, look: Callable[[], Seen]) -> asyncio.Future[Seen]:
+        """Call `look` as soon as no entry is half applied. The future yields its outcome."""
+        future: asyncio.Future[Seen] = self.loop.create_future()
+        self.member.machine.between_entries(partial(_resolve_with, future, look))
+        return future
+
+    def read_index(self) -> asyncio.Future[None]:
+        """Return a future that is done once a linearizable read may be served locally (RFT-01)."""
+        future: asyncio.Future[None] = self.loop.create_future()
+        self.member.read_index(partial(_resolve_read, future))
+        return future
+
+    async def read_index_at_last(self) -> None:
+        """Like `read_index`, but keep waiting while there is no leader.
+
+        Raises:
+            EtcdError: STOPPED.
+        """
+        while True:
+            try:
+                return await self.read_index()
+            except EtcdError as error:
+                if error.status != TIMEOUT:
+                    raise
+
+
+def _resolve_timed(
+    future: asyncio.Future[bytes], timing: Timing, began: float, result: Result
+) -> None:
+    took = perf_counter() - began
+    (timing.ok if isinstance(result, bytes) else timing.failed).observe(took)
+    _resolve(future, result)
+
+
+def _resolve(future: asyncio.Future[bytes], result: Result) -> None:
+    if future.done():
+        return
+    if isinstance(result, bytes):
+        future.set_result(result)
+    else:
+        future.set_exception(EtcdError(result))
+
+
+def _resolve_with(future: asyncio.Future[Seen], look: Callable[[], Seen]) -> None:
+    if not future.done():
+        try:
+            future.set_result(look())
+        except EtcdError as error:
+            future.set_exception(error)
+
+
+def _resolve_renewals(future: asyncio.Future[list[int]], result: list[int] | Status) -> None:
+    if future.done():
+        return
+    if isinstance(result, list):
+        future.set_result(result)
+    else:
+        future.set_exception(EtcdError(result))
+
+
+def _resolve_read(future: asyncio.Future[None], error: Status | None) -> None:
+    if future.done():
+        return
+    if error is None:
+        future.set_result(None)
+    else:
+        future.set_exception(EtcdError(error))

@@ -1,0 +1,173 @@
+"""The Election service: the oldest key under a name leads, and its value is the proclamation
+(CON-09..13).
+
+No other state is kept. A leader is identified by its key and the revision that created the key, and
+loses the election when the key is deleted (CON-14).
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+
+from kvstore.api.errors import (
+    ELECTION_MISSING_LEADER,
+    ELECTION_NO_LEADER,
+    ELECTION_NOT_LEADER,
+    EtcdError,
+)
+from kvstore.pb import election_pb2, kv_pb2, rpc_pb2
+from kvstore.server.front.calls import Call
+from kvstore.server.front.router import single_request
+from kvstore.server.mvcc.creation import created, first_created_steps
+from kvstore.server.mvcc.steps import Steps
+from kvstore.server.rpc.core import Core
+from kvstore.server.rpc.places import interval_of
+from kvstore.server.rpc.queue import LocalWatch, WaitQueues, through_a_client
+
+Send = Callable[[list[bytes]], Awaitable[None]]
+
+
+class ElectionService:
+    """Campaign, Proclaim, Leader, Observe and Resign."""
+
+    def __init__(self, core: Core, queues: WaitQueues) -> None:
+        self._core = core
+        self._queues = queues
+
+    async def campaign(self, call: Call, request: election_pb2.CampaignRequest) -> bytes:
+        """Wait until elected; the response has the header of the candidacy (CON-09).
+
+        A candidate that has campaigned before proclaims the new value at once (CON-10).
+
+        Raises:
+            EtcdError: ELECTION_NOT_LEADER if the lease ended during the wait, and other errors with
+                their own text and code Unknown.
+        """
+        with through_a_client():
+            async with self._queues.joined(
+                call, request.name, request.lease, request.value
+            ) as place:
+                leader = election_pb2.LeaderKey(
+                    name=place.name, key=place.key, rev=place.revision, lease=place.lease
+                )
+                if await self._queues.turn(place) is None:
+                    raise EtcdError(ELECTION_NOT_LEADER)
+        return place.header + election_pb2.CampaignResponse(leader=leader).SerializeToString()
+
+    async def proclaim(self, call: Call, request: election_pb2.ProclaimRequest) -> bytes:
+        """Write a new value if the caller still leads, else raise ELECTION_NOT_LEADER (CON-11)."""
+        if not request.HasField("leader"):
+            raise EtcdError(ELECTION_MISSING_LEADER)
+        with through_a_client():
+            header = await self._proclaim(call, request.leader, request.value)
+        return election_pb2.ProclaimResponse(header=header).SerializeToString()
+
+    async def _proclaim(
+        self, call: Call, leader: election_pb2.LeaderKey, value: bytes
+    ) -> rpc_pb2.ResponseHeader:
+        lease = await self._queues.session(call, leader.lease)
+        put = rpc_pb2.PutRequest(key=leader.key, value=value, lease=lease)
+        answer = await self._while_seated(call, leader, rpc_pb2.RequestOp(request_put=put))
+        if not answer.succeeded:
+            raise EtcdError(ELECTION_NOT_LEADER)
+        return answer.header
+
+    async def resign(self, call: Call, request: election_pb2.ResignRequest) -> bytes:
+        """Give up leadership. Having lost it already is not an error (CON-11)."""
+        if not request.HasField("leader"):
+            raise EtcdError(ELECTION_MISSING_LEADER)
+        delete = rpc_pb2.DeleteRangeRequest(key=request.leader.key)
+        with through_a_client():
+            op = rpc_pb2.RequestOp(request_delete_range=delete)
+            answer = await self._while_seated(call, request.leader, op)
+        return election_pb2.ResignResponse(header=answer.header).SerializeToString()
+
+    async def _while_seated(
+        self, call: Call, leader: election_pb2.LeaderKey, op: rpc_pb2.RequestOp
+    ) -> rpc_pb2.TxnResponse:
+        """Carry out `op` if the leader's key is still the one that was elected."""
+        seated = rpc_pb2.Compare(
+            key=leader.key,
+            target=rpc_pb2.Compare.CREATE,
+            result=rpc_pb2.Compare.EQUAL,
+            create_revision=leader.rev,
+        )
+        return await self._queues.txn(call, rpc_pb2.TxnRequest(compare=[seated], success=[op]))
+
+    async def leader(self, call: Call, request: election_pb2.LeaderRequest) -> bytes:
+        """Return the leader's key and value. Raises ELECTION_NO_LEADER (CON-12)."""
+        core = self._core
+        with through_a_client():
+            await core.read_index()
+            core.callers.check_again(call, request)
+            key = await self._first(call, request.name)
+            core.callers.check_again(call, request)
+            if key is None:
+                raise EtcdError(ELECTION_NO_LEADER)
+            return self._response(core.store.revision, core.store.get(key) or b"")
+
+    async def _first(self, call: Call, name: bytes) -> bytes | None:
+        """Return the leader's key, which is still the leader's when this returns."""
+        store, (start, end) = self._core.store, interval_of(name)
+
+        def find() -> Steps[tuple[bytes | None, int]]:
+            key = yield from first_created_steps(store, start, end)
+            return key, store.revision
+
+        while True:
+            key, revision = await self._core.reader.search(call, find)
+            if key is None and not store.index.count_live(start, end):
+                return None
+            if key is not None and 0 < created(store, key) <= revision:
+                return key
+
+    def _response(self, revision: int, key_value: bytes) -> bytes:
+        kv = kv_pb2.KeyValue.FromString(key_value)
+        return self._core.header(revision) + election_pb2.LeaderResponse(kv=kv).SerializeToString()
+
+    # Observe.
+
+    async def observe(
+        self, call: Call, requests: AsyncIterator[election_pb2.LeaderRequest], send: Send
+    ) -> None:
+        """Send the leader, then every later proclamation and leader, until the call ends (CON-13).
+
+        A slow client misses what was compacted before it could be sent; it gets nothing twice.
+        """
+        core, seen = self._core, (b"", 0)
+        request = await single_request(requests)
+        await core.read_index_at_last()
+        with through_a_client():
+            core.callers.check_again(call, request)
+        while True:
+            key = await self._first(call, request.name)
+            watch = LocalWatch(core)
+            try:
+                # Nothing is applied between `_first` and the start of the watch.
+                if key is None:
+                    watch.add(*interval_of(request.name))
+                    await watch.responses()
+                else:
+                    watch.add(key)
+                    seen = await self._follow(core.store.get(key) or b"", seen, watch, send)
+            finally:
+                watch.close()
+
+    async def _follow(
+        self, key_value: bytes, seen: tuple[bytes, int], watch: LocalWatch, send: Send
+    ) -> tuple[bytes, int]:
+        """Send one leader's proclamations until its key is deleted; return the last one sent."""
+        current = kv_pb2.KeyValue.FromString(key_value)
+        if (current.key, current.mod_revision) != seen:
+            await send([self._response(self._core.store.revision, key_value)])
+        seen = current.key, current.mod_revision
+        while True:
+            for response in await watch.responses():
+                if response.canceled:
+                    return seen
+                for event in response.events:
+                    if event.type == kv_pb2.Event.DELETE:
+                        return seen
+                    said = election_pb2.LeaderResponse(header=response.header, kv=event.kv)
+                    await send([said.SerializeToString()])
+                    seen = event.kv.key, event.kv.mod_revision

@@ -1,0 +1,47 @@
+"""The Lock service: the oldest key under a name holds the lock (CON-01..08).
+
+No other state is kept, so these locks work together with those of clients that write such keys
+themselves (CON-01). A holder whose lease ends loses the lock with its key (CON-14).
+"""
+
+from __future__ import annotations
+
+from kvstore.api.errors import LOCK_SESSION_EXPIRED, EtcdError
+from kvstore.pb import lock_pb2, rpc_pb2
+from kvstore.server.apply.checks import check_delete_range
+from kvstore.server.front.calls import Call
+from kvstore.server.node.request import Kind
+from kvstore.server.rpc.core import Core
+from kvstore.server.rpc.queue import WaitQueues, through_a_client
+
+
+class LockService:
+    """Lock and Unlock."""
+
+    def __init__(self, core: Core, queues: WaitQueues) -> None:
+        self._core = core
+        self._queues = queues
+
+    async def lock(self, call: Call, request: lock_pb2.LockRequest) -> bytes:
+        """Wait for the lock as long as it takes. A caller that gives up leaves no key (CON-06).
+
+        Raises:
+            EtcdError: LOCK_SESSION_EXPIRED if the lease ended during the wait, and other errors
+                with their own text and code Unknown (CON-08).
+        """
+        with through_a_client():
+            async with self._queues.joined(call, request.name, request.lease) as place:
+                header = await self._queues.turn(place)
+                if header is None:
+                    raise EtcdError(LOCK_SESSION_EXPIRED)
+        return header + lock_pb2.LockResponse(key=place.key).SerializeToString()
+
+    async def unlock(self, call: Call, request: lock_pb2.UnlockRequest) -> bytes:
+        """Delete the key, no matter who calls and whether the key exists (CON-07)."""
+        with through_a_client():
+            delete = rpc_pb2.DeleteRangeRequest(key=request.key)
+            check_delete_range(delete)
+            answer = rpc_pb2.DeleteRangeResponse.FromString(
+                await self._core.propose(Kind.DELETE_RANGE, delete.SerializeToString(), call)
+            )
+        return lock_pb2.UnlockResponse(header=answer.header).SerializeToString()

@@ -1,0 +1,161 @@
+"""Calls between members: their numbers, their handlers, and how to reach the leader.
+
+Services register their handlers with `PeerCalls`. The transport knows only numbers and bytes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from enum import IntEnum
+
+from kvstore.api.errors import (
+    LEADER_CHANGED,
+    NO_LEADER,
+    REQUEST_TOO_MANY_REQUESTS,
+    TIMEOUT,
+    Code,
+    EtcdError,
+    Status,
+)
+from kvstore.server.rpc.core import Core
+from kvstore.server.scheduling.scheduler import Scheduler
+
+RETRY_S = 0.05
+"""Pause before retrying a call that found no leader, seconds."""
+
+LOOK_S = 0.1
+"""How often to check whether the leader that was asked still leads, seconds."""
+
+Handler = Callable[[bytes], Awaitable[bytes]]
+QuickHandler = Callable[[int, bytes], bytes | None]
+"""(calling member, payload) -> the answer, or None if that takes the `Handler`."""
+
+ASK_AGAIN = (NO_LEADER, LEADER_CHANGED, REQUEST_TOO_MANY_REQUESTS)
+"""Errors that stand for no answer."""
+
+
+class PeerMethod(IntEnum):
+    """The calls. Their numbers are on the wire: never reuse one."""
+
+    LEASE_RENEW = 1
+    """Renews many leases at once; see `rpc.renewals`."""
+    LEASE_TIME_TO_LIVE = 2
+    LEARNER_READY = 3
+    SPACE = 4
+    DEFRAGMENT = 5
+    """See `server.auto_defrag` for these two."""
+    REACHES = 6
+    HAS_ROOM = 7
+    """See `rpc.promotion` for these two."""
+    HASH_KV = 10
+
+
+class PeerCalls:
+    """This member's handlers for calls from other members."""
+
+    def __init__(self, scheduler: Scheduler | None = None) -> None:
+        self._scheduler = scheduler or Scheduler()
+        self._handlers: dict[int, Handler] = {}
+        self._quick: dict[int, QuickHandler] = {}
+
+    def register(
+        self, method: PeerMethod, handler: Handler, quick: QuickHandler | None = None
+    ) -> None:
+        """Answer `method` with ``await handler(payload)``, which may raise EtcdError."""
+        if method in self._handlers:
+            raise ValueError(f"{method!r} is registered twice")
+        self._handlers[method] = handler
+        if quick is not None:
+            self._quick[method] = quick
+
+    def handle_quickly(self, peer: int, method: int, payload: bytes) -> bytes | None:
+        """Return the answer to another member's call, or None if that takes `handle`."""
+        quick = self._quick.get(method)
+        return quick(peer, payload) if quick and self._scheduler.has_time() else None
+
+    async def handle(self, method: int, payload: bytes) -> bytes:
+        """Answer another member's call. Raises EtcdError: UNIMPLEMENTED for an unknown number."""
+        handler = self._handlers.get(method)
+        if handler is None:
+            raise EtcdError(Status(Code.UNIMPLEMENTED, f"unknown peer call {method}"))
+        await self._scheduler.turn()
+        return await handler(payload)
+
+
+async def ask_leader(core: Core, method: PeerMethod, payload: bytes, local: Handler) -> bytes:
+    """Run a call on the leader, be it this member or another; wait for one to appear (LSE-08).
+
+    Only for calls that may be repeated: if an answer is lost, the call is sent again.
+
+    Raises:
+        EtcdError: the call's own error; TIMEOUT or NO_LEADER after the request timeout.
+    """
+    deadline = core.loop.time() + core.request_timeout_s
+    while core.loop.time() < deadline:
+        answer = await try_leader(core, method, payload, local, deadline)
+        if answer is not None:
+            return answer
+        await asyncio.sleep(RETRY_S)
+    raise EtcdError(gave_up(core))
+
+
+async def try_leader(
+    core: Core, method: PeerMethod, payload: bytes, local: Handler, deadline: float
+) -> bytes | None:
+    """Run a call on the leader once, be it this member or another.
+
+    Returns:
+        None if there was no answer: no leader, a new leader meanwhile, a lost connection, too many
+        calls in flight, or `deadline` passed (seconds of the event loop's clock).
+
+    Raises:
+        EtcdError: the call's own error.
+    """
+    raft, now = core.member.raft, core.loop.time
+    leader = raft.leader
+    if not leader or now() >= deadline:
+        return None
+    watch = _LeaderWatch(core, deadline)
+    try:
+        async with watch.limit:
+            if core.member.is_leader:
+                return await local(payload)
+            return await core.peer_call(leader, method, payload, deadline - now())
+    except EtcdError as error:
+        if error.status not in ASK_AGAIN:
+            raise
+    except (ConnectionError, TimeoutError):
+        pass
+    finally:
+        watch.stop()
+    return None
+
+
+class _LeaderWatch:
+    """Ends a wait at a deadline, or once another member leads: a paused leader never says so."""
+
+    def __init__(self, core: Core, deadline: float) -> None:
+        self.limit = asyncio.timeout(None)
+        self._core, self._leader, self._deadline = core, core.member.raft.leader, deadline
+        self._look_later()
+
+    def _look_later(self) -> None:
+        loop = self._core.loop
+        self._timer = loop.call_later(min(LOOK_S, self._deadline - loop.time()), self._look)
+
+    def _look(self) -> None:
+        now = self._core.loop.time()
+        if self._core.member.raft.leader == self._leader and now < self._deadline:
+            self._look_later()
+        else:
+            self.limit.reschedule(now)
+
+    def stop(self) -> None:
+        self._timer.cancel()
+        del self.limit  # it refers to the task, whose exception may refer to this watch
+
+
+def gave_up(core: Core) -> Status:
+    """Return the error for a call that no leader answered in time."""
+    return TIMEOUT if core.member.raft.leader else NO_LEADER

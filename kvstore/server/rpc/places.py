@@ -1,0 +1,277 @@
+"""Places in a queue, stored as keys: how to take one, and how to give one up safely.
+
+A key belongs to a lease, not to a call (CON-04). A client that gave up a call, or got no answer,
+retries through another member. An impatient client asks two members at once and drops the slower
+call. These calls share a key without knowing of each other. A call that is given up must delete the
+key, or it blocks everyone queued after it (CON-06). But it must not delete a key that another call
+still needs, least of all if that call's client was granted the lock. All members know the revision
+of the key's last write, so they can follow these rules:
+
+1. A call that finds no key writes it. A call that finds a key writes it again and keeps its place.
+2. A call that is given up writes nothing more. Once it knows the outcome of its last write, it
+   deletes the key if that write is still the last one.
+3. It keeps the key, however, if another call had written the key earlier and the key was first in
+   the queue then: that call's client may hold the lock.
+4. A call whose turn has come writes the key again, unless its own write is the last one.
+
+So a lock that is held stays held. Because of rule 4, calls that wrote the key before the grant are
+no longer its last writers. Calls that write it after the grant find it first in the queue. Calls of
+one member count as one: the last one given up decides, unless another of them was granted the lock.
+
+The trade-off: if it is uncertain whether anyone still wants a key, the key stays until its lease
+ends. This happens when a member dies with its calls, when the write whose outcome a call awaits
+arrives in a snapshot, and when a call is given up just after it found the key first in the queue.
+Also, a waiting call fails if a later call with the same lease is given up at another member.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from functools import partial
+
+from kvstore.api.errors import STOPPED, Code, EtcdError
+from kvstore.pb import kv_pb2, rpc_pb2
+from kvstore.server.apply.quota import txn_cost
+from kvstore.server.front.calls import Call
+from kvstore.server.mvcc.creation import created, last_created_before_steps, modified
+from kvstore.server.mvcc.keyvalue import length_delimited
+from kvstore.server.node.request import Kind
+from kvstore.server.rpc.core import Core
+
+RETRY_S = 0.2
+"""Pause before a retry, seconds."""
+
+LEASE_CHECK_S = 5.0
+"""How often to check whether the lease of an overdue write still exists, seconds."""
+
+_PASSING = frozenset((Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.UNKNOWN))
+"""Codes of errors after which a request may have been carried out, or may succeed if retried."""
+
+
+def passes(error: EtcdError) -> bool:
+    """Return whether to retry after an error."""
+    return error.code in _PASSING and error.status != STOPPED
+
+
+def interval_of(name: bytes) -> tuple[bytes, bytes]:
+    """Return the half-open interval of a queue's keys: all that begin with ``<name>/``."""
+    return name + b"/", name + b"0"  # the byte after "/" is "0"
+
+
+def key_of(name: bytes, lease: int) -> bytes:
+    """Return a place's key: the lease id in lower-case hex, unpadded, maybe negative (CON-02)."""
+    return name + b"/%s" % f"{lease:x}".encode()
+
+
+@dataclass(slots=True, eq=False)
+class Claim:
+    """What this member's active calls for one key have done to it."""
+
+    calls: int = 0
+    written: int = 0
+    """Revision of their last write; 0 before the first."""
+    found_first: bool = False
+    """Another call had written the key before them, and the key may have been first then."""
+    granted: bool = False
+    """One of them returned because the place's turn had come."""
+
+    def wrote(self, revision: int, before: int) -> None:
+        """Note a write. `before` is the revision of the previous write, 0 for a new key."""
+        if not before:
+            self.found_first = self.granted = False
+        elif before != self.written:
+            self.found_first = True
+        self.written = revision
+
+
+@dataclass(slots=True, eq=False)
+class Place:
+    """One call's place in a queue."""
+
+    call: Call
+    name: bytes
+    key: bytes
+    lease: int
+    session: bool
+    """The lease was granted for this call, and no other client knows it."""
+    claim: Claim
+    revision: int = 0
+    """Revision that created the key; 0 until the key is known to exist."""
+    header: bytes = b""
+    """Header field of the response that reported `revision`."""
+    outcome: asyncio.Future[bytes] | None = None
+    """Outcome of this call's last write."""
+
+
+class Places:
+    """The places that this member's calls hold or are giving up."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._claims: dict[bytes, Claim] = {}
+        self._leaving: set[asyncio.Task[None]] = set()
+
+    def begin(self, call: Call, name: bytes, lease: int, *, session: bool) -> Place:
+        """Begin a call; `end` ends it."""
+        key = key_of(name, lease)
+        claim = self._claims.setdefault(key, Claim())
+        claim.calls += 1
+        return Place(call, name, key, lease, session, claim)
+
+    def end(self, place: Place, *, granted: bool, stopped: bool) -> None:
+        """End a call. Unless its turn came, start giving its place up in the background.
+
+        Args:
+            stopped: this member has ended the call because it stops.
+        """
+        claim = place.claim
+        claim.calls -= 1
+        if not claim.calls:
+            del self._claims[place.key]
+        if granted:
+            claim.granted = True
+            return
+        if stopped and not place.session:
+            return
+        task = asyncio.ensure_future(self._leave(place))
+        self._leaving.add(task)
+        task.add_done_callback(self._leaving.discard)
+
+    def holds(self, place: Place) -> bool:
+        """Return whether the key is still the one created for this place."""
+        return created(self._core.store, place.key) == place.revision
+
+    # Taking a place.
+
+    async def take(self, place: Place, value: bytes | None) -> None:
+        """Take a place, or the one that the lease already has, which keeps its revision (CON-04).
+
+        Args:
+            value: new value of the key. None keeps the value of an existing key and leaves a new
+                one empty.
+
+        Raises:
+            EtcdError: LEASE_NOT_FOUND for an unknown lease, and any error of a transaction.
+        """
+        found: kv_pb2.KeyValue | None = None
+        while True:
+            answer = await self._write(place, found.mod_revision if found else 0, value)
+            if answer.succeeded:
+                break
+            found = next(iter(answer.responses[0].response_range.kvs), None)
+            if found and found.mod_revision == place.claim.written and value in (None, found.value):
+                break  # written by another call of this member, which is still active
+        place.revision = found.create_revision if found else answer.header.revision
+        place.header = length_delimited(b"\n", answer.header.SerializeToString())
+
+    async def confirm(self, place: Place) -> bool:
+        """Make sure, once the turn has come, that no other call deletes the key when it ends.
+
+        Returns:
+            False if the key had to be written, or could not be: check again whether it exists.
+        """
+        written = modified(self._core.store, place.key)
+        if written == place.claim.written:
+            return True
+        try:
+            await self._write(place, written, None)
+        except EtcdError as error:
+            if not passes(error):
+                raise
+            await asyncio.sleep(RETRY_S)
+        return False
+
+    async def _write(self, place: Place, before: int, value: bytes | None) -> rpc_pb2.TxnResponse:
+        """Write the key if its last write was at revision `before`; 0 means it must not exist.
+
+        The write may still happen after the call is given up; `Place.outcome` reports that.
+        """
+        core, key = self._core, place.key
+        put = rpc_pb2.PutRequest(key=key, value=value or b"", lease=place.lease)
+        put.ignore_value = bool(before) and value is None
+        compare = rpc_pb2.Compare(key=key, target=rpc_pb2.Compare.MOD, mod_revision=before)
+        get = rpc_pb2.RangeRequest(key=key)
+        request = rpc_pb2.TxnRequest(
+            compare=[compare],
+            success=[rpc_pb2.RequestOp(request_put=put)],
+            failure=[rpc_pb2.RequestOp(request_range=get)],
+        )
+        if core.member.quota.exceeded(txn_cost(request)):
+            await core.no_space()
+        answer, place.outcome = core.follow(Kind.TXN, request.SerializeToString(), place.call)
+        place.outcome.add_done_callback(partial(_note, place.claim, before))
+        try:
+            return rpc_pb2.TxnResponse.FromString(await answer)
+        finally:
+            del answer  # its exception refers to this frame
+
+    # Giving it up.
+
+    async def _leave(self, place: Place) -> None:
+        await self._core.scheduler.turn()
+        if place.session:
+            # Revoking the lease deletes the key and makes a write in flight fail.
+            revoke = rpc_pb2.LeaseRevokeRequest(ID=place.lease)
+            await self._insist(Kind.LEASE_REVOKE, revoke.SerializeToString())
+            return
+        await self._outcome(place)
+        if await self._removable(place):
+            delete = rpc_pb2.DeleteRangeRequest(key=place.key)
+            unchanged = rpc_pb2.Compare(
+                key=place.key,
+                target=rpc_pb2.Compare.MOD,
+                mod_revision=place.claim.written,
+            )
+            request = rpc_pb2.TxnRequest(
+                compare=[unchanged], success=[rpc_pb2.RequestOp(request_delete_range=delete)]
+            )
+            await self._insist(Kind.TXN, request.SerializeToString())
+
+    async def _outcome(self, place: Place) -> None:
+        """Wait until the last write has happened or no longer can, however long that takes."""
+        core, outcome = self._core, place.outcome
+        while outcome is not None and not outcome.done():
+            if (await asyncio.wait((outcome,), timeout=LEASE_CHECK_S))[0]:
+                return
+            try:
+                await core.read_index()
+            except EtcdError:
+                continue
+            if not core.lessor.exists(place.lease):
+                outcome.cancel()
+
+    async def _removable(self, place: Place) -> bool:
+        claim, store, older = place.claim, self._core.store, b""
+        find = partial(last_created_before_steps, store, *interval_of(place.name))
+        while not (claim.calls or claim.granted) and modified(store, place.key) == claim.written:
+            if not claim.found_first:
+                return bool(claim.written)
+            revision = created(store, place.key)
+            if 0 < created(store, older) < revision:
+                return True
+            # Anything may happen during the search, so all of the above is checked once more.
+            found = await self._core.reader.search(None, partial(find, revision))
+            if found is None:
+                break
+            older = found
+        return False
+
+    async def _insist(self, kind: Kind, body: bytes) -> None:
+        """Propose until it is carried out: a leftover key would block everyone queued after it."""
+        while True:
+            try:
+                await self._core.propose(kind, body)
+            except EtcdError as error:
+                if passes(error):
+                    await asyncio.sleep(RETRY_S)
+                    continue
+            return
+
+
+def _note(claim: Claim, before: int, outcome: asyncio.Future[bytes]) -> None:
+    if outcome.cancelled() or outcome.exception() is not None:
+        return
+    answer = rpc_pb2.TxnResponse.FromString(outcome.result())
+    if answer.succeeded:
+        claim.wrote(answer.header.revision, before)

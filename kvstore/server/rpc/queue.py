@@ -1,0 +1,170 @@
+"""Queues of keys, shared by Lock and Election (CON-01, CON-04..06).
+
+A place in a queue is an ordinary key ``<name>/<lease id in hex>``. Its turn has come when no live
+key under ``<name>/`` was created before it. `WaitQueues` joins a queue, waits for the turn, and
+gives the place up if its call fails. `rpc.places` writes and removes the keys; the two services
+define the answers.
+
+Joining costs one log entry; waiting costs none. A waiter looks at this member's own store, and
+looks again whenever the key before it or its own key is deleted. So a change of leader, an
+installed snapshot or a compaction can neither end the wait nor hide its end. Only the turn itself
+is confirmed by a linearizable read. The waiter compares the revision that created its key, so it
+notices if the key was deleted and created anew.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from functools import partial
+
+from kvstore.api.errors import Code, EtcdError, Status
+from kvstore.pb import rpc_pb2
+from kvstore.server.front.calls import Call
+from kvstore.server.front.messages import unframed
+from kvstore.server.mvcc.creation import created, last_created_before_steps
+from kvstore.server.rpc.core import Core
+from kvstore.server.rpc.kv import KVService
+from kvstore.server.rpc.lease import LeaseService
+from kvstore.server.rpc.places import Place, Places, interval_of
+
+SESSION_TTL_S = 60
+"""TTL of the lease granted to a call that brings none, seconds (CON-03, CON-15)."""
+
+TAKE_BYTES = 1 << 20
+"""Encoded watch responses taken from a queue at a time, bytes."""
+
+
+@contextmanager
+def through_a_client() -> Iterator[None]:
+    """Give errors raised inside the code Unknown: etcd's services go through a client (CON-08).
+
+    A request that timed out keeps its code (GEN-11).
+    """
+    try:
+        yield
+    except EtcdError as error:
+        keeps = error.code is Code.DEADLINE_EXCEEDED
+        raise EtcdError(Status(error.code if keeps else Code.UNKNOWN, error.message)) from None
+
+
+class LocalWatch:
+    """An in-process watch on this member's own hub, starting at the next revision."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._filled = asyncio.Event()
+        self._stream = core.hub.stream(self._filled.set)
+
+    def add(self, key: bytes, range_end: bytes = b"") -> None:
+        """Watch another key or interval. Add all of them before the first `responses`."""
+        member = self._core.member
+        request = rpc_pb2.WatchCreateRequest(key=key, range_end=range_end)
+        self._stream.create(request, member.applied_term, member.now)
+        self._stream.take(TAKE_BYTES)  # the reply that confirms the creation
+        self._filled.clear()
+
+    async def responses(self) -> list[rpc_pb2.WatchResponse]:
+        """Wait for responses and take them. One with `canceled` is the last of its watch."""
+        await self._filled.wait()
+        taken, _ = self._stream.take(TAKE_BYTES)
+        if not self._stream.queue:
+            self._filled.clear()
+        return [rpc_pb2.WatchResponse.FromString(response) for response in unframed(taken)]
+
+    def close(self) -> None:
+        self._stream.close()
+
+
+class WaitQueues:
+    """All queues of a member, with the calls that wait in them."""
+
+    def __init__(self, core: Core, kv: KVService, leases: LeaseService) -> None:
+        self._core = core
+        self._kv = kv
+        self._leases = leases
+        self._places = Places(core)
+
+    async def session(self, call: Call, lease: int) -> int:
+        """Return the lease, or for 0 a new one that nobody renews (CON-03)."""
+        if lease:
+            return lease
+        answer = await self._leases.lease_grant(call, rpc_pb2.LeaseGrantRequest(TTL=SESSION_TTL_S))
+        return int(rpc_pb2.LeaseGrantResponse.FromString(answer).ID)
+
+    async def txn(self, call: Call, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
+        """Run a transaction as the KV service does."""
+        return rpc_pb2.TxnResponse.FromString(await self._kv.run_txn(request, call))
+
+    @asynccontextmanager
+    async def joined(
+        self, call: Call, name: bytes, lease: int, value: bytes | None = None
+    ) -> AsyncIterator[Place]:
+        """Take a place, or the one that the lease already has (CON-04), and give it this value.
+
+        If the body fails or is cancelled, the place is given up unless others want it (CON-06). If
+        this member stops, the place stays: the client gets it back through another member.
+
+        Raises:
+            EtcdError: any error of the transaction, LEASE_NOT_FOUND for an unknown lease.
+        """
+        scheduler = self._core.scheduler
+        await scheduler.turn()
+        # Pick the id here, so that a call given up before the answer leaves no lease either.
+        owner = lease or self._core.lessor.pick_id(self._core.random)
+        place = self._places.begin(call, name, owner, session=not lease)
+        granted = False
+        try:
+            if place.session:
+                request = rpc_pb2.LeaseGrantRequest(ID=owner, TTL=SESSION_TTL_S)
+                await self._leases.lease_grant(call, request)
+                await scheduler.turn()
+            await self._places.take(place, value)
+            yield place
+            granted = True
+        finally:
+            self._places.end(place, granted=granted, stopped=call.stopped)
+
+    async def turn(self, place: Place) -> bytes | None:
+        """Wait until no older place is left; return the header field for that moment (CON-05).
+
+        Returns:
+            None as soon as the place itself is lost: its lease ended or its key was deleted.
+
+        Raises:
+            EtcdError: STOPPED, NO_SPACE.
+        """
+        core, places, waited = self._core, self._places, False
+        start, end = interval_of(place.name)
+        await core.scheduler.turn()
+        while True:
+            older = await core.reader.search(
+                place.call,
+                partial(last_created_before_steps, core.store, start, end, place.revision),
+            )
+            if not places.holds(place):
+                return None
+            if older is not None:
+                waited = True
+                await self._change(place, older)
+            elif await places.confirm(place):
+                break
+        if not waited:
+            return place.header
+        await core.read_index_at_last()
+        return core.header(core.store.revision) if places.holds(place) else None
+
+    async def _change(self, place: Place, older: bytes) -> None:
+        """Return once either key has been deleted, or may have been."""
+        watch, store = LocalWatch(self._core), self._core.store
+        try:
+            watch.add(older)
+            watch.add(place.key)
+            # Nothing is applied between a look at the store and the wait after it.
+            while self._places.holds(place) and 0 < created(store, older) < place.revision:
+                place.claim.found_first = False
+                if any(response.canceled for response in await watch.responses()):
+                    return  # a snapshot brought a store with later compactions: look again
+        finally:
+            watch.close()

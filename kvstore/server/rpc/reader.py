@@ -1,0 +1,212 @@
+"""Runs all reads of a member, slice by slice, in the time that the scheduler gives them.
+
+A request of a few bytes may ask for milliseconds of work, and hundreds arrive together. Those that
+cannot begin at once begin later, one of each client after the other.
+
+For most reads the first slice is all. A longer one holds what it has read until it is complete, so
+it needs one of a few places. If it gets none, it drops its first slice, waits with empty hands, and
+begins again. That wastes a slice under overload, but no short read ever waits for a long one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from kvstore.api.errors import LEADER_CHANGED, REQUEST_TOO_MANY_REQUESTS, EtcdError
+from kvstore.server.cycles import drop_traceback
+from kvstore.server.front.calls import Call
+from kvstore.server.mvcc.steps import Steps, in_one_slice
+from kvstore.server.rpc.lanes import Lanes
+from kvstore.server.scheduling.scheduler import Scheduler, Wakeup, Work
+
+Result = TypeVar("Result")
+
+PLACES: Final = 12
+PLACES_OF_A_CLIENT: Final = 4
+"""Reads of several slices that are under way at the same time."""
+
+LOOK_AGAIN_S: Final = 0.01
+"""Time between two looks at clients that have to read answers before they get more, seconds."""
+
+OWN: Final = "this member"
+"""Stands for the client of reads without a call. They are never refused."""
+
+
+@dataclass(slots=True, eq=False)
+class Read:
+    """One read. Either `done` or `failed` is called, once, unless it is given up before."""
+
+    call: Call | None
+    begin: Callable[[], Steps[Any]]
+    """A generator function, so that it fails only in a slice. May be called twice."""
+    done: Callable[[Any], object]
+    failed: Callable[[Exception], object]
+    is_given_up: Callable[[], bool]
+    parsed_bytes: int = 0
+    """Memory of the parsed request, if that is much more than its bytes."""
+
+    @property
+    def client(self) -> str:
+        return OWN if self.call is None else self.call.client
+
+    def is_welcome(self) -> bool:
+        """Return whether its client can take another answer."""
+        return self.call is None or not self.call.backed_up
+
+
+class Reader:
+    """The reads of one member.
+
+    Attributes:
+        installs: snapshots installed so far. Each ends the reads that have begun.
+        refused: number of reads that found no room to wait.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, scheduler: Scheduler | None = None) -> None:
+        self._scheduler = scheduler = scheduler or Scheduler()
+        self.installs = self.refused = 0
+        self._loop = loop
+        self._new: Lanes[Read] = Lanes()
+        self._unplaced: Lanes[Read] = Lanes()
+        self._placed: deque[tuple[Read, Steps[Any], int]] = deque()
+        """(read, its remaining slices, `installs` when it began)."""
+        self._short = Wakeup(scheduler, Work.READS, self._begin_next)
+        self._long = Wakeup(scheduler, Work.READS, self._continue_next)
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self, read: Read) -> None:
+        """Begin a read, at once if it need not wait."""
+        lanes = self._new.clients
+        if (
+            self._scheduler.has_time()
+            and read.is_welcome()
+            and not (lanes and read.client in lanes)
+        ):
+            self._begin(read)
+        else:
+            self._queue(self._new, read)
+
+    def run(
+        self, call: Call | None, begin: Callable[[], Steps[Result]], parsed_bytes: int = 0
+    ) -> asyncio.Future[Result]:
+        """Run a read for a task. The store may change between its last slice and that task's turn.
+
+        The future may fail with the read's own error, REQUEST_TOO_MANY_REQUESTS, or LEADER_CHANGED
+        if a snapshot is installed meanwhile.
+        """
+        end: asyncio.Future[Result] = self._loop.create_future()
+        read = Read(call, begin, end.set_result, end.set_exception, end.done, parsed_bytes)
+        self.start(read)
+        if not end.done():
+            end.add_done_callback(lambda _: self._dequeue(read))
+        return end
+
+    async def search(self, call: Call | None, begin: Callable[[], Steps[Result]]) -> Result:
+        """Like `run`, but start over if a snapshot is installed meanwhile."""
+        while True:
+            try:
+                return await self.run(call, begin)
+            except EtcdError as error:
+                if error.status is not LEADER_CHANGED:
+                    raise
+
+    def _queue(self, lanes: Lanes[Read], read: Read) -> None:
+        if read.is_given_up():
+            return
+        size = 0 if read.call is None else len(read.call.body) + read.parsed_bytes
+        if read.call is None or lanes.has_room(read.client, size):
+            lanes.add(read.client, read, size)
+            if read.call is not None:
+                read.call.on_cancel = partial(self._dequeue, read)
+            (self._short if lanes is self._new else self._long).later()
+        else:
+            self.refused += 1
+            read.failed(EtcdError(REQUEST_TOO_MANY_REQUESTS))
+
+    def _dequeue(self, read: Read) -> None:
+        """Free the room of a read that was given up while it waited."""
+        self._new.discard(read.client, read)
+        self._unplaced.discard(read.client, read)
+        if read.call is not None:
+            read.call.on_cancel = None
+
+    def _begin(self, read: Read, *, waited: bool = False) -> None:
+        """Run a first slice. `waited`: for a place, so that nobody is before it."""
+        if read.call is not None:
+            read.call.on_cancel = None
+        steps = read.begin()
+        if not self._slice(read, steps):
+            return
+        if waited or (self._has_place(read) and not self._unplaced.advance(self._has_place)):
+            self._placed.append((read, steps, self.installs))
+            self._long.later(served=True)
+        else:
+            steps.close()
+            self._queue(self._unplaced, read)
+
+    def _has_place(self, read: Read) -> bool:
+        client = read.client
+        return (
+            len(self._placed) < PLACES
+            and read.is_welcome()
+            and sum(other.client == client for other, _, _ in self._placed) < PLACES_OF_A_CLIENT
+        )
+
+    def _slice(self, read: Read, steps: Steps[Any]) -> bool:
+        """Run the next slice of a read. Returns whether it has more."""
+        try:
+            if not read.is_given_up():
+                next(steps)
+                return True
+            steps.close()  # unpins its revision
+        except StopIteration as end:
+            read.done(end.value)
+        except Exception as failure:
+            if isinstance(failure, EtcdError):
+                drop_traceback(failure)
+            read.failed(failure)
+        return False
+
+    def _begin_next(self) -> bool:
+        """Begin a read of the next client."""
+        if not self._new.advance(Read.is_welcome):
+            return self._look_again_later()
+        self._begin(self._new.pop())
+        return True
+
+    def _continue_next(self) -> bool:
+        """Give a free place to a long read, or run a slice of one that has a place."""
+        if self._unplaced.advance(self._has_place):
+            self._begin(self._unplaced.pop(), waited=True)
+            return True
+        if not self._placed:
+            return self._look_again_later()
+        read, steps, installs = self._placed[0]
+        if installs != self.installs:
+            steps.close()
+            steps = in_one_slice(_data_replaced)
+        if self._slice(read, steps):
+            self._placed.rotate(-1)
+        else:
+            self._placed.popleft()
+        return True
+
+    def _look_again_later(self) -> bool:
+        """End a job. The reads that are left wait until their clients have read some answers."""
+        if self._timer is None and (self._new.clients or self._unplaced.clients):
+            self._timer = self._loop.call_later(LOOK_AGAIN_S, self._look_again)
+        return False
+
+    def _look_again(self) -> None:
+        self._timer = None
+        self._short.later()
+        self._long.later()
+
+
+def _data_replaced() -> None:
+    raise EtcdError(LEADER_CHANGED)

@@ -1,0 +1,141 @@
+"""Maintenance.Snapshot: streams an image of the store, a database file that etcd can read.
+
+This module does not know how an image is made. An image shows one moment, so a client may take its
+time. The trade-off: the number of images at a time is limited, and a client that stops reading
+loses its image after a long time, or soon if others are waiting for their turn.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Final, Protocol
+
+from kvstore.api.errors import Code, EtcdError, Status
+from kvstore.api.version import STORAGE_VERSION
+from kvstore.pb import rpc_pb2
+from kvstore.server.front.calls import Call
+from kvstore.server.front.router import SendMessages
+
+BLOB_BYTES: Final = 32 * 1024
+"""Most bytes of the image in one message (MNT-25)."""
+PIECE_BYTES: Final = 8 * BLOB_BYTES
+"""Bytes that are read at once and handed to the HTTP server together."""
+MAX_SNAPSHOTS: Final = 4
+"""Snapshots taken or sent at the same time; further calls wait for their turn."""
+STALL_S: Final = 300.0
+"""How long a client may accept nothing before its snapshot is aborted, seconds."""
+URGENT_STALL_S: Final = 5.0
+"""The same limit while others wait for their turn, or while the store keeps an old commit for the
+image. Clients that do not read must neither keep others from their backups nor let the database
+grow."""
+
+
+class Image(Protocol):
+    """A database file, read once from front to back while its context is open."""
+
+    @property
+    def size(self) -> int:
+        """Size in bytes; a multiple of 512 (MNT-27)."""
+
+    @property
+    def urgent(self) -> bool:
+        """Whether the image costs the store something until it is read."""
+
+    async def read(self, count: int) -> bytes:
+        """Return the next `count` bytes. Raises EtcdError."""
+
+    async def digest(self) -> bytes:
+        """Return the SHA-256 of all bytes, once they are read. Raises EtcdError."""
+
+
+OpenImage = Callable[[], AbstractAsyncContextManager[Image]]
+"""Takes an image of the current state. Raises EtcdError."""
+
+Admit = Callable[[Call, rpc_pb2.SnapshotRequest], Awaitable[None]]
+"""Raises EtcdError if the caller may not have the data."""
+
+
+class SnapshotService:
+    """The Snapshot call. It needs no leader, and learners serve it too (MNT-25)."""
+
+    def __init__(
+        self,
+        open_image: OpenImage,
+        admit: Admit,
+        *,
+        stall_s: float = STALL_S,
+        urgent_stall_s: float = URGENT_STALL_S,
+    ) -> None:
+        self._open_image = open_image
+        self._admit = admit
+        self._turns = asyncio.Semaphore(MAX_SNAPSHOTS)
+        self._stall_s = stall_s
+        self._urgent_stall_s = urgent_stall_s
+        self._waiting = 0
+        self._sending: set[asyncio.Timeout] = set()
+        """Time limits of the pieces that are being sent to clients."""
+
+    async def snapshot(
+        self, call: Call, requests: AsyncIterator[rpc_pb2.SnapshotRequest], send: SendMessages
+    ) -> None:
+        """Send the image in order, then its digest as one more blob (MNT-25, MNT-26)."""
+        async for request in requests:
+            await self._admit(call, request)
+            async with self._turn(), self._open_image() as image:
+                await self._admit(call, request)  # the image may be much newer than the call
+                await self._stream(image, send)
+            return
+
+    @asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        if self._turns.locked():
+            soon = asyncio.get_running_loop().time() + self._urgent_stall_s
+            for limit in self._sending:
+                if not limit.expired():
+                    limit.reschedule(min(soon, limit.when() or soon))
+        self._waiting += 1
+        try:
+            await self._turns.acquire()
+        finally:
+            self._waiting -= 1
+        try:
+            yield
+        finally:
+            self._turns.release()
+
+    async def _stream(self, image: Image, send: SendMessages) -> None:
+        left = image.size
+        while left:
+            piece = await image.read(min(left, PIECE_BYTES))
+            messages = []
+            for at in range(0, len(piece), BLOB_BYTES):
+                blob = piece[at : at + BLOB_BYTES]
+                left -= len(blob)
+                messages.append(_message(blob, left))
+            await self._send(messages, send, urgent=image.urgent)
+        await self._send([_message(await image.digest(), 0)], send, urgent=image.urgent)
+
+    async def _send(self, messages: list[bytes], send: SendMessages, *, urgent: bool) -> None:
+        stall_s = self._urgent_stall_s if urgent or self._waiting else self._stall_s
+        try:
+            async with asyncio.timeout(stall_s) as limit:
+                self._sending.add(limit)
+                try:
+                    await send(messages)
+                finally:
+                    self._sending.discard(limit)
+        except TimeoutError:
+            raise EtcdError(
+                Status(
+                    Code.DEADLINE_EXCEEDED,
+                    "snapshot stream: the client read nothing for too long"
+                    f" ({self._stall_s:.0f} s, {self._urgent_stall_s:.0f} s while others wait)",
+                )
+            ) from None
+
+
+def _message(blob: bytes, left: int) -> bytes:
+    response = rpc_pb2.SnapshotResponse(remaining_bytes=left, blob=blob, version=STORAGE_VERSION)
+    return response.SerializeToString()

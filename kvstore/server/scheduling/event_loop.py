@@ -1,0 +1,56 @@
+"""An event loop that tells a scheduler when each of its iterations begins, and times them.
+
+On any other loop the scheduler works too, but learns of a new iteration only by running its jobs.
+The first request after a pause then waits for one more iteration.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import selectors
+from asyncio import selector_events
+from time import perf_counter
+from typing import Any
+
+from kvstore.server.scheduling.scheduler import Scheduler
+
+
+class _Selector(selectors.DefaultSelector):
+    """An iteration lasts from one wait for input to the next."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.scheduler = Scheduler()
+        self.began = perf_counter()
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        self.scheduler.iterations.observe(perf_counter() - self.began)
+        ready = super().select(timeout)
+        self.began = perf_counter()
+        self.scheduler.renew(alone=len(ready) < 2)
+        return ready
+
+
+class _Transport(selector_events._SelectorSocketTransport):  # type: ignore[name-defined,misc]
+    """asyncio's transport keeps methods of its own, so that it would end in a reference cycle."""
+
+    def _call_connection_lost(self, error: BaseException | None) -> None:
+        try:
+            super()._call_connection_lost(error)
+        finally:
+            self._read_ready_cb = self._write_ready = None
+
+
+class EventLoop(asyncio.SelectorEventLoop):
+    """The loop of a member's process."""
+
+    def __init__(self) -> None:
+        self._timed = _Selector()
+        super().__init__(self._timed)
+
+    def _make_socket_transport(self, *arguments: Any, **options: Any) -> _Transport:
+        return _Transport(self, *arguments, **options)
+
+    def report_to(self, scheduler: Scheduler) -> None:
+        """Report the iterations from now on."""
+        self._timed.scheduler, self._timed.began = scheduler, perf_counter()

@@ -1,0 +1,108 @@
+"""etcd's layout of data in buckets, and how it differs from our tables.
+
+    bucket           key                                value
+    key              main u64 | "_" | sub u64 [| "t"]   KeyValue; for a tombstone only the key
+    lease            id, 8 bytes                        leasepb.Lease
+    alarm            AlarmMember                        empty
+    auth, authUsers, authRoles                          as in table AUTH, see `auth_key`
+    meta             the names below                    revisions as in `key`, else see `export`
+    members          id, 16 hex digits                  JSON
+    members_removed  id, 16 hex digits                  "removed"
+    cluster          "clusterVersion"                   "x.y.0"
+
+All numbers are big-endian. Files written here have an empty bucket `cluster`: etcd refuses to start
+below the cluster version that it finds there, and a restored cluster agrees on one anyway.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+
+from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.mvcc.keyvalue import TOMBSTONE_MARK
+from raft import ConfState
+
+KEY: Final = b"key"
+LEASE: Final = b"lease"
+ALARM: Final = b"alarm"
+AUTH_BUCKETS: Final = (b"auth", b"authUsers", b"authRoles")
+META: Final = b"meta"
+MEMBERS: Final = b"members"
+EMPTY_BUCKETS: Final = (b"members_removed", b"cluster")
+"""Buckets that etcd expects but whose content is useless to a restored cluster."""
+
+CONSISTENT_INDEX: Final = b"consistent_index"
+TERM: Final = b"term"
+CONF_STATE: Final = b"confState"
+STORAGE_VERSION_KEY: Final = b"storageVersion"
+SCHEDULED_COMPACT: Final = b"scheduledCompactRev"
+FINISHED_COMPACT: Final = b"finishedCompactRev"
+
+AUTH_ENABLED: Final = (b"auth", b"authEnabled", b"\x01")
+"""Bucket, key and value that mean that a cluster authenticates its clients."""
+
+MAX_REVISION: Final = (1 << 63) - 1
+
+_SEPARATOR: Final = b"_"
+_PUT_KEY_BYTES: Final = 17
+_AUTH_SEPARATOR: Final = b"\0"
+
+
+def etcd_revision(main: int) -> bytes:
+    """Return a main revision as etcd's meta bucket stores it, with sub revision 0."""
+    return main.to_bytes(8, "big") + _SEPARATOR + bytes(8)
+
+
+def own_revision_key(key: bytes) -> bytes:
+    """Convert a key of etcd's bucket `key`, or a revision of its meta bucket, to a REVISIONS key.
+
+    Raises:
+        ValueError: it is invalid; the text says why.
+    """
+    if len(key) not in (_PUT_KEY_BYTES, _PUT_KEY_BYTES + 1):
+        raise ValueError(f"a revision has {_PUT_KEY_BYTES} or {_PUT_KEY_BYTES + 1} bytes")
+    if key[8:9] != _SEPARATOR or key[_PUT_KEY_BYTES:] not in (b"", TOMBSTONE_MARK):
+        raise ValueError("a revision is main, '_', sub and perhaps 't'")
+    if key[0] & 0x80 or key[9] & 0x80:
+        raise ValueError("a revision is not negative")
+    return key[:8] + key[9:]
+
+
+def auth_key(bucket: bytes, key: bytes) -> bytes:
+    """Return the key in table AUTH for a key in one of `AUTH_BUCKETS`.
+
+    It is both names, joined by a zero byte. The values are the same.
+    """
+    return bucket + _AUTH_SEPARATOR + key
+
+
+def split_auth_key(key: bytes) -> tuple[bytes, bytes]:
+    """Return etcd's bucket and key for a key of table AUTH."""
+    bucket, _, name = key.partition(_AUTH_SEPARATOR)
+    return bucket, name
+
+
+def conf_state_json(conf: ConfState) -> bytes:
+    """Return the voters and learners as etcd's meta bucket stores them."""
+    lists = {
+        "voters": conf.voters,
+        "learners": conf.learners,
+        "voters_outgoing": conf.voters_outgoing,
+        "learners_next": conf.learners_next,
+    }
+    record: dict[str, object] = {name: list(ids) for name, ids in lists.items() if ids}
+    record["auto_leave"] = bool(conf.auto_leave)
+    return json.dumps(record, separators=(",", ":")).encode()
+
+
+def member_pair(info: MemberInfo) -> tuple[bytes, bytes]:
+    """Return a member as etcd's bucket stores it."""
+    record: dict[str, object] = {"id": info.id, "peerURLs": list(info.peer_urls)}
+    if info.is_learner:
+        record["isLearner"] = True
+    if info.name:
+        record["name"] = info.name
+    if info.client_urls:
+        record["clientURLs"] = list(info.client_urls)
+    return b"%016x" % info.id, json.dumps(record, separators=(",", ":")).encode()

@@ -1,0 +1,78 @@
+"""Write an etcd database from front to back, for a reader that takes it as it is made.
+
+Its first pages contain the position of the tree's root and the number of pages, which are known
+only at the end. So the database is made twice from the same state: first for these pages alone,
+then in full. The trade-off: this takes twice the CPU time, but no disk space.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import BinaryIO
+
+from kvstore.server.snapshot.export import export
+from kvstore.server.storage.backend.contract import Readable
+
+
+class _Front:
+    """Keeps the beginning of a file, which is written in one go."""
+
+    def __init__(self) -> None:
+        self.content = b""
+        self._behind = False
+
+    def seek(self, offset: int) -> int:
+        self._behind = offset > 0
+        return offset
+
+    def write(self, data: bytes) -> int:
+        if not self._behind:
+            self.content = data
+        return len(data)
+
+    def flush(self) -> None:
+        """Do nothing, because there is nothing to flush."""
+
+
+class _Rest:
+    """Passes on everything written after the beginning of a file."""
+
+    def __init__(self, front: bytes, to: BinaryIO) -> None:
+        self.digest = hashlib.sha256()
+        self._to = to
+        self._behind = True
+        self.write(front)
+
+    def seek(self, offset: int) -> int:
+        self._behind = offset > 0
+        return offset
+
+    def write(self, data: bytes) -> int:
+        if self._behind:
+            self.digest.update(data)
+            self._to.write(data)
+        return len(data)
+
+    def flush(self) -> None:
+        self._to.flush()
+
+
+class DatabaseStream:
+    """An etcd database that is made while it is written.
+
+    Attributes:
+        size: its size in bytes, whole pages.
+    """
+
+    def __init__(self, tables: Readable) -> None:
+        """Determine the size. Args and errors as for `export`."""
+        front = _Front()
+        self.size = export(tables, front)
+        self._front = front.content
+        self._tables = tables
+
+    def write(self, to: BinaryIO) -> bytes:
+        """Write the database; return its SHA-256. Raises CorruptBackend, OSError."""
+        rest = _Rest(self._front, to)
+        export(self._tables, rest)
+        return rest.digest.digest()

@@ -1,0 +1,280 @@
+"""Check the pages of an LMDB file before LMDB reads them.
+
+LMDB trusts its file. A page of zeros ends the process by an assertion, and a page beyond the end of
+the file by SIGBUS. A misplaced page is served as if it were the right one. With a wrong list of
+free pages, the next commit overwrites pages in use. One walk over all trees detects these. Only the
+structure is checked here. Values have checksums, and the sums of these detect outdated pages
+(`backend.readonly`).
+
+The trade-off: each page is read twice at start, which then takes an eighth longer.
+
+Layout of LMDB 0.9 on 64 bits, in the byte order of the machine:
+
+    page      u64 number | u16 | u16 kind | u16 lower | u16 upper
+              | u16 offset of each node, up to `lower` | nodes, from `upper` to the end of the page
+    node      u32 size of the value | u16 flags | u16 size of the key | key | value,
+              padded to an even size; in a branch: u48 number of the child | u16 size | key
+    overflow  pages with one large value after the header of the first; its node has their number
+    tree      u32 | u16 flags | u16 depth | u64 each: branch, leaf, overflow pages, entries, root
+    meta      header of a page | u32 magic | u32 version | u64 | u64 | tree of free pages, with the
+              page size as its first field | tree of tables | u64 last page | u64 transaction
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import struct
+from collections.abc import Iterator
+from itertools import pairwise
+from struct import Struct
+from typing import Final, NamedTuple
+
+from kvstore.server.storage.errors import BackendFailed, CorruptBackend
+
+_PAGE: Final = Struct("=QHHHH")
+_NODE: Final = Struct("=HHHH")
+_TREE: Final = Struct("=IHHQQQQQ")
+_META: Final = Struct("=II16x48s48sQQ")
+_NUMBER: Final = Struct("=Q")
+
+_MAGIC: Final = 0xBEEFC0DE
+_VERSION: Final = 1
+_META_PAGES: Final = 2
+_NO_PAGE: Final = 2**64 - 1
+"""Root of an empty tree."""
+_BRANCH, _LEAF, _OVERFLOW = 1, 2, 4
+_BIG, _TABLE = 1, 2
+"""Flags of a node: its value is in overflow pages; its value is the tree of a table."""
+_ORDERS: Final = 0x7F
+"""Flags of a tree that describe the order of its entries; 0 means by the keys' bytes."""
+_NUMBERS: Final = 8
+"""The order of the tree of free pages: its keys are numbers."""
+_BEHIND_ALL: Final = b"\xff" * 512
+"""Sorts after every key."""
+
+
+class _Tree(NamedTuple):
+    page_bytes: int
+    flags: int
+    depth: int
+    branch_pages: int
+    leaf_pages: int
+    overflow_pages: int
+    entries: int
+    root: int
+
+
+class _Meta(NamedTuple):
+    """The last commit."""
+
+    free: _Tree
+    tables: _Tree
+    last_page: int
+
+
+def is_lmdb(head: bytes) -> bool:
+    """Return whether these bytes begin like an LMDB file."""
+    return head.startswith(struct.pack("=I", _MAGIC), _PAGE.size)
+
+
+def check_pages(path: str) -> None:
+    """Check the structure of a file that nobody is writing.
+
+    An empty file, or one in another format, is left to LMDB, which has its own error for it.
+
+    Raises:
+        CorruptBackend: names the page and what is wrong with it.
+        BackendFailed: the file cannot be read.
+    """
+    try:
+        with open(path, "rb", buffering=0) as file:
+            if not os.fstat(file.fileno()).st_size:
+                return
+            with (
+                mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as mapped,
+                memoryview(mapped) as content,
+            ):
+                _check(path, content)
+    except OSError as error:
+        raise BackendFailed("read", path, error) from error
+
+
+def _check(path: str, content: memoryview) -> None:
+    try:
+        meta = _last_commit(content)
+        if meta is not None:
+            with content[: len(content) & -2].cast("H") as words:
+                _Walk(path, content, words, meta).check()
+    except (IndexError, struct.error) as error:
+        reason = "it refers to data beyond its end; was it cut short?"
+        raise CorruptBackend("", b"", f"{path}: {reason} ({len(content)} bytes)") from error
+
+
+def _last_commit(content: memoryview) -> _Meta | None:
+    """Return the content of the newer meta page, None if the file has another format."""
+    commits: list[tuple[int, _Meta]] = []
+    page_bytes = 0
+    for page in range(_META_PAGES):
+        magic, version, free, tables, last_page, transaction = _META.unpack_from(
+            content, page * page_bytes + _PAGE.size
+        )
+        if (magic, version) != (_MAGIC, _VERSION):
+            return None
+        meta = _Meta(_Tree(*_TREE.unpack(free)), _Tree(*_TREE.unpack(tables)), last_page)
+        page_bytes = meta.free.page_bytes
+        commits.append((transaction, meta))
+    return max(commits, key=lambda commit: commit[0])[1]
+
+
+class _Walk:
+    """One walk over all trees. It marks visited pages, because each page may be used only once.
+
+    Raises `CorruptBackend`, and `IndexError` or `struct.error` if a reference leads outside the
+    file.
+    """
+
+    def __init__(self, path: str, content: memoryview, words: memoryview[int], meta: _Meta) -> None:
+        """Set up the walk. `words` is the content as 16-bit numbers."""
+        self._path = path
+        self._content = content
+        self._words = words
+        self._meta = meta
+        self._page_bytes = meta.free.page_bytes
+        if not self._page_bytes:
+            raise self._damaged(0, "its page size is 0")
+        # The last pages may be free and never written, but that cannot be most of the file.
+        if meta.last_page * self._page_bytes > 2 * len(content):
+            raise IndexError("last page")
+        self._met = bytearray(meta.last_page + 1)
+        self._met[:_META_PAGES] = b"\1" * _META_PAGES
+
+    def check(self) -> None:
+        """Check all tables, then that no free page is in use."""
+        for leaf in self._check_tree(self._meta.tables):
+            for flags, _, value in self._nodes(leaf):
+                if flags != _TABLE:
+                    raise self._damaged(leaf, "it has a value in place of a table")
+                self._check_tree(_Tree(*_TREE.unpack_from(self._content, value)))
+        for leaf in self._check_tree(self._meta.free, ordered=False):
+            for flags, size, value in self._nodes(leaf):
+                self._check_free(flags, size, value)
+
+    def _check_free(self, flags: int, size: int, value: int) -> None:
+        """Check one list of free pages: their count, then their numbers."""
+        if flags == _BIG:
+            value = self._number(value) * self._page_bytes + _PAGE.size
+        pages = struct.unpack_from(f"={size // _NUMBER.size}Q", self._content, value)
+        for page in pages[1 : 1 + pages[0]]:
+            self._meet(page)
+
+    def _check_tree(self, tree: _Tree, *, ordered: bool = True) -> list[int]:
+        """Check a tree and return its leaves in order.
+
+        Args:
+            ordered: whether the keys are ordered by their bytes; only the tree of free pages is
+                not.
+        """
+        if tree.flags & _ORDERS != (0 if ordered else _NUMBERS):
+            raise self._damaged(tree.root, f"the tree below it has the flags {tree.flags}")
+        if tree.root == _NO_PAGE:
+            return []
+        pages, bounds = [tree.root], [b"", _BEHIND_ALL]
+        for _ in range(tree.depth - 1):
+            pages, bounds = self._check_branches(pages, bounds)
+        entries = self._check_leaves(pages, bounds, ordered=ordered)
+        if entries != tree.entries:
+            raise self._damaged(tree.root, f"{entries} of {tree.entries} entries found below it")
+        return pages
+
+    def _check_branches(
+        self, pages: list[int], bounds: list[bytes]
+    ) -> tuple[list[int], list[bytes]]:
+        """Check one level of a tree. Return the pages of the next one and the bounds of their keys.
+
+        Args:
+            bounds: the keys of page `i` are in [bounds[i], bounds[i + 1]).
+        """
+        children: list[int] = []
+        starts: list[bytes] = []
+        for page, start in zip(pages, bounds[:-1], strict=True):
+            self._meet(page)
+            offsets = self._header(page, _BRANCH)[1]
+            children += [self._child(page, offset) for offset in offsets]
+            # A branch has no key for its first child.
+            starts += [start, *(self._key(page, offset) for offset in offsets[1:])]
+        return children, [*starts, bounds[-1]]
+
+    def _check_leaves(self, pages: list[int], bounds: list[bytes], *, ordered: bool) -> int:
+        """Check the lowest level of a tree and return the number of entries."""
+        content, unpack_node, header = self._content, _NODE.unpack_from, _NODE.size
+        entries = 0
+        for page, (start, end) in zip(pages, pairwise(bounds), strict=True):
+            self._meet(page)
+            upper, offsets = self._header(page, _LEAF)
+            entries += len(offsets)
+            first = page * self._page_bytes
+            # Nodes must fill a page without gaps. If they do, each node is complete.
+            at = first + upper
+            for offset in sorted(offsets):
+                if first + offset != at:
+                    break
+                low, high, flags, key = unpack_node(content, at)
+                if flags == _BIG:
+                    self._check_overflow(page, low | high << 16, at + header + key)
+                    low, high = _NUMBER.size, 0
+                at += (header + key + low + (high << 16) + 1) & -2
+            if at != first + self._page_bytes:
+                raise self._damaged(page, "its entries overlap or leave gaps")
+            if ordered and not (
+                start <= self._key(page, offsets[0]) and self._key(page, offsets[-1]) < end
+            ):
+                raise self._damaged(page, "its keys are out of range")
+        return entries
+
+    def _check_overflow(self, page: int, size: int, position: int) -> None:
+        """Check the pages of one large value. The number of its first page is at `position`."""
+        first = self._number(position)
+        count = (_PAGE.size + size - 1) // self._page_bytes + 1
+        for number in range(first, first + count):
+            self._meet(number)
+        number, _, kind, _, _ = _PAGE.unpack_from(self._content, first * self._page_bytes)
+        if (number, kind) != (first, _OVERFLOW):
+            raise self._damaged(first, f"it does not hold the value that page {page} refers to")
+
+    def _header(self, page: int, kind: int) -> tuple[int, list[int]]:
+        """Check a page's header. Return where its nodes begin, and their offsets in key order."""
+        start = page * self._page_bytes
+        number, _, found, lower, upper = _PAGE.unpack_from(self._content, start)
+        if number != page or found != kind:
+            raise self._damaged(page, f"found page {number} of kind {found} instead")
+        if not _PAGE.size < lower <= upper < self._page_bytes:
+            raise self._damaged(page, "its header is invalid")
+        return upper, self._words[(start + _PAGE.size) // 2 : (start + lower) // 2].tolist()
+
+    def _nodes(self, leaf: int) -> Iterator[tuple[int, int, int]]:
+        """Yield flags, size and position of each value in a checked leaf."""
+        for offset in self._header(leaf, _LEAF)[1]:
+            at = leaf * self._page_bytes + offset
+            low, high, flags, key = _NODE.unpack_from(self._content, at)
+            yield flags, low | high << 16, at + _NODE.size + key
+
+    def _key(self, page: int, offset: int) -> bytes:
+        at = page * self._page_bytes + offset + _NODE.size
+        return bytes(self._content[at : at + self._words[at // 2 - 1]])
+
+    def _child(self, page: int, offset: int) -> int:
+        low, middle, high, _ = _NODE.unpack_from(self._content, page * self._page_bytes + offset)
+        return int(low | middle << 16 | high << 32)
+
+    def _number(self, position: int) -> int:
+        return int(_NUMBER.unpack_from(self._content, position)[0])
+
+    def _meet(self, page: int) -> None:
+        """Mark a page as used. Raise an error if it already is."""
+        if self._met[page]:
+            raise self._damaged(page, "it is used twice")
+        self._met[page] = 1
+
+    def _damaged(self, page: int, reason: str) -> CorruptBackend:
+        return CorruptBackend("", b"", f"{self._path}, page {page}: {reason}")

@@ -1,0 +1,171 @@
+"""The format of values in a backend's LMDB file, and how to read such a file without owning it.
+
+Stored values are `u32 big-endian CRC-32 | value`. LMDB's pages have no checksum, so every read
+checks this one. The CRC covers table name, key and value, so that a damaged key cannot return
+another key's value.
+
+The checksum cannot detect a missing or outdated value: if the disk loses a write, the page stays as
+it was. So each commit also stores, for each table, the sum of all its CRCs. A scan of a whole table
+compares them.
+
+`LmdbFile` takes no lock and leaves no trace in the lock file. So the caller must make sure that the
+data stays in place: either nobody writes the file, or its owner keeps the data with
+`LmdbBackend.pinned_file`.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator, Mapping
+from typing import Final
+from zlib import crc32
+
+import lmdb
+
+from kvstore.server.storage.backend.contract import TABLES
+from kvstore.server.storage.backend.failures import DAMAGED, read_failure
+from kvstore.server.storage.errors import BackendError, BackendFailed, CorruptBackend
+
+CRC: Final = struct.Struct(">I")
+CRC_BYTES: Final = CRC.size
+SUMS: Final = "sums"
+"""An additional table. It has the sum of each other table's CRCs under its name, u64 big-endian."""
+SUM: Final = struct.Struct(">Q")
+SEEDS: Final = {table: crc32(table.encode()) for table in (*TABLES, SUMS)}
+"""The CRC-32 of each table's name: the start value for the CRCs in that table."""
+LIB_VERSION: Final = 0
+"""New files get the format of LMDB 0.9, which `pages` can check, whatever the environment says."""
+_MISMATCH: Final = "the value does not match its checksum"
+
+
+class LmdbCommit:
+    """The state of one commit in a backend file; see `backend.Commit`."""
+
+    def __init__(
+        self,
+        txn: lmdb.Transaction[bytes],
+        tables: Mapping[str, lmdb._Database],
+        sums: lmdb._Database | None,
+        page_bytes: int,
+    ) -> None:
+        """Read through a transaction. `close` ends it."""
+        self._txn = txn
+        self._tables = tables
+        self._sums = sums
+        self._page_bytes = page_bytes
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        try:
+            raw = self._txn.get(key, db=self._tables[table])
+        except lmdb.BadValsizeError:
+            return None
+        except lmdb.Error as error:
+            raise read_failure(table, key, error) from error
+        if raw is None:
+            return None
+        value: bytes = raw[CRC_BYTES:]
+        checksum = crc32(value, crc32(key, SEEDS[table]))
+        if len(raw) < CRC_BYTES or checksum != CRC.unpack_from(raw)[0]:
+            raise CorruptBackend(table, key, _MISMATCH)
+        return value
+
+    def scan(self, table: str, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        return scan_pairs(self._txn, self._tables[table], table, start, end, self._sums)
+
+    def size(self) -> int:
+        stats = [self._txn.stat(db) for db in self._tables.values()]
+        pages = sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
+        return pages * self._page_bytes
+
+    def close(self) -> None:
+        """Release the commit and end its scans."""
+        self._txn.abort()
+
+
+class LmdbFile(LmdbCommit):
+    """The state of a backend file's last commit when the file was opened."""
+
+    def __init__(self, path: str) -> None:
+        """Open a file that has all tables. Raises `CorruptBackend`, `BackendFailed`."""
+        try:
+            self._env = lmdb.open(
+                path.encode(errors="surrogateescape"),
+                subdir=False,
+                readonly=True,
+                lock=False,
+                max_dbs=len(SEEDS),
+            )
+        except DAMAGED as error:
+            raise CorruptBackend("", b"", f"{path}: {error}") from error
+        except lmdb.Error as error:
+            raise BackendFailed("open", path, error) from error
+        txn = self._env.begin()
+        try:
+            tables = {table: self._open(table, txn) for table in TABLES}
+            # Files from other programs may lack this table: then nothing is compared.
+            sums = self._open(SUMS, txn) if txn.get(SUMS.encode()) else None
+        except BackendError:
+            txn.abort()
+            self._env.close()
+            raise
+        super().__init__(txn, tables, sums, int(self._env.stat()["psize"]))
+
+    def _open(self, table: str, txn: lmdb.Transaction[bytes]) -> lmdb._Database:
+        try:
+            return self._env.open_db(table.encode(), txn=txn, create=False)
+        except lmdb.NotFoundError as error:
+            raise CorruptBackend(table, b"", "the table is missing") from error
+        except lmdb.Error as error:
+            raise read_failure(table, b"", error) from error
+
+    def close(self) -> None:
+        super().close()
+        self._env.close()
+
+
+def scan_pairs(
+    txn: lmdb.Transaction[bytes],
+    db: lmdb._Database,
+    table: str,
+    start: bytes,
+    end: bytes | None,
+    sums: lmdb._Database | None,
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield checked pairs with keys in [start, end), to the last key if `end` is None.
+
+    Args:
+        sums: the table `SUMS`, None to skip the comparison.
+
+    Iterating raises `CorruptBackend`. If a whole table lacks values or has outdated ones, the error
+    comes after its last pair.
+    """
+    key, seed, unpack_from, total = start, SEEDS[table], CRC.unpack_from, 0
+    try:
+        with txn.cursor(db) as cursor:
+            for key, raw in cursor if cursor.set_range(start) else ():
+                if end is not None and key >= end:
+                    return
+                value = raw[CRC_BYTES:]
+                crc = crc32(value, crc32(key, seed))
+                if crc != unpack_from(raw)[0]:
+                    raise CorruptBackend(table, key, _MISMATCH)
+                total += crc
+                yield key, value
+        if not start and end is None and sums is not None:
+            expected = read_sum(txn, sums, table)
+            if expected is not None and total != expected:
+                raise CorruptBackend(table, b"", "values are missing or old: a write was lost")
+    except (lmdb.Error, struct.error) as error:
+        raise read_failure(table, key, error) from error
+
+
+def read_sum(txn: lmdb.Transaction[bytes], sums: lmdb._Database, table: str) -> int | None:
+    """Return the sum of a table's CRCs as of the last commit, None if none was ever stored."""
+    key = table.encode()
+    raw = txn.get(key, db=sums)
+    if raw is None:
+        return None
+    stored = raw[CRC_BYTES:]
+    if crc32(stored, crc32(key, SEEDS[SUMS])) != CRC.unpack_from(raw)[0]:
+        raise CorruptBackend(SUMS, key, _MISMATCH)
+    return int(SUM.unpack(stored)[0])

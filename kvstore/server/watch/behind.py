@@ -1,0 +1,181 @@
+"""Serve watchers that are behind from stored history until they have caught up.
+
+Such a watcher waits in one of three places. In `_next`, it waits for its turn. In `_sweeping`, it
+has a range with many keys, and one sweep over the history serves all of these. In
+`WatchStream.blocked`, it waits until its client has read some of the queued responses. The work is
+done in slices, with other work in between.
+
+The trade-off: a watcher on a full stream is not checked. If a compaction overtakes it, the client
+only learns of it once it reads on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from kvstore.server.mvcc.steps import Slice, Steps
+from kvstore.server.mvcc.store import Store
+from kvstore.server.watch import wire
+from kvstore.server.watch.history import (
+    Cohort,
+    Need,
+    Response,
+    has_few_keys,
+    need_of,
+    read_keys,
+    read_slice,
+)
+from kvstore.server.watch.stream import Watcher, WatchStream
+
+if TYPE_CHECKING:
+    from kvstore.server.watch.hub import WatchHub
+
+CATCH_UP_EVENTS = 100
+"""Events read key by key after which a slice reads no more."""
+
+CATCH_UP_WATCHERS = 500
+"""Maximum number of watchers in `_next` that one slice looks at."""
+
+
+class WatchersBehind:
+    """All watchers of a hub that `fan_out` does not serve."""
+
+    def __init__(self, hub: WatchHub, store: Store) -> None:
+        self._hub = hub
+        self._store = store
+        self._next: dict[Watcher, None] = {}
+        self._sweeping: dict[Watcher, None] = {}
+        self._cursor = 0
+        self._sweep_steps: Steps[None] | None = None
+
+    def waiting(self) -> int:
+        """Return the number of these watchers, except for those on full streams."""
+        return len(self._next) + len(self._sweeping)
+
+    def add(self, watcher: Watcher) -> None:
+        """Start to serve a watcher from its next revision on."""
+        if not watcher.stream.takes_history:
+            self._wait_in(watcher.stream.blocked, watcher)
+        else:
+            self._wait_in(self._next, watcher)
+            self._hub.on_behind()
+
+    def remove(self, watcher: Watcher) -> None:
+        """Stop serving a watcher."""
+        del watcher.waits_in[watcher]
+
+    def unblock(self, stream: WatchStream) -> None:
+        """Continue with the watchers of a stream that was full."""
+        for watcher in list(stream.blocked):
+            self._wait_in(self._next, watcher)
+        self._hub.on_behind()
+
+    def _wait_in(self, place: dict[Watcher, None], watcher: Watcher) -> None:
+        watcher.waits_in.pop(watcher, None)
+        watcher.waits_in = place
+        place[watcher] = None
+
+    def serve(self) -> bool:
+        """Read and send one slice of history. Return whether there is more to do."""
+        self._serve_by_keys()
+        if self._sweep_steps is None and self._sweeping:
+            self._sweep_steps = self._sweep()
+        if self._sweep_steps is not None:
+            for _ in self._sweep_steps:
+                return True
+            self._sweep_steps = None
+        return bool(self._next or self._sweeping)
+
+    def restored(self) -> None:
+        """Give up the sweep that is under way: the history has been replaced."""
+        if self._sweep_steps is not None:
+            self._sweep_steps.close()
+            self._sweep_steps = None
+
+    def _settle(self, watcher: Watcher) -> bool:
+        """Move a watcher on that needs no history or cannot be served now; False for others."""
+        store = self._store
+        if watcher.next_revision > store.revision:
+            self.remove(watcher)
+            self._hub.sync(watcher)
+        elif watcher.next_revision < store.compact_revision:
+            self._cancel_compacted(watcher)
+        elif not watcher.stream.takes_history:
+            self._wait_in(watcher.stream.blocked, watcher)
+        else:
+            return False
+        return True
+
+    def _cancel_compacted(self, watcher: Watcher) -> None:
+        """Cancel a watcher with the compact revision and header revision 0 (WCH-14, WCH-48)."""
+        self.remove(watcher)
+        del watcher.stream.watchers[watcher.watch_id]
+        watcher.stream.ended.add(watcher.watch_id)
+        flags = wire.CANCELED + wire.compact_revision(self._store.compact_revision)
+        watcher.stream.push((self._hub.header(0), flags), watcher.id_field)
+
+    def _serve_by_keys(self) -> None:
+        """Serve the watchers that have waited longest, or leave them to a sweep.
+
+        Watchers with the same needs are usually next to each other. Their history is read only
+        once.
+        """
+        store = self._store
+        read: dict[Need, tuple[list[Response], int] | None] = {}
+        events = 0
+        for watcher in list(islice(self._next, CATCH_UP_WATCHERS)):
+            if self._settle(watcher):
+                continue
+            need = need_of(watcher)
+            if need not in read:
+                if events >= CATCH_UP_EVENTS:
+                    return
+                read[need] = None
+                if has_few_keys(store, watcher):
+                    cohort = Cohort(*need)
+                    end = read_keys(store, cohort)
+                    events += sum(response.events for response in cohort.responses)
+                    read[need] = cohort.responses, end + 1
+            history = read[need]
+            if history is None:
+                self._wait_in(self._sweeping, watcher)
+                continue
+            self._feed(watcher, *history)
+            if not self._settle(watcher):
+                self._wait_in(self._next, watcher)
+
+    def _sweep(self) -> Steps[None]:
+        """Read one stretch of history and serve all watchers of large ranges in it.
+
+        Stretches move up from the watcher furthest behind, and start over at the end. So no watcher
+        waits longer than one sweep, however many others start at the beginning.
+        """
+        ready = [watcher for watcher in list(self._sweeping) if not self._settle(watcher)]
+        if not ready:
+            return
+        start = min(
+            (w.next_revision for w in ready if w.next_revision >= self._cursor),
+            default=min(w.next_revision for w in ready),
+        )
+        cohorts, end = yield from read_slice(self._store, start, ready)
+        self._cursor = end + 1
+        work = Slice(self._store.slice_keys)
+        for cohort in cohorts:
+            for watcher in cohort.members:
+                if watcher in self._sweeping:  # else it was cancelled between two steps
+                    self._feed(watcher, cohort.responses, end + 1)
+                    self._settle(watcher)
+                if work.fills(1):
+                    yield
+
+    def _feed(self, watcher: Watcher, responses: Sequence[Response], stop: int) -> None:
+        """Send a cohort's responses while there is room, and set `next_revision` accordingly."""
+        header = self._hub.header(self._store.revision)
+        for response in responses:
+            if not watcher.stream.takes_history:
+                watcher.next_revision = response.first
+                return
+            self._hub.send(watcher, (header, *response.fields), response.events)
+        watcher.next_revision = stop

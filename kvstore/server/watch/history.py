@@ -1,0 +1,274 @@
+"""Read stored history for watchers that are behind, in slices of a few milliseconds at most.
+
+There are two ways. `read_keys` looks up the revisions of the watched keys in the key index. Its
+cost depends only on what the watchers are sent, not on other writes, but it suits only a few keys.
+`read_slice` reads all revisions of a stretch once, for all watchers positioned there. It finds the
+watchers of each event with the same kind of index that serves live events.
+
+Watchers that need exactly the same responses form a cohort. The caller (`behind.py`) chooses the
+watchers and sends the responses.
+
+The trade-off: a slice serves a limited number of cohorts. With very many watchers of different
+large ranges, each revision is read several times.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from heapq import merge
+from itertools import chain
+
+from kvstore.server.mvcc.index import KeyRecord
+from kvstore.server.mvcc.keyvalue import encode_tombstone, mod_revision_field
+from kvstore.server.mvcc.steps import Slice, Steps
+from kvstore.server.mvcc.store import DELETE, PUT, Event, Store
+from kvstore.server.watch import wire
+from kvstore.server.watch.index import WatchIndex
+from kvstore.server.watch.stream import Watcher
+
+CATCH_UP_REVISIONS = 250
+"""Maximum number of revisions in one slice of `catch_up`, and so in one response (WCH-23)."""
+
+CATCH_UP_KEYS = 500
+"""Maximum number of keys in a range whose history is read key by key."""
+
+CATCH_UP_BYTES = 1 << 20
+"""Bytes of events after which a slice reads no further revision."""
+
+CATCH_UP_RESPONSE_BYTES = 1 << 20
+"""Most bytes of events in a historical response with several revisions."""
+
+LONG_RESPONSE = 1000
+PACKED_BYTES = 64 << 10
+"""From so many events on, the response of one revision joins them into fields of so many bytes.
+Nothing then has to walk over the million events of a large deletion in one go."""
+
+CATCH_UP_COHORTS = 256
+"""Maximum number of distinct (range, position, options) combinations in one slice."""
+
+
+class Encoded:
+    """An event that is encoded at most once with prev_kv and once without (WCH-29)."""
+
+    __slots__ = ("_event", "_plain", "_store", "_with_prev")
+
+    def __init__(self, store: Store, event: Event) -> None:
+        self._store = store
+        self._event = event
+        self._plain: bytes | None = None
+        self._with_prev: bytes | None = None
+
+    def field(self, prev_kv: bool) -> bytes:
+        """Return the event as a field of WatchResponse (WCH-27, WCH-28)."""
+        if prev_kv:
+            if self._with_prev is None:
+                self._with_prev = self._encode_with_prev()
+            return self._with_prev
+        if self._plain is None:
+            self._plain = wire.event(self._event[0], self._event[2], None)
+        return self._plain
+
+    def _encode_with_prev(self) -> bytes:
+        kind, _, kv, prev_main, prev_sub = self._event
+        if prev_main == 0:  # the key was created, or its previous value is compacted
+            return self.field(prev_kv=False)
+        return wire.event(kind, kv, self._store.value_at(prev_main, prev_sub) or None)
+
+
+Need = tuple[bytes, bytes | None, int, int, bool]
+"""The values that determine a watcher's history: the first fields of a `Cohort`."""
+
+
+@dataclass(slots=True)
+class Response:
+    """The events of successive revisions for one watcher."""
+
+    first: int
+    last: int
+    """Their lowest and highest revision."""
+    fields: list[bytes]
+    """Encoded, one for each event; in a long response, most hold several events."""
+    events: int = 0
+    size: int = 0
+    unpacked: int = 0
+    packed_size: int = 0
+    """Position in `fields` of the first one that is not packed, and the bytes before it."""
+    before_last: tuple[int, int] = (0, 0)
+    """The revision before `last`, and the number of fields up to its end."""
+
+    def split_off_last(self) -> Response:
+        """Move the last of several revisions to a response of its own."""
+        revision, (self.last, kept) = self.last, self.before_last
+        moved = self.fields[kept:]
+        del self.fields[kept:]
+        size = sum(map(len, moved))
+        self.events -= len(moved)
+        self.size -= size
+        return Response(revision, revision, moved, len(moved), size)
+
+
+def need_of(w: Watcher) -> Need:
+    """Return the values that determine a watcher's history."""
+    return w.key, w.end, w.next_revision, w.drop, w.prev_kv
+
+
+@dataclass(slots=True, eq=False)
+class Cohort:
+    """Watchers that need exactly the same responses."""
+
+    key: bytes
+    end: bytes | None
+    next_revision: int
+    drop: int
+    prev_kv: bool
+    most_bytes: int = CATCH_UP_RESPONSE_BYTES
+    """Most bytes of events in a response with several revisions."""
+    members: list[Watcher] = field(default_factory=list)
+    responses: list[Response] = field(default_factory=list)
+
+    def add(self, revision: int, event: bytes) -> None:
+        """Append an event. A new response can only begin with a new revision (WCH-21, WCH-23).
+
+        A revision that does not fit behind others gets its own response: alone, it may be just
+        small enough for the client.
+        """
+        responses = self.responses
+        response = responses[-1] if responses else None
+        if response is None or (
+            revision != response.last and response.size + len(event) > self.most_bytes
+        ):
+            responses.append(Response(revision, revision, [event], 1, len(event)))
+            return
+        fields, size = response.fields, response.size + len(event)
+        if revision != response.last:
+            response.before_last = response.last, len(fields)
+        elif revision != response.first:
+            if size > self.most_bytes:
+                response = response.split_off_last()
+                responses.append(response)
+                fields, size = response.fields, response.size + len(event)
+        elif response.events >= LONG_RESPONSE and size - response.packed_size > PACKED_BYTES:
+            if response.unpacked:
+                fields[response.unpacked :] = (b"".join(fields[response.unpacked :]),)
+            response.unpacked, response.packed_size = len(fields), response.size
+        response.last, response.size = revision, size
+        response.events += 1
+        fields.append(event)
+
+
+def has_few_keys(store: Store, watcher: Watcher) -> bool:
+    """Whether to read a watcher's history key by key rather than revision by revision."""
+    missed = store.revision - watcher.next_revision + 1
+    return store.index.count_all(watcher.key, watcher.end) <= min(missed, CATCH_UP_KEYS)
+
+
+def read_keys(store: Store, cohort: Cohort) -> int:
+    """Read the history of a cohort's keys from its next revision on, within the limits above.
+
+    Returns:
+        The last revision up to which the history is complete.
+    """
+    index, compacted = store.index, store.compact_revision
+    keys = index.keys(cohort.key, cohort.end)
+    changes = [_changes(key, index.records[key], cohort.next_revision) for key in keys]
+    revisions = last = size = 0
+    for main, sub, kind, key in merge(*changes) if len(changes) > 1 else chain(*changes):
+        if main != last:
+            if main > store.revision:
+                break  # of an entry that is half applied
+            if revisions == CATCH_UP_REVISIONS or size >= CATCH_UP_BYTES:
+                return last
+            revisions, last = revisions + 1, main
+        if cohort.drop & 1 << kind:
+            continue
+        if kind == DELETE:
+            stored = encode_tombstone(key, mod_revision_field(main))
+        else:
+            stored = store.value_at(main, sub)
+        size += len(stored)
+        before = b""
+        if cohort.prev_kv and main > compacted:
+            previous = index.records[key].previous(main, sub)
+            before = store.value_at(*previous) if previous[0] else b""
+            size += len(before)
+        cohort.add(main, wire.event(kind, stored, before or None))
+    return store.revision
+
+
+def _changes(key: bytes, record: KeyRecord, first: int) -> Iterator[tuple[int, int, int, bytes]]:
+    """Iterate over (revision, sub-revision, PUT or DELETE, key), starting at a revision."""
+    for position in range(record.position_at(first - 1) + 1, len(record.revisions)):
+        stored = record.revisions[position]
+        yield stored >> 1, record.sub(position), DELETE if stored & 1 else PUT, key
+
+
+def read_slice(
+    store: Store, start: int, watchers: Iterable[Watcher]
+) -> Steps[tuple[list[Cohort], int]]:
+    """Read history from `start` on, within the limits above (WCH-23, WCH-49).
+
+    A revision is never split, so a large one takes several steps.
+
+    Args:
+        start: first revision to read, from the compact revision to the store's revision.
+        watchers: candidates. Those positioned before or after the slice are skipped, and so are
+            those of cohorts beyond `CATCH_UP_COHORTS`.
+
+    Returns:
+        The cohorts with their responses, and the last revision that the slice covers.
+    """
+    stop = min(start + CATCH_UP_REVISIONS, store.revision + 1)
+    cohorts = _cohorts(w for w in watchers if start <= w.next_revision < stop)
+    index: WatchIndex[Cohort] = WatchIndex()
+    for cohort in cohorts:
+        index.add(cohort)
+    end, work, encoded = stop - 1, Slice(store.slice_keys), 0
+    with store.pinned(start - 1):
+        for revision, event in store.history(start, stop, CATCH_UP_REVISIONS, CATCH_UP_BYTES):
+            if revision != end and encoded >= CATCH_UP_BYTES:
+                break  # the store does not count previous values
+            end = revision
+            matching = [cohort for group in index.groups(event[1]) for cohort in group]
+            size = add_event(store, end, event, matching) if matching else 0
+            encoded += size
+            if work.fills(1 + len(matching), size):
+                yield
+    return [cohort for cohort in cohorts if cohort.next_revision <= end], end
+
+
+def add_event(store: Store, revision: int, event: Event, cohorts: Iterable[Cohort]) -> int:
+    """Add an event to the cohorts that want it. Return the bytes of its longest encoding."""
+    encoded, kind_bit, size = Encoded(store, event), 1 << event[0], 0
+    for cohort in cohorts:
+        if not cohort.drop & kind_bit and revision >= cohort.next_revision:
+            field = encoded.field(cohort.prev_kv)
+            cohort.add(revision, field)
+            size = max(size, len(field))
+    return size
+
+
+def _cohorts(watchers: Iterable[Watcher]) -> list[Cohort]:
+    """Group watchers by need. Those beyond `CATCH_UP_COHORTS` wait for a later slice."""
+    cohorts: dict[Need, Cohort] = {}
+    for w in watchers:
+        need = need_of(w)
+        cohort = cohorts.get(need)
+        if cohort is None:
+            if len(cohorts) >= CATCH_UP_COHORTS:
+                continue
+            cohort = cohorts[need] = Cohort(*need)
+        cohort.members.append(w)
+    return list(cohorts.values())
+
+
+def live_cohorts(watchers: Iterable[Watcher], first: int) -> list[Cohort]:
+    """Group synced watchers of one interval by what they need of the revisions from `first` on."""
+    cohorts: dict[tuple[int, int, bool], Cohort] = {}
+    for w in watchers:
+        need = w.next_revision if w.next_revision > first else first, w.drop, w.prev_kv
+        cohort = cohorts.get(need)
+        if cohort is None:
+            cohort = cohorts[need] = Cohort(w.key, w.end, *need, wire.MERGED_BYTES)
+        cohort.members.append(w)
+    return list(cohorts.values())

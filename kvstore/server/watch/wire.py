@@ -1,0 +1,156 @@
+"""Assemble a WatchResponse from encoded pieces.
+
+A response consists of a header, shared by all watchers of a revision; event fields, shared by all
+watchers of the event; and its own small watch_id field. Protobuf accepts the fields of a message in
+any order, so the watch_id comes last. Nothing here depends on watchers or stores.
+
+The trade-off: these few bytes are encoded by hand instead of by the generated classes. So a write
+can reach hundreds of watchers without being encoded hundreds of times.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from kvstore.server.mvcc.keyvalue import length_delimited, varint
+
+Message = tuple[bytes, ...]
+"""A WatchResponse as gRPC sends it: a prefix with its length, and the pieces of the response."""
+
+PREFIX_BYTES = 5
+
+MERGED_BYTES = 256 << 10
+"""Size up to which the events of several new revisions share a response. It is far below the 4 MiB
+that gRPC clients accept by default."""
+
+MERGED_EVENTS = 1000
+"""The same in events: etcd sends no more revisions than this in one response (WCH-23)."""
+
+SHARED_BYTES = 4 << 10
+"""Size from which a field is sent from the buffer that all its watchers share."""
+
+CREATED = b"\x18\x01"
+"""WatchResponse.created = true (field 3)."""
+CANCELED = b"\x20\x01"
+"""WatchResponse.canceled = true (field 4)."""
+FRAGMENT = b"\x38\x01"
+"""WatchResponse.fragment = true (field 7)."""
+
+
+def member_fields(cluster_id: int, member_id: int) -> bytes:
+    """Encode the constant fields of ResponseHeader (1 and 2)."""
+    return b"\x08" + varint(cluster_id) + b"\x10" + varint(member_id)
+
+
+def header(member: bytes, revision: int, raft_term: int) -> bytes:
+    """Encode WatchResponse.header (field 1); `member` comes from `member_fields`."""
+    body = member
+    if revision:
+        body += b"\x18" + varint(revision)
+    if raft_term:
+        body += b"\x20" + varint(raft_term)
+    return length_delimited(b"\x0a", body)
+
+
+def watch_id(value: int) -> bytes:
+    """Encode WatchResponse.watch_id (field 2). Id 0 is the default and takes no bytes."""
+    return b"\x10" + varint(value) if value else b""
+
+
+def compact_revision(value: int) -> bytes:
+    """Encode WatchResponse.compact_revision (field 5), `value` > 0."""
+    return b"\x28" + varint(value)
+
+
+def cancel_reason(text: str) -> bytes:
+    """Encode WatchResponse.cancel_reason (field 6), `text` not empty."""
+    return length_delimited(b"\x32", text.encode())
+
+
+def event(kind: int, kv: bytes, prev_kv: bytes | None) -> bytes:
+    """Encode one element of WatchResponse.events (field 11).
+
+    Args:
+        kind: 0 PUT, 1 DELETE.
+        kv: serialized KeyValue; for a DELETE only key and mod_revision (WCH-17).
+        prev_kv: serialized KeyValue before the event, None to omit it.
+    """
+    pieces = [b"\x08\x01"] if kind else []
+    pieces += (b"\x12", varint(len(kv)), kv)
+    if prev_kv is not None:
+        pieces += (b"\x1a", varint(len(prev_kv)), prev_kv)
+    return length_delimited(b"\x5a", b"".join(pieces))
+
+
+def message(parts: tuple[bytes, ...], size: int, id_field: bytes) -> Message:
+    """Return the message that consists of `parts`, of `size` bytes in total, and a watch_id."""
+    return ((size + len(id_field)).to_bytes(PREFIX_BYTES, "big"), *parts, id_field)
+
+
+def merged(messages: Sequence[Message], events: Sequence[int]) -> list[Message]:
+    """Join the messages of each watch_id into as few as the limits above allow.
+
+    A joined message has the header of its last part. No event passes a message without events, such
+    as progress, or a fragment.
+
+    Args:
+        events: the number of events in each message.
+    """
+    out: list[Message] = []
+    growing: dict[bytes, tuple[int, int, int]] = {}
+    """watch_id -> (position in `out`, bytes of events, their number)."""
+    for each, count in zip(messages, events, strict=True):
+        if not count or each[-2] is FRAGMENT:
+            growing.clear()
+            out.append(each)
+            continue
+        header, id_field = each[1], each[-1]
+        size = int.from_bytes(each[0]) - len(header) - len(id_field)
+        at, before, joined = growing.get(id_field, (0, MERGED_BYTES, 0))
+        if before + size > MERGED_BYTES or joined + count > MERGED_EVENTS:
+            growing[id_field] = len(out), size, count
+            out.append(each)
+        else:
+            growing[id_field] = at, before + size, joined + count
+            parts = header, *out[at][2:-1], *each[2:-1]
+            out[at] = message(parts, len(header) + before + size, id_field)
+    return out
+
+
+def pieces(parts: Iterable[bytes]) -> list[bytes]:
+    """Join the small parts between those of at least `SHARED_BYTES`."""
+    out: list[bytes] = []
+    small: list[bytes] = []
+    for part in parts:
+        if len(part) < SHARED_BYTES:
+            small.append(part)
+        else:
+            out += b"".join(small), part
+            small.clear()
+    out.append(b"".join(small))
+    return out
+
+
+def fragments(parts: Sequence[bytes], id_size: int, limit: int) -> list[tuple[bytes, ...]]:
+    """Split a response so that each piece stays below `limit` bytes (WCH-41).
+
+    Args:
+        parts: header, then one field for each event.
+        id_size: size in bytes of the watch_id field that is added to each piece.
+
+    Returns:
+        Pieces in order, all with the same header, all but the last marked as fragment. An event is
+            never split: one that is too big is sent alone.
+    """
+    head = parts[0]
+    empty_size = len(head) + id_size + len(FRAGMENT)
+    pieces: list[tuple[bytes, ...]] = []
+    piece, size = [head], empty_size
+    for part in parts[1:]:
+        if len(piece) > 1 and size + len(part) >= limit:
+            pieces.append((*piece, FRAGMENT))
+            piece, size = [head], empty_size
+        piece.append(part)
+        size += len(part)
+    pieces.append(tuple(piece))
+    return pieces

@@ -1,5 +1,0 @@
-"""The write-ahead log."""
-
-from kvstore.storage.wal.log import Appended, Batch, Recovered, Wal
-
-__all__ = ["Appended", "Batch", "Recovered", "Wal"]

@@ -1,0 +1,76 @@
+"""Render the history of the keys that matter most, with the writer of each version."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from kvstore.testing.report import page
+from kvstore.testing.report.key_history import KeyHistory, Version
+from kvstore.testing.report.page import text
+from kvstore.testing.report.records import NS_PER_S
+from kvstore.testing.report.words import count, quoted
+from kvstore.text.kube.changes import compare
+from kvstore.text.kube.objects import decode
+
+MAX_KEYS: Final = 60
+MAX_VERSIONS: Final = 30
+"""For each key: those up to its first late write, or else the last ones."""
+MAX_OBJECT: Final = 4000
+"""Characters of a Kubernetes object, or of its changes."""
+_COLUMNS: Final = {"Time": "n", "Revision": "n", "Writer": "", "Value": "prose"}
+
+
+def render(history: KeyHistory) -> str:
+    """Return a table for each key: first those of late writes, then the last ones written."""
+    late = [notice for notice in history.notices if notice.late]
+    first_late = {key: notice.time for notice in reversed(late) for key in notice.keys}
+    recent = sorted(history.versions, key=lambda key: -history.versions[key][-1].change.revision)
+    keys = list(dict.fromkeys([*(key for notice in late for key in notice.keys), *recent]))
+    items = "".join(f"<li>{text(f'{notice.who} {notice.text}')}" for notice in late[:MAX_KEYS])
+    parts = [f"<p>Writes after the writer's lease had ended:</p><ul>{items}</ul>" * bool(late)]
+    parts += [_key(key, history.versions[key], first_late.get(key)) for key in keys[:MAX_KEYS]]
+    if omitted := len(keys[MAX_KEYS:]):
+        parts.append(f'<p class="dim">{count(omitted, "earlier key")} not shown.</p>')
+    return "".join(parts)
+
+
+def _key(key: bytes, versions: Sequence[Version], late: int | None) -> str:
+    title = f"{text(quoted(key))}: {count(len(versions), 'change')}"
+    end = len(versions) if late is None else sum(v.change.time <= late for v in versions) + 3
+    pairs = list(zip([None, *versions], versions[:end], strict=False))
+    rows = [
+        (
+            f"{version.change.time / NS_PER_S:.3f} s",
+            str(version.change.revision),
+            text(version.writer),
+            text(_value(version)) + _object(earlier, version),
+        )
+        for earlier, version in pairs[-MAX_VERSIONS:]
+    ]
+    some = f", {len(rows)} shown" if len(rows) < len(versions) else ""
+    opened = "" if late is None else " open"
+    return (
+        f"<details{opened}><summary>{title}{some}</summary>{page.table(_COLUMNS, rows)}</details>"
+    )
+
+
+def _value(version: Version) -> str:
+    change = version.change
+    if change.value is None:
+        return "deleted"
+    return change.value + (f" with lease {change.lease:x}" if change.lease else "")
+
+
+def _object(earlier: Version | None, version: Version) -> str:
+    """Return the changed fields of a Kubernetes object as markup, or the whole of a new one."""
+    change, old = version.change, earlier and earlier.change.stored
+    if not change.stored or (found := compare(change.key, old or None, change.stored)) is None:
+        return ""
+    by = text(f" by {found.writer}") * bool(found.writer)
+    if not old and (stored := decode(change.key, change.stored)):
+        return f"{by}<pre>{text(stored.text(change.revision), MAX_OBJECT)}</pre>"
+    lines = "\n".join(
+        line if mark in ("~", "note") else f"{mark} {line}" for mark, line in found.lines
+    )
+    return f"{by}<pre>{text(lines, MAX_OBJECT)}</pre>"

@@ -1,0 +1,148 @@
+"""Render the report of ``kvstore chaos -- COMMAND``."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from itertools import cycle
+from typing import Final
+
+from kvstore.testing.report import key_tables, page, svg
+from kvstore.testing.report.key_history import KeyHistory
+from kvstore.testing.report.page import text
+from kvstore.testing.report.program_log import Log, stays_open, style_of
+from kvstore.testing.report.program_run import Process, ProgramRun, Shrunk
+from kvstore.testing.report.records import NS_PER_S
+from kvstore.testing.report.timeline import Timeline, caption, lane
+from kvstore.testing.report.words import count
+
+BARS: Final = 200
+"""Intervals on the timeline."""
+MAX_LANES: Final = 24
+"""Processes on the timeline. Those that failed come first if there are more."""
+CALLS_HEIGHT: Final = 26
+STREAM_ROWS: Final = (9, 5, 13)
+"""Pixels from the top of their lane at which streams are drawn, in turn."""
+_KEY: Final = {
+    "ok": "call succeeded",
+    "failed": "call failed",
+    "fault": "call hit by a fault",
+    "plain": "output",
+    "exit": "exit",
+}
+
+
+def render(run: ProgramRun) -> str:
+    """Return the page. Its size does not grow with the number of calls and lines."""
+    history = KeyHistory(run.processes, run.changes)
+    log = Log(run, history.notices)
+    sections = {
+        "Timeline": _timeline(run, None if log.failure is None else log.failure.time),
+        "Before the first failure": log.before_failure(),
+        "Keys": key_tables.render(history),
+        "Log": log.whole(),
+        "Fewest faults that fail": _shrunk(run.shrunk) if run.shrunk else "",
+        "Repeat this run": page.command(run.repeat),
+        "Faults": page.faults(run.faults, run.left_out, run.explain),
+        "Facts": page.facts({"program": run.program, **run.facts}),
+    }
+    notes = [f"<p>{text(note)}</p>" for note in run.notes]
+    parts = [*notes, f'<p class="dim">{_totals(run)}</p>', *page.sections(sections)]
+    return page.document(f"Chaos: {run.program}", run.validity, run.sentence, parts)
+
+
+def _totals(run: ProgramRun) -> str:
+    hits = [fault.name for fault in run.faults if fault.effect]
+    faults = f"{count(len(hits), 'fault')} of {count(len(set(hits)), 'kind')}"
+    faults = faults if hits else "No fault took effect"
+    if missed := len(run.faults) - len(hits):
+        faults += f"; {missed}{' more' * bool(hits)} had nothing to hit"
+    styles = Counter(style_of(call) for process in run.processes for call in process.calls)
+    calls = "No calls were recorded"
+    if styles:
+        words = {"ok": "succeeded", "failed": "failed", "fault": "hit by a fault"}
+        parts = ", ".join(f"{styles[style]:,} {words[style]}" for style in words if styles[style])
+        calls = f"{count(styles.total(), 'call')}: {parts}"
+        if own := next((p.calls for p in run.processes if p.name == "kube-apiserver"), None):
+            calls += f"; kube-apiserver made {len(own):,} of them"
+    lines = count(sum(len(process.output) for process in run.processes), "line")
+    return f"{faults}. {calls}. {lines} of output."
+
+
+def _timeline(run: ProgramRun, failure: int | None) -> str:
+    axis = Timeline(0, max(_times(run)))
+    processes = list(run.processes)
+    if omitted := processes[MAX_LANES:]:
+        processes.sort(key=lambda process: not any(end.failed for end in process.exits))
+    lanes = [caption("Program", _KEY | ({} if failure is None else {"wrong": "process failed"}))]
+    drawn = ("".join(_lanes(process, axis)) for process in processes[:MAX_LANES])
+    lanes += [f'<div class="process">{own}</div>' for own in drawn]
+    if omitted:
+        lanes.append(caption(f"{count(len(omitted), 'process', 'processes')} not drawn", {}))
+    return axis.draw(
+        lanes, run.faults, run.samples, run.explain, healing=run.healing, wrong=failure
+    )
+
+
+def _times(run: ProgramRun) -> Iterator[int]:
+    yield from (NS_PER_S, run.healing or 0)
+    yield from (max(fault.start, fault.end) for fault in run.faults)
+    yield from (sample.time for sample in run.samples)
+    for process in run.processes:
+        yield from (max(call.start, call.end) for call in process.calls)
+        yield from (line.time for line in process.output)
+        yield from (end.time for end in process.exits)
+
+
+def _lanes(process: Process, axis: Timeline) -> Iterator[str]:
+    def interval(time: int) -> int:
+        return min(BARS - 1, int(axis.share(time) * BARS))
+
+    calls = {style: [0] * BARS for style in ("ok", "failed", "fault")}
+    streams: list[tuple[float, float, float]] = []
+    ends: dict[str, list[tuple[float, float]]] = {style: [] for style in calls}
+    rows = cycle(STREAM_ROWS)
+    for call in process.calls:
+        if stays_open(call):
+            left, right, y = (
+                interval(call.start) / BARS,
+                (interval(call.end) + 1) / BARS,
+                next(rows),
+            )
+            streams.append((left, right, y))
+            ends[style_of(call)].append((right, y))
+        else:
+            calls[style_of(call)][interval(call.start)] += 1
+    name, most = (
+        f"<b>{text(process.name, 40)}</b>",
+        max(map(sum, zip(*calls.values(), strict=True))),
+    )
+    if most:
+        plot = svg.columns(calls, most, CALLS_HEIGHT, least=8)
+        yield lane(f"{name} calls", svg.drawing("calls", CALLS_HEIGHT, plot))
+        name = ""
+    if streams:
+        paths = [svg.lines("lines ok", streams)]
+        paths += [svg.dots(f"large {style}", ends[style]) for style in ("failed", "fault")]
+        yield lane(f"{name} streams", svg.drawing("streams", 17, *paths))
+        name = ""
+    printed = {interval(line.time) for line in process.output}
+    ticks = svg.dots("plain", (((n + 0.5) / BARS, 9) for n in sorted(printed)))
+    exits = {(end.failed, interval(end.time)): end for end in reversed(process.exits)}
+    marks = [
+        axis.bar(
+            "wrong" if end.failed else "exit", end.time, end.time, f"{process.name} {end.text}"
+        )
+        for _, end in sorted(exits.items())
+    ]
+    yield lane(f"{name} output", svg.drawing("output", 17, ticks) + "".join(marks))
+
+
+def _shrunk(shrunk: Shrunk) -> str:
+    how_often = f"{shrunk.failures} of {count(shrunk.runs, 'run')}"
+    items = "".join(f"<li>{text(fault)}" for fault in shrunk.faults)
+    which = f"With only {count(len(shrunk.faults), 'fault')}" if items else "Without any fault"
+    listed = f"<ol>{items}</ol>" if items else ""
+    return (
+        f"<p>{which}, the program failed in {how_often}.</p>{listed}{page.command(shrunk.command)}"
+    )

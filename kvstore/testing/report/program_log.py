@@ -1,0 +1,291 @@
+"""List a program's calls, output and exits, the faults and the leaders in order of time.
+
+The log has a bounded number of rows however long the run was. Between two starts or ends of faults
+it shows the first and last entries of each kind, and folds the others.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from itertools import groupby
+from typing import Final, TypeVar
+
+from kvstore.testing.report.key_history import Notice
+from kvstore.testing.report.page import text
+from kvstore.testing.report.program_run import Call, Line, Process, ProgramRun
+from kvstore.testing.report.records import NS_PER_S, aim, reigns
+from kvstore.testing.report.words import count, duration, printable, without_ansi
+
+MAX_ROWS: Final = 300
+"""Rows of each kind outside folds."""
+MAX_FOLDED_ROWS: Final = 3000
+"""Rows inside all folds together."""
+FEW_ROWS: Final = 40
+"""Rows of each kind that are always worth showing."""
+ROWS_PER_PHASE: Final = 4
+"""Rows of a more frequent kind between two starts or ends of faults."""
+MAX_LINE: Final = 400
+MAX_KEY: Final = 100
+STREAMS: Final = frozenset({"Watch", "LeaseKeepAlive", "Observe"})
+_T = TypeVar("_T")
+
+
+class Kind(Enum):
+    """What an entry is. The value is the noun that counts it in a fold."""
+
+    CALL = "call"
+    FAILED = "failed call"
+    HIT = "faulted call"
+    OPENED = "opened stream"
+    STDOUT = "output line"
+    STDERR = "stderr line"
+    EXIT = "exit"
+    FAILURE = "failure"
+    LEASE = "lease or lock event"
+    LATE = "late write"
+    LEADER = "leader change"
+    PHASE = "fault event"
+
+
+_BEFORE_FAILURE: Final = {
+    Kind.CALL: 4,
+    Kind.FAILED: 2,
+    Kind.HIT: 3,
+    Kind.LEASE: 2,
+    Kind.LATE: 2,
+    Kind.STDOUT: 5,
+    Kind.STDERR: 16,  # a traceback should fit
+}
+"""How many of a process's last entries of each kind lead up to its failure."""
+_OTHERS_BEFORE_FAILURE: Final = {Kind.PHASE: 3, Kind.HIT: 2, Kind.LATE: 2}
+"""The same for the cluster and the other processes, whose faults can be the cause too."""
+_NEAR_FAILURE: Final = 5
+"""Entries of any process just before the failure."""
+_RECENT_NS: Final = 2 * NS_PER_S
+"""Output and failed calls this long before a process's last ones belong to earlier faults."""
+
+
+@dataclass(slots=True)
+class Entry:
+    """One row of the log. A call counts at its end, when the program got the answer."""
+
+    time: int
+    kind: Kind
+    who: str
+    style: str
+    what: Call | Line | str
+
+
+def style_of(call: Call) -> str:
+    """Return "fault", "failed" or "ok". Cancelling is the normal way to end a stream."""
+    if call.fault:
+        return "fault"
+    ordinary = call.code == "OK" or (call.code == "CANCELLED" and call.method in STREAMS)
+    return "ok" if ordinary else "failed"
+
+
+def stays_open(call: Call) -> bool:
+    """Return whether a call is a lasting stream. Some clients open one for each keep-alive."""
+    return call.method in STREAMS and call.end - call.start > NS_PER_S
+
+
+class Log:
+    """All entries of a run.
+
+    Attributes:
+        failure: the first failed exit, if any.
+    """
+
+    def __init__(self, run: ProgramRun, notices: Sequence[Notice] = ()) -> None:
+        entries = [*_of_cluster(run), *(e for p in run.processes for e in _of_process(p))]
+        entries += map(_of_notice, notices)
+        self.entries = sorted(entries, key=lambda entry: entry.time)
+        first = next((n for n, e in enumerate(self.entries) if e.kind is Kind.FAILURE), None)
+        self.failure = None if first is None else self.entries[first]
+        self._lead_up = set() if first is None else self._leading_to(first)
+
+    def whole(self) -> str:
+        """Return the log as markup, or "" if it is empty."""
+        phase = 0
+        groups: dict[Kind, dict[int, list[int]]] = defaultdict(lambda: defaultdict(list))
+        for number, entry in enumerate(self.entries):
+            phase += entry.kind is Kind.PHASE
+            groups[entry.kind][phase].append(number)
+        shown = set(self._lead_up)
+        groups.pop(Kind.CALL, None)
+        for phases in groups.values():
+            most = max(ROWS_PER_PHASE, _fair_share(list(map(len, phases.values())), FEW_ROWS))
+            shown.update(_ends([n for own in phases.values() for n in _ends(own, most)], MAX_ROWS))
+        runs = [
+            (show, [self.entries[number] for number in run])
+            for show, run in groupby(range(len(self.entries)), shown.__contains__)
+        ]
+        each = _fair_share([len(run) for show, run in runs if not show], MAX_FOLDED_ROWS)
+        rows = [
+            "".join(map(_entry, run)) if show or len(run) == 1 else _fold(run, each)
+            for show, run in runs
+        ]
+        return f'<div class="log">{"".join(rows)}</div>' if rows else ""
+
+    def before_failure(self) -> str:
+        """Return what led up to the first failure as markup; "" if `whole` says no more."""
+        if len(self._lead_up) == len(self.entries):
+            return ""
+        rows = [
+            _entry(self.entries[n]) + ("" if n + 1 in self._lead_up else "<hr>")
+            for n in sorted(self._lead_up)
+        ]
+        excerpt = "".join(rows).removesuffix("<hr>")
+        gaps = '<p class="dim">Dotted lines stand for entries left out.</p>' * ("<hr>" in excerpt)
+        return excerpt and f'<div class="log">{excerpt}</div>{gaps}'
+
+    def outline(self, most: int) -> list[Entry]:
+        """Return few entries for a terminal: the faults, what they hit, and the last steps."""
+        kinds = {Kind.PHASE: most // 4, Kind.HIT: 3, Kind.LATE: 2, Kind.LEASE: 2}
+        steps = [n for n in sorted(self._lead_up) if not _is_routine(self.entries[n])]
+        shown = set(steps[-most // 3 :])
+        for kind, limit in kinds.items():
+            numbers = [
+                n for n, e in enumerate(self.entries) if e.kind is kind and e.style != "missed"
+            ]
+            late = next((n for n, e in enumerate(self.entries) if e.kind is Kind.LATE), math.inf)
+            shown.update([n for n in numbers if kind is not Kind.LEASE or n < late][-limit:])
+        return [self.entries[number] for number in sorted(shown)]
+
+    def _leading_to(self, failure: int) -> set[int]:
+        """Return the numbers of the failure and of the entries that may explain it."""
+        who = self.entries[failure].who
+        shown = set(range(max(0, failure - _NEAR_FAILURE), failure + 1))
+        own, others = Counter(_BEFORE_FAILURE), Counter(_OTHERS_BEFORE_FAILURE)
+        latest = 0
+        for number in reversed(range(failure)):
+            entry = self.entries[number]
+            left = own if entry.who == who else others
+            if entry.kind in (Kind.STDOUT, Kind.STDERR, Kind.FAILED) and entry.who == who:
+                latest = latest or entry.time
+                if entry.time < latest - _RECENT_NS:
+                    continue
+            if entry.style != "missed" and left[entry.kind] > 0:
+                shown.add(number)
+                left[entry.kind] -= 1
+        return shown
+
+
+def _is_routine(entry: Entry) -> bool:
+    """Return whether an entry is a health check, or the ordinary end of a stream."""
+    call = entry.what
+    routine = isinstance(call, Call) and (call.method in STREAMS or call.method == "Check")
+    return routine and entry.kind is Kind.CALL
+
+
+def _of_cluster(run: ProgramRun) -> Iterator[Entry]:
+    for fault in run.faults:
+        words = f"{fault.name} {aim(fault)}".strip()
+        yield Entry(
+            fault.start, Kind.PHASE, "fault", "fault begins" if fault.effect else "missed", words
+        )
+        if fault.effect and fault.end > fault.start:
+            yield Entry(fault.end, Kind.PHASE, "fault", "fault ends", f"{fault.name} is over")
+    if run.healing is not None:
+        yield Entry(run.healing, Kind.PHASE, "cluster", "healing", "healing: no more faults")
+    for reign in reigns(run.samples):
+        words = f"{reign.member} leads term {reign.term}"
+        yield Entry(round(reign.start * NS_PER_S), Kind.LEADER, "cluster", "leader", words)
+
+
+def _of_notice(notice: Notice) -> Entry:
+    kind, style = (Kind.LATE, "wrong") if notice.late else (Kind.LEASE, "leader")
+    return Entry(notice.time, kind, notice.who, style, notice.text)
+
+
+def _of_process(process: Process) -> Iterator[Entry]:
+    kinds = {"ok": Kind.CALL, "failed": Kind.FAILED, "fault": Kind.HIT}
+    for call in process.calls:
+        if stays_open(call):
+            yield Entry(call.start, Kind.OPENED, process.name, "ok", call)
+        style = style_of(call)
+        yield Entry(max(call.start, call.end), kinds[style], process.name, style, call)
+    for line in process.output:
+        kind = Kind.STDERR if line.stderr else Kind.STDOUT
+        yield Entry(line.time, kind, process.name, "plain", line)
+    for end in process.exits:
+        kind, style = (Kind.FAILURE, "wrong") if end.failed else (Kind.EXIT, "exit")
+        yield Entry(end.time, kind, process.name, style, end.text)
+
+
+def _ends(items: Sequence[_T], most: int) -> Sequence[_T]:
+    """Return the first and last items, `most` in all."""
+    if len(items) <= most:
+        return items
+    return [*items[: most // 2], *items[len(items) - (most - most // 2) :]]
+
+
+def _fair_share(sizes: Sequence[int], total: int) -> int:
+    """Return the highest limit on each size that keeps their sum within `total`."""
+    for number, size in enumerate(sorted(sizes)):
+        share = total // (len(sizes) - number)
+        if size > share:
+            return share
+        total -= size
+    return max(sizes, default=0)
+
+
+def _fold(entries: Sequence[Entry], most: int) -> str:
+    """Return one row that counts the entries, and opens to show up to `most` of them."""
+    kinds = Counter(entry.kind for entry in entries)
+    methods = Counter(
+        e.what.method for e in entries if e.kind is Kind.CALL and isinstance(e.what, Call)
+    )
+    counts = [count(kinds[kind], kind.value) for kind in Kind if kinds[kind]]
+    if methods:
+        names = [text(method, MAX_KEY) for method, _ in methods.most_common(3)]
+        counts[0] += f" ({', '.join(names + ['…'] * (len(methods) > 3))})"
+    names = list({entry.who for entry in entries})
+    who = names[0] if len(names) == 1 else "several"
+    cells = _cells(entries[0].time, who, ", ".join(counts))
+    if not most:
+        return f'<div class="row fold">{cells}</div>'
+    rows = [_entry(entry) for entry in _ends(entries, most)]
+    if omitted := len(entries) - len(rows):
+        gap = _cells(None, "", f"… {count(omitted, 'entry', 'entries')} omitted …")
+        rows.insert(most // 2, f'<div class="row fold">{gap}</div>')
+    return f'<details><summary class="row fold">{cells}</summary>{"".join(rows)}</details>'
+
+
+def _entry(entry: Entry) -> str:
+    what = entry.what
+    if isinstance(what, Call):
+        markup = _call(what, opened=entry.kind is Kind.OPENED)
+    elif isinstance(what, Line):
+        markup = f"<code>{text(without_ansi(what.text), MAX_LINE)}</code>"
+    else:
+        markup = text(what, MAX_LINE)
+    return f'<div class="row {entry.style}">{_cells(entry.time, entry.who, markup)}</div>'
+
+
+def _call(call: Call, *, opened: bool) -> str:
+    return text(describe(call, opened=opened), None)
+
+
+def describe(call: Call, *, opened: bool = False) -> str:
+    """Return a call and its outcome as one line of text."""
+    where = f"on {call.member}" if call.member else ""
+    what = printable(call.asked, MAX_LINE) or printable(call.key, MAX_KEY)
+    request = " ".join(filter(None, (printable(call.method, MAX_KEY), what, printable(where))))
+    if opened:
+        return f"{request} opens"
+    made = f"revision {call.revision}" if call.revision else ""
+    details = [printable(call.message, 200), printable(call.got, MAX_LINE) * (call.code == "OK")]
+    details.append(made if call.code == "OK" or not made else f"but applied as {made}")
+    answer = ": ".join(filter(None, [call.code, ", ".join(filter(None, details))]))
+    hit = f", hit by {call.fault}" if call.fault else ""
+    return f"{request} → {answer}{hit} ({duration(max(0, call.end - call.start))})"
+
+
+def _cells(time: int | None, who: str, markup: str) -> str:
+    when = "" if time is None else f"{time / NS_PER_S:.3f} s"
+    return f"<span>{when}</span><span>{text(who, MAX_KEY)}</span><span>{markup}</span>"

@@ -1,0 +1,206 @@
+"""Real files under the simulation: the server's own log and LMDB, in the place of their models.
+
+A run takes the same course with files as without: the model of the log stays in charge of what is
+durable and when, the files follow it, and at each start what is read back from them must be what
+the model says. So a trace that differs, or a log that reads back otherwise, is a fault in one of
+the two. A write that a crash loses is torn here: some of its 512-byte sectors reach the disk. Names
+in the log's directory that were not synced may be lost too (`kvstore.testing.world.names`).
+
+The trade-off: a run takes a tenth longer with files in memory, far longer where there is no
+/dev/shm, so a slice of the seeds has them.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from pathlib import Path
+from random import Random
+
+from kvstore.server.storage.backend.contract import TABLES, never
+from kvstore.server.storage.backend.lmdb import LmdbBackend
+from kvstore.server.storage.backend.memory import MemoryBackend
+from kvstore.server.storage.backend.pack import PackedFile
+from kvstore.server.storage.backend.readonly import SUMS, LmdbCommit
+from kvstore.server.storage.errors import CopyFailed
+from kvstore.server.storage.room import MARGIN_BYTES
+from kvstore.server.storage.wal.frame import SECTOR_BYTES
+from kvstore.server.storage.wal.log import Batch, Recovered, Wal
+from kvstore.server.storage.wal.replay import LogState
+from kvstore.testing.world.disk import Disk
+from kvstore.testing.world.loop import Violation
+from kvstore.testing.world.names import Names
+from raft import SnapshotMeta
+
+SEGMENT_BYTES = 16 << 10
+"""Of a log's segment: small, so that segments are sealed and released often."""
+MAP_BYTES = 1 << 30
+_BACKEND = "db"
+
+
+class StoredFiles:
+    """Paths of the snapshots beside a backend: as much of `MemoryBackend.files` as is asked for."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+
+    def __contains__(self, path: str) -> bool:
+        return os.path.exists(path)
+
+    def __iter__(self) -> Iterator[str]:
+        backend = (_BACKEND, f"{_BACKEND}-lock")
+        return iter(sorted(str(p) for p in self._folder.iterdir() if p.name not in backend))
+
+    def clear(self) -> None:
+        for path in self:
+            os.unlink(path)
+
+
+class FileCommit(LmdbCommit):
+    """A commit that gives its size as `MemoryBackend` does: answers that name it are as long."""
+
+    def size(self) -> int:
+        pairs = (pair for table in TABLES for pair in self.scan(table, b"", None))
+        return sum(len(key) + len(value) for key, value in pairs)
+
+
+class FileBackend(LmdbBackend):
+    """The server's backend, with what the simulation asks of `MemoryBackend`."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder / _BACKEND, MAP_BYTES)
+        self._folder = folder
+        self.files = StoredFiles(folder)
+        self.free_bytes = sys.maxsize
+        """As in `MemoryBackend`: the simulated disk's, not that of the real one."""
+        self._measured: tuple[object, int, int] = None, 0, 0
+        """Environment and transaction of the last commit that `size_in_use` saw, and its size."""
+
+    @classmethod
+    def create(cls, folder: Path, content: MemoryBackend) -> FileBackend:
+        """Make the file, with the content of another backend."""
+        folder.mkdir(parents=True)
+        backend = cls(folder)
+        for table in TABLES:
+            for key, value in content.scan(table, b"", None):
+                backend.put(table, key, value)
+        backend.commit()
+        return backend
+
+    def crash(self) -> FileBackend:
+        """The process has died; return what a restart finds."""
+        self.close()
+        survivor = FileBackend(self._folder)
+        survivor.free_bytes = self.free_bytes
+        return survivor
+
+    def room(self) -> int:
+        return self.free_bytes
+
+    @property
+    def overhead(self) -> int:
+        return 0  # sizes are those of `MemoryBackend`
+
+    def size(self) -> int:
+        return self.size_in_use()
+
+    def size_in_use(self) -> int:
+        newest: int = self._env.info()["last_txnid"]
+        env, transaction, size = self._measured
+        if env is not self._env or transaction != newest:
+            with closing(self.last_commit()) as commit:
+                size = commit.size()
+            self._measured = self._env, newest, size
+        return size
+
+    def last_commit(self) -> FileCommit:
+        tables = {table: self._tables[table][0] for table in TABLES}
+        return FileCommit(self._env.begin(), tables, self._tables[SUMS][0], self._page_bytes())
+
+    def new_file(self, path: str, size: int) -> PackedFile:
+        self._require_room(path, size)
+        return super().new_file(path, size)
+
+    def pack(self, stop: Callable[[], bool] = never) -> None:
+        self._require_room(_BACKEND, 0)
+        super().pack(stop)
+
+    def _require_room(self, path: str, size: int) -> None:
+        if self.free_bytes < size + MARGIN_BYTES:
+            # The text travels to the sender, so the directory's length would change the run.
+            raise CopyFailed("/".join(Path(path).parts[-2:]), "no space left on device")
+
+
+class FileDisk(Disk):
+    """The model of the log, and the log itself, which must agree with it."""
+
+    def __init__(self, start: LogState, folder: Path, random: Random) -> None:
+        super().__init__(start)
+        self._folder = str(folder)
+        self._random = random
+        self._names = Names(folder, random)
+        snapshot = SnapshotMeta(start.last_index, start.last_term, start.conf_state)
+        with self._names.watched():
+            self._wal = Wal.create(
+                self._folder,
+                b"simulated",
+                hard_state=start.hard_state,
+                snapshot=snapshot,
+                segment_bytes=SEGMENT_BYTES,
+            )
+
+    def append(self, batches: list[Batch]) -> None:
+        super().append(batches)
+        with self._names.watched():
+            self._wal.append(batches)
+
+    def release(self, index: int) -> None:
+        super().release(index)
+        with self._names.watched():
+            self._wal.release(index)
+
+    def tear(self, batches: Sequence[Batch]) -> None:
+        """Leave a write of which some sectors never reached the disk."""
+        with self._names.watched():
+            size = self._wal.append(batches).size
+        tail = self._wal._tail
+        assert tail is not None
+        end = tail.offset
+        start = end - size
+        sectors = range(start // SECTOR_BYTES, (end - 1) // SECTOR_BYTES + 1)
+        lost = self._random.sample(sectors, self._random.randint(1, len(sectors)))
+        before = os.pread(tail.fd, size, start)
+        for sector in lost:
+            self._lose(tail.fd, max(start, sector * SECTOR_BYTES),
+                       min(end, (sector + 1) * SECTOR_BYTES))  # fmt: skip
+        if os.pread(tail.fd, size, start) == before:  # nothing but zeros was lost
+            self._lose(tail.fd, start, min(end, (sectors[0] + 1) * SECTOR_BYTES))
+
+    @staticmethod
+    def _lose(descriptor: int, start: int, end: int) -> None:
+        os.pwrite(descriptor, bytes(end - start), start)
+
+    def crash(self) -> None:
+        self._names.crash()
+
+    def recover(self) -> Recovered:
+        """Return what the model says. Raises Violation when the log reads back otherwise."""
+        expected = super().recover()
+        self._wal.close()
+        with self._names.watched():
+            self._wal, found = Wal.open(self._folder, segment_bytes=SEGMENT_BYTES)
+        # Segments are released at other times: only what both still have can be compared.
+        base = max(expected.snapshot.index, found.snapshot.index)
+        wanted = expected.entries[base - expected.snapshot.index :]
+        read = found.entries[base - found.snapshot.index :]
+        if (read, found.hard_state) != (wanted, expected.hard_state):
+            raise Violation(
+                f"the log reads back {found.hard_state} and {read} behind {base} instead of"
+                f" {expected.hard_state} and {wanted}"
+            )
+        return expected
+
+    def close(self) -> None:
+        self._wal.close()

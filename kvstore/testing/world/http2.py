@@ -1,0 +1,428 @@
+"""Calls of simulated clients over HTTP/2: their bytes go to the member's own port.
+
+At the client's end is the library `h2`. A server that breaks a rule of the protocol ends the run,
+and so does one that finds fault with this client. Packets keep their order, take their time and may
+be cut anywhere. A client has one connection to each life of a member, which its calls share.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote
+
+import h2.config
+import h2.connection
+import h2.events
+import h2.exceptions
+from h2.errors import ErrorCodes
+from h2.settings import SettingCodes
+
+from kvstore.api.errors import Code, Status
+from kvstore.server.front.messages import PREFIX_BYTES, framed
+from kvstore.server.front.wire import Http2Wire
+from kvstore.server.http2.frames import GOAWAY, HEAD_BYTES, MAX_STREAM, read_head
+from kvstore.testing.world.loop import Loop, Violation
+from kvstore.testing.world.rpc import DELAY_S, LOST, REFUSED, SPLIT, Answers
+
+if TYPE_CHECKING:
+    from kvstore.testing.world.node import Node
+
+WINDOWS: Final = (100, 5_000, 65_535, 1 << 20)
+"""Bytes of one call that a client lets a member send before it has read them."""
+CONNECTION_WINDOW: Final = 1 << 24
+
+
+class Way:
+    """One direction of a connection. Packets keep their order."""
+
+    def __init__(self, loop: Loop, label: str) -> None:
+        self._loop = loop
+        self._label = label
+        self._packets: deque[Callable[[], object]] = deque()
+        self._last = 0.0
+
+    def carry(self, arrive: Callable[[], object]) -> None:
+        """Call something at the other end, after a while."""
+        loop = self._loop
+        self._packets.append(arrive)
+        self._last = max(self._last, loop.now + loop.random.expovariate(1 / DELAY_S))
+        loop.after(self._last - loop.now, self._label, self._next)
+
+    def _next(self) -> None:
+        self._packets.popleft()()
+
+
+class Door:
+    """The listening socket of one life, as `front.listener.Listener` uses it."""
+
+    family = socket.AF_INET
+
+    def __init__(self) -> None:
+        self.on_client: Callable[[], object] | None = None
+        """Set while the member accepts connections (`SimEventLoop.add_reader`)."""
+        self._waiting: deque[Socket] = deque()
+
+    def knock(self, client: Socket) -> None:
+        """Let a client in."""
+        if self.on_client is None:
+            client.close()
+        else:
+            self._waiting.append(client)
+            self.on_client()
+
+    def accept(self) -> tuple[Socket, object]:
+        if not self._waiting:
+            raise BlockingIOError
+        return self._waiting.popleft(), None
+
+    def getsockname(self) -> tuple[str, int]:
+        return "member", 2379
+
+    def shutdown(self, how: int) -> None:
+        """Nothing to do: the listener takes its reader away."""
+
+    def close(self) -> None:
+        """Nothing to do."""
+
+
+class Socket(asyncio.Transport):
+    """The member's end of a connection."""
+
+    def __init__(self, connection: Connection, node: Node) -> None:
+        super().__init__({"peername": ("client", 0)})
+        self._connection = connection
+        self._node = node
+        self._aio = node.aio
+        self._incoming: deque[bytes] = deque()
+        self._protocol: Any = None
+        self._reads = True
+        self._closing = False
+        self._high = 1 << 16
+        self._buffered = 0
+        self._full = False
+
+    def setblocking(self, flag: bool) -> None:
+        """Nothing to do: it never blocks."""
+
+    def attach(self, protocol: asyncio.BaseProtocol) -> None:
+        """Begin, as `loop.connect_accepted_socket` does."""
+        self._protocol = protocol
+        protocol.connection_made(self)
+        self._aio.call_soon(self.read)
+
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        self._protocol = protocol
+
+    # From the client.
+
+    def receive(self, data: bytes) -> None:
+        """Take bytes, in the member's own time. Empty: there will be no more."""
+        self._incoming.append(data)
+        self._aio.deliver(self.read)
+
+    def read(self) -> None:
+        """Hand over what has come."""
+        while self._incoming and self._reads and self._protocol and not self._closing:
+            data = self._incoming.popleft()
+            if data:
+                self._protocol.data_received(data)
+            elif not self._protocol.eof_received():
+                self.close()
+
+    def pause_reading(self) -> None:
+        self._reads = False
+
+    def resume_reading(self) -> None:
+        if not self._reads:
+            self._reads = True
+            self._aio.call_soon(self.read)
+
+    # To the client.
+
+    @property
+    def waiting_bytes(self) -> int:
+        """What the member holds for a client that is slow."""
+        wire = self._protocol
+        held = wire.connection.waiting_bytes if isinstance(wire, Http2Wire) else 0
+        return self._buffered + held
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        assert high is not None
+        self._high = high
+
+    def write(self, data: Any) -> None:
+        self._node.machine.handle(len(data))
+        self._buffered += len(data)
+        if self._buffered > self._high and not self._full:
+            self._full = True
+            self._protocol.pause_writing()
+        self._connection.back.carry(partial(self._arrived, bytes(data)))
+
+    def _arrived(self, data: bytes) -> None:
+        self._buffered -= len(data)
+        if self._full and self._buffered <= self._high // 4:
+            self._full = False
+            self._aio.deliver(self._protocol.resume_writing)
+        self._connection.receive(data)
+
+    def can_write_eof(self) -> bool:
+        return True
+
+    def write_eof(self) -> None:
+        self._connection.back.carry(self._connection.closed)
+
+    def is_closing(self) -> bool:
+        return self._closing
+
+    def close(self) -> None:
+        if not self._closing:
+            self._closing = True
+            self.write_eof()
+            if self._protocol is not None:
+                self._aio.call_soon(self._protocol.connection_lost, None)
+
+    abort = close
+
+
+class Connection:
+    """A client's connection to one life of a member.
+
+    Attributes:
+        over: whether it takes no new calls.
+    """
+
+    def __init__(self, loop: Loop, node: Node, client: str) -> None:
+        self.client = client
+        self.over = False
+        self.back = Way(loop, f"{node.name}>{client} bytes")
+        self.socket: Socket | None = None
+        """The member's end, once it has answered."""
+        self._there = Way(loop, f"{client}>{node.name} bytes")
+        self._loop = loop
+        self._node = node
+        self._calls: dict[int, ClientCall] = {}
+        self._rest = b""
+        self._packet, self._packet_at = bytearray(), 0.0
+        """The last packet to the member while it is on its way, and when it left."""
+        # Texts as bytes: what a server sends is not looked at twice.
+        self.h2 = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding=None))
+        self.h2.initiate_connection()
+        window = loop.random.choice(WINDOWS)
+        self.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: window})
+        self.h2.increment_flow_control_window(CONNECTION_WINDOW)
+
+    def begin(self, call: ClientCall, fields: Sequence[tuple[str, str]]) -> int:
+        """Open a stream for a call; return its number."""
+        number = self.h2.get_next_available_stream_id()
+        self._calls[number] = call
+        self.h2.send_headers(number, fields)
+        return number
+
+    def flush(self) -> None:
+        """Send what h2 has to say. What is said at one moment shares packets, as with TCP."""
+        data, random = self.h2.data_to_send(), self._loop.random
+        cut = random.randrange(len(data)) if data and random.random() < SPLIT else 0
+        for part, joins in ((data[:cut], True), (data[cut:], not cut)):
+            if joins and self._packet and self._packet_at == self._loop.now:
+                self._packet += part
+            elif part:
+                self._packet, self._packet_at = bytearray(part), self._loop.now
+                self._there.carry(partial(self._arrive, self._packet))
+
+    def _arrive(self, packet: bytearray) -> None:
+        node, data = self._node, bytes(packet)
+        packet.clear()
+        if self.over and self.socket is None:
+            return
+        if self.socket is None:
+            if not node.up or node.door.on_client is None:
+                self.over = True
+                self.back.carry(self.closed)
+                return
+            self.socket = Socket(self, node)
+            node.aio.deliver(partial(node.door.knock, self.socket))
+        self.socket.receive(data)
+
+    def forget(self, number: int) -> None:
+        """Hear nothing more of a call."""
+        if self._calls.pop(number, None) is not None:
+            with contextlib.suppress(h2.exceptions.ProtocolError):  # it has ended meanwhile
+                self.h2.reset_stream(number, ErrorCodes.CANCEL)
+            self.flush()
+
+    def closed(self) -> None:
+        """The member has ended the connection, or has died."""
+        self.over = True
+        if self in self._node.connections:
+            self._node.connections.remove(self)
+        calls, self._calls = self._calls, {}
+        for call in calls.values():
+            call.end(Status(Code.UNAVAILABLE, LOST if self.socket else REFUSED))
+        if self.socket is not None:
+            self._there.carry(partial(self.socket.receive, b""))
+
+    def died(self) -> None:
+        """The member's process has ended."""
+        self.over = True
+        self._loop.after(DELAY_S, f"{self._node.name} reset", self.closed)
+
+    def receive(self, data: bytes) -> None:
+        """Take bytes from the member. GOAWAY is not for h2, which hears no answers after it."""
+        if self not in self._node.connections:
+            return
+        data, at = self._rest + data, 0
+        while at + HEAD_BYTES <= len(data):
+            word = read_head(data, at)[0]
+            end = at + HEAD_BYTES + (word >> 8)
+            if end > len(data):
+                break
+            if word & 0xFF == GOAWAY:
+                self._sent_away(data[at + HEAD_BYTES : end])
+            else:
+                self._handle(data[at:end])
+            at = end
+        self._rest = data[at:]
+        self.flush()
+
+    def _sent_away(self, payload: bytes) -> None:
+        last, code = int.from_bytes(payload[:4], "big") & MAX_STREAM, payload[4:8]
+        if any(code):
+            self._loop.fail(Violation(f"{self._node.name} ended a connection: {payload[8:]!r}"))
+        self.over = True
+        for number in [number for number in self._calls if number > last]:
+            self._calls.pop(number).end(Status(Code.UNAVAILABLE, REFUSED))
+
+    def _handle(self, frame: bytes) -> None:
+        try:
+            events = self.h2.receive_data(frame)
+        except h2.exceptions.ProtocolError as error:
+            self._loop.fail(Violation(f"{self._node.name} broke a rule of HTTP/2: {error!r}"))
+            return
+        for event in events:
+            call = self._calls.get(getattr(event, "stream_id", None) or 0)
+            if isinstance(event, h2.events.DataReceived):
+                assert event.stream_id is not None and event.data is not None
+                size = event.flow_controlled_length or 0
+                self.grant(size)
+                if call is not None:
+                    call.take(event.data, size)
+            elif isinstance(event, h2.events.ResponseReceived | h2.events.TrailersReceived):
+                if call is not None:
+                    call.take_fields(dict(event.headers or ()))
+            elif isinstance(event, h2.events.StreamReset) and call is not None and event.error_code:
+                self._loop.fail(Violation(f"{self._node.name} reset {call}: {event.error_code}"))
+            elif isinstance(event, h2.events.WindowUpdated | h2.events.RemoteSettingsChanged):
+                for waiting in list(self._calls.values()):
+                    waiting.push()
+
+    def grant(self, size: int, stream: int | None = None) -> None:
+        """Let the member send more, on one stream or in all."""
+        if size:
+            with contextlib.suppress(h2.exceptions.ProtocolError):  # the stream has ended
+                self.h2.increment_flow_control_window(size, stream)
+
+
+class ClientCall(Answers):
+    """One call, as its client sees it. See `rpc.Exchange` for the arguments."""
+
+    def __init__(
+        self,
+        loop: Loop,
+        node: Node,
+        path: str,
+        client: str,
+        *,
+        metadata: Mapping[str, str] | None = None,
+        timeout_s: float = 0.0,
+        on_message: Callable[[bytes], None],
+        on_end: Callable[[Status], None],
+    ) -> None:
+        super().__init__(on_message, on_end)
+        usable = (c for c in node.connections if c.client == client and not c.over)
+        connection = next(usable, None)
+        if connection is None:
+            connection = Connection(loop, node, client)
+            node.connections.append(connection)
+        self._connection = connection
+        self._received = b""
+        self._answered = False
+        """Whether the member has ended the call, which its client may not have read yet."""
+        self._requests: deque[tuple[bytes, bool]] = deque()
+        fields = [
+            (":method", "POST"),
+            (":scheme", "http"),
+            (":path", path),
+            (":authority", node.name),
+            ("te", "trailers"),
+            ("content-type", "application/grpc"),
+        ]
+        if timeout_s:
+            # Go's clients say what is left of it, so nearly all calls differ.
+            left_us = round(timeout_s * 1e6) - connection.h2.get_next_available_stream_id()
+            fields.append(("grpc-timeout", f"{left_us}u"))
+        fields += (metadata or {}).items()
+        self._number = connection.begin(self, fields)
+
+    def send(self, message: bytes, *, last: bool = False) -> None:
+        """Send a request message."""
+        self._requests.append((framed([message]), last))
+        self.push()
+        self._connection.flush()
+
+    def push(self) -> None:
+        """Send as much as the member's windows allow."""
+        h2 = self._connection.h2
+        while self._requests and not (self.ended or self._answered):
+            data, last = self._requests[0]
+            room = min(h2.local_flow_control_window(self._number), h2.max_outbound_frame_size)
+            if room <= 0:
+                return
+            if len(data) > room:
+                self._requests[0] = (data[room:], last)
+                h2.send_data(self._number, data[:room])
+            else:
+                self._requests.popleft()
+                h2.send_data(self._number, data, end_stream=last)
+
+    def cancel(self) -> None:
+        """Reset the stream; nothing more is heard of it."""
+        if not self.ended:
+            self.ended = True
+            self._connection.forget(self._number)
+
+    def end(self, status: Status) -> None:
+        super().end(status)
+        self._connection.forget(self._number)
+
+    def take(self, data: bytes, size: int) -> None:
+        """Take a piece of the answers. `size` is what it counts in the stream's window."""
+        received, messages = self._received + data, []
+        while len(received) >= PREFIX_BYTES:
+            end = PREFIX_BYTES + int.from_bytes(received[1:PREFIX_BYTES], "big")
+            if len(received) < end:
+                break
+            messages.append(received[PREFIX_BYTES:end])
+            received = received[end:]
+        self._received = received
+        if messages:
+            self.arrived([(messages, None, size)])
+        else:
+            self._has_read(size)  # else a long message would never end
+
+    def take_fields(self, fields: Mapping[bytes, bytes]) -> None:
+        """Take a header section of the answer."""
+        code = fields.get(b"grpc-status")
+        if code is not None:
+            self._answered = True
+            text = unquote(fields.get(b"grpc-message", b"").decode())
+            self.arrived([((), Status(Code(int(code)), text), 0)])
+
+    def _has_read(self, size: int) -> None:
+        self._connection.grant(size, self._number)
+        self._connection.flush()

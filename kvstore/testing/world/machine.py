@@ -1,0 +1,70 @@
+"""What data costs a simulated machine: time in proportion to its size, and memory.
+
+A run is small, so its machines are slow: a hundred kilobytes stand for the gigabytes of a real
+store. The trade-off: bytes alone count, not the number of keys.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final
+
+from kvstore.server.storage.backend.contract import TABLES
+
+if TYPE_CHECKING:
+    from kvstore.testing.world.node import Node
+
+LEAST_PAUSE_S: Final = 0.0005
+"""Work that takes less time is added up before it keeps the process busy."""
+
+
+class Machine:
+    """The processor and the memory that one member has."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._around = node.around
+        self._owed_s = 0.0
+
+    # Time.
+
+    def handle(self, size: int) -> None:
+        """Keep the process busy for as long as it takes to apply or to answer `size` bytes."""
+        if self._around.handled_bytes_per_s == math.inf:
+            return
+        self._owed_s += size / self._around.handled_bytes_per_s
+        if self._owed_s >= LEAST_PAUSE_S:
+            process = self._node.process
+            process.paused_until = max(process.paused_until, self._node.loop.now) + self._owed_s
+            self._owed_s = 0.0
+
+    def copy_s(self) -> float:
+        """Return the time that copying the whole backend takes, seconds."""
+        if self._around.copied_bytes_per_s == math.inf:
+            return 0.0
+        backend = self._node.backend
+        pairs = (pair for table in TABLES for pair in backend.scan(table, b"", None))
+        return sum(len(key) + len(value) for key, value in pairs) / self._around.copied_bytes_per_s
+
+    def thread_s(self) -> float:
+        """Return the mean time of the next work on the backend's thread: a commit or a copy."""
+        written_s = self._node.backend.uncommitted_bytes / self._around.handled_bytes_per_s
+        copying = self._node.parts.defragmenter.running
+        return self._node.commit_s + written_s + (self.copy_s() if copying else 0.0)
+
+    # Memory.
+
+    def buffered_bytes(self) -> int:
+        """Return what the process holds for others: writes to commit, messages, answers."""
+        node = self._node
+        streams = node.network.streams
+        messages = streams.waiting_bytes(node) if streams is not None else 0
+        events = sum(stream.queued_bytes for stream in node.hub.streams)
+        answers = sum(exchange.unread_bytes for exchange in node.calls)
+        answers += sum(c.socket.waiting_bytes for c in node.connections if c.socket is not None)
+        return node.backend.uncommitted_bytes + messages + events + answers
+
+    def held_bytes(self) -> int:
+        """Return the size of the log's entries in memory, and of what is buffered."""
+        log = self._node.member.raft.log
+        return log.bytes_after(log.snapshot_index) + self.buffered_bytes()

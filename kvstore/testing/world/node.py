@@ -1,0 +1,526 @@
+"""One member of the simulation: the server on modelled disk, time and network.
+
+What a life builds is gone after a crash; what survives is `disk` (the log), the backend's last
+commit, and its `files` (received snapshots).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Mapping
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any, TypeVar, cast
+
+from kvstore.api.errors import EtcdError, Status
+from kvstore.server.auth.passwords import MIN_COST
+from kvstore.server.bootstrap import datadir
+from kvstore.server.config.config import (
+    DEFAULT_WATCH_PROGRESS_INTERVAL_S,
+    PERIODIC,
+    REVISION,
+    AutoCompaction,
+    Config,
+)
+from kvstore.server.config.features import COMPACT_HASH_CHECK, DEFAULT_GATES, LEASE_CHECKPOINT
+from kvstore.server.front.listener import Listener
+from kvstore.server.lease.lessor import Lessor
+from kvstore.server.main.assembly import Parts
+from kvstore.server.main.process import Server
+from kvstore.server.members.cluster import Cluster
+from kvstore.server.mvcc.store import Event, Store
+from kvstore.server.node.as_user import SERVER, encode_as
+from kvstore.server.node.bootstrap import FIRST_HARD_STATE, first_position
+from kvstore.server.node.lease_keeper import LeaseKeeper
+from kvstore.server.node.member import Limits, Member, load_applied, store_applied
+from kvstore.server.node.proposals import Result
+from kvstore.server.node.request import Kind
+from kvstore.server.node.retirement import Retirement
+from kvstore.server.peer.handshake import Standing
+from kvstore.server.peer.snapshots import Chunks
+from kvstore.server.peer.transport import PeerHandler
+from kvstore.server.storage.backend.contract import store_format
+from kvstore.server.storage.backend.memory import MemoryBackend
+from kvstore.server.storage.errors import StorageError
+from kvstore.server.storage.wal.log import Batch
+from kvstore.server.storage.wal.replay import LogState
+from kvstore.server.watch.hub import WatchHub
+from kvstore.testing.world.aio import SimThread, new_event_loop
+from kvstore.testing.world.disk import Disk, DiskFailed, DiskWriter
+from kvstore.testing.world.files import FileBackend, FileDisk, StoredFiles
+from kvstore.testing.world.http2 import Connection, Door
+from kvstore.testing.world.loop import Loop, Process, Violation
+from kvstore.testing.world.machine import Machine
+from kvstore.testing.world.network import Answered, Network
+from kvstore.testing.world.outside import SimOutside, assemble
+from kvstore.testing.world.rpc import Exchange, SimPort
+from kvstore.testing.world.surroundings import TICK_S, Surroundings
+from raft import Message, SnapshotMeta
+
+T = TypeVar("T")
+
+ELECTION_TICKS = 10
+COMPACT_BATCH = 20
+"""Revisions removed in one step: small, so that a crash finds compactions half done."""
+COMPACT_PAUSE_S = 0.1
+ELECTION_S = TICK_S * ELECTION_TICKS
+REQUEST_TIMEOUT_S = 2.0
+MIN_TTL_S = 2
+COMMIT_INTERVALS_S = (0.1, 0.1, 1.0)
+"""Between two commits of a member's backend: with long ones much is pending at any time."""
+COMMIT_S = 0.002
+"""Mean time of a backend's commit, and of other work of its thread."""
+HASH_CHECK_S = 7.0
+UNHURRIED_COMMIT_S = 1.0
+UNHURRIED_HASH_CHECK_S = 60.0
+UNHURRIED_CHECK_S = 3600.0
+"""Between two comparisons of all members' data."""
+SNAP_DIR = Path("snap")
+PLAIN = Surroundings()
+
+
+class Observer:
+    """What the checks want to see of a member; see `checks.Checks`."""
+
+    def submitted(self, node: Node, batch: Batch) -> None:
+        """The member hands a batch to its log."""
+
+    def published(self, node: Node, revision: int, events: list[Event]) -> None:
+        """A revision became readable."""
+
+    def applied(self, node: Node) -> None:
+        """A batch of entries was applied, or a snapshot installed."""
+
+    def gone(self, node: Node, peer: int) -> None:
+        """The member takes the process of another one for ended."""
+
+    def stalled(self, node: Node) -> None:
+        """An entry or its fan-out will stay half done for a while."""
+
+    def started(self, node: Node) -> None:
+        """A life begins."""
+
+    def changed_users(self, node: Node, body: bytes, index: int) -> None:
+        """An entry has changed users or roles, or has logged somebody in."""
+
+    def credentials(self, client: str) -> Mapping[str, str]:
+        """Return the metadata by which a client shows who it is."""
+        return {}
+
+    def heard(self, client: str, shown: Mapping[str, str], text: str) -> None:
+        """A client's call has ended with this text."""
+
+    def count(self, what: str) -> None:
+        """Something worth knowing in the end happened."""
+
+
+def bootstrapped(
+    initial: Mapping[str, tuple[str, ...]], restored: MemoryBackend | None = None
+) -> tuple[MemoryBackend, LogState]:
+    """The backend and log of a member of a new cluster, which may begin with a snapshot's data."""
+    backend = MemoryBackend() if restored is None else restored
+    cluster = Cluster.bootstrap(backend, initial, "sim")
+    first = first_position(cluster.members)
+    store_format(backend)
+    store_applied(backend, first)
+    backend.commit()
+    return backend, LogState(FIRST_HARD_STATE, first.conf_state, first.index, first.term)
+
+
+def joining(cluster: Cluster) -> tuple[MemoryBackend, LogState]:
+    """The backend and log of a member that joins a cluster, of which it has been told."""
+    backend = MemoryBackend()
+    Cluster.write(backend, cluster.cluster_id, cluster.members.values())
+    store_format(backend)
+    store_applied(backend, SnapshotMeta())
+    backend.commit()
+    return backend, LogState()
+
+
+class Node:
+    """A member and the machine it runs on."""
+
+    # Of the present life.
+    outside: SimOutside
+    parts: Parts
+    server: Server
+    thread: SimThread
+    writer: DiskWriter
+
+    def __init__(
+        self,
+        name: str,
+        member_id: int,
+        loop: Loop,
+        network: Network,
+        observer: Observer,
+        snapshot_count: int,
+        state: tuple[MemoryBackend, LogState],
+        folder: Path | None = None,
+        *,
+        pre_vote: bool,
+        around: Surroundings = PLAIN,
+    ) -> None:
+        """Args:
+        snapshot_count: applied entries between two compactions of the log.
+        state: see `bootstrapped` and `joining`.
+        folder: for real files; None: the models of `disk` and `MemoryBackend`.
+        """
+        tick_ms = round(1000 * around.tick_s * loop.random.uniform(0.97, 1.03))
+        self.limits = Limits(
+            request_timeout_s=REQUEST_TIMEOUT_S * around.slower,
+            snapshot_count=snapshot_count,
+            snapshot_catchup_entries=snapshot_count // 2,
+            election_s=ELECTION_S * around.slower,
+        )
+        self.config = Config(
+            name=name,
+            heartbeat_ms=tick_ms,
+            election_ms=tick_ms * ELECTION_TICKS,
+            snapshot_count=snapshot_count,
+            pre_vote=pre_vote,
+            backend_batch_interval_s=loop.random.choice(COMMIT_INTERVALS_S),
+            compaction_batch_limit=COMPACT_BATCH,
+            compaction_sleep_s=COMPACT_PAUSE_S,
+            watch_progress_interval_s=1.0,
+            feature_gates=DEFAULT_GATES | {LEASE_CHECKPOINT, COMPACT_HASH_CHECK},
+            compact_hash_check_s=HASH_CHECK_S,
+            enable_grpc_gateway=False,
+            advertise_client_urls=(f"http://{name}",),
+            max_learners=2,
+            bcrypt_cost=MIN_COST,
+        )
+        if around.unhurried:
+            self.config = replace(
+                self.config,
+                backend_batch_interval_s=UNHURRIED_COMMIT_S,
+                watch_progress_interval_s=DEFAULT_WATCH_PROGRESS_INTERVAL_S,
+                compact_hash_check_s=UNHURRIED_HASH_CHECK_S,
+                corrupt_check_s=UNHURRIED_CHECK_S,
+                auto_compaction=loop.random.choice(
+                    (AutoCompaction(PERIODIC, 3600.0), AutoCompaction(REVISION, 1000))
+                ),
+            )
+        self.name = name
+        self.id = member_id
+        self.loop = loop
+        self.network = network
+        self.observer = observer
+        self.around = around
+        self.machine = Machine(self)
+        self.writing = 0
+        """Index of the entry whose events are published."""
+        self.process = Process()
+        self.up = False
+        self.gone = False
+        """Removed and stopped, or its disk is lost: it never starts again."""
+        self.joins = False
+        """It has joined by itself (``--join``), and does not vote yet."""
+        self.published = False
+        """Its life has announced itself to the cluster."""
+        self.stopping = False
+        """It is ending as it should; see `terminate`."""
+        self.commit_s = COMMIT_S
+        self.stalls_until = 0.0
+        """Until this time, some entries and fan-outs pause for long (`sim.processor`)."""
+        content, log_start = state
+        self.backend: MemoryBackend | FileBackend = content
+        self.snap_dir = SNAP_DIR
+        if folder is None:
+            self.disk = Disk(log_start)
+        else:
+            self.snap_dir = folder / SNAP_DIR
+            self.disk = FileDisk(log_start, folder / "wal", Random(f"{loop.seed}/{name} tears"))
+            self.backend = FileBackend.create(self.snap_dir, content)
+        self.aio = new_event_loop(loop, self.process, name)
+        self.calls: dict[Exchange, None] = {}
+        """What clients are asking, as messages."""
+        self.connections: list[Connection] = []
+        """Connections of clients that speak HTTP/2."""
+        self.door = Door()
+        self.receiving: list[Callable[[bool], None]] = []
+        """Who hears how the receipt of a snapshot ends."""
+        self.on_snapshot_logged: Callable[[], None] = _nothing
+        """A fault may be waiting for the record of a snapshot to go to the log."""
+        self.on_log_released: Callable[[], None] = _nothing
+        """Or for the log to be shortened."""
+        self.on_half_applied: Callable[[], float] = float
+        """Or for an entry to pause. It returns for how many seconds; 0: as usual."""
+        self.on_death: Callable[[], None] = _nothing
+        """Called when the process has ended by itself."""
+
+    # The life's parts.
+
+    @property
+    def member(self) -> Member:
+        return self.parts.member
+
+    @property
+    def store(self) -> Store:
+        return self.parts.store
+
+    @property
+    def lessor(self) -> Lessor:
+        return self.parts.lessor
+
+    @property
+    def lease_keeper(self) -> LeaseKeeper:
+        return self.parts.core.leases
+
+    @property
+    def hub(self) -> WatchHub:
+        return self.parts.hub
+
+    @property
+    def cluster(self) -> Cluster:
+        return self.parts.state.cluster
+
+    @property
+    def retirement(self) -> Retirement:
+        return self.parts.membership.retirement
+
+    @property
+    def files(self) -> dict[str, MemoryBackend] | StoredFiles:
+        return self.backend.files
+
+    @property
+    def serves(self) -> bool:
+        """Whether clients may ask it."""
+        return self.up and self.server.serving and self.retirement.serves(self.loop.now)
+
+    @property
+    def serves_all(self) -> bool:
+        """Whether clients may ask it for more than a learner's reads."""
+        return self.serves and not self.member.raft.is_learner
+
+    @property
+    def min_ttl_s(self) -> int:
+        """The least TTL of a lease that it grants (LSE-01)."""
+        return -(-3 * self.config.election_ms // 2000)
+
+    @property
+    def paused(self) -> bool:
+        """Whether the process is stopped, or busy."""
+        return self.process.paused_until > self.loop.now
+
+    # Life.
+
+    def start(self) -> None:
+        """Begin a life with what survived, by the rules of the server's data directory."""
+        recovered = self.disk.recover()
+        applied = load_applied(self.backend)
+        assert applied is not None
+        assert not self.gone
+        if recovered.snapshot.index > applied.index:
+            path = str(datadir.received_snapshot(self.snap_dir, recovered.snapshot.index))
+            if path in self.files:
+                self.observer.count("snapshot installed at a start")
+                self.backend.replace(path)
+                applied = load_applied(self.backend)
+                assert applied is not None
+        self.files.clear()
+        self.on_snapshot_logged = self.on_log_released = _nothing
+        last = recovered.snapshot.index + len(recovered.entries)
+        if not recovered.snapshot.index <= applied.index <= last:
+            raise Violation(
+                f"{self.name} cannot start: its backend is at {applied.index}, its log"
+                f" {recovered.snapshot.index} to {last}"
+            )
+        cluster = Cluster.load(self.backend)
+        assert cluster is not None
+        state = datadir.State(
+            self.id,
+            cluster,
+            self.backend,
+            self.snap_dir,
+            recovered,
+            applied,
+            False,
+            end_join=partial(setattr, self, "joins", False) if self.joins else None,
+        )
+        self.aio = new_event_loop(self.loop, self.process, self.name)
+        self.aio.read_bytes_per_s = self.around.copied_bytes_per_s
+        self.thread = SimThread(self.loop, self.process, self.name, self.machine.thread_s)
+        self.enter(lambda: self._begin(state))
+
+    def _begin(self, state: datadir.State) -> None:
+        self.outside = SimOutside(self)
+        self.parts = assemble(self, state, self.outside)
+        self.server = Server(self.parts)
+        self.door = Door()
+        listener = Listener(self.parts.sites.clients, cast(Any, self.door), self.parts.turn)
+        self.server.ports = [listener if self.around.http2 else SimPort(self.calls)]
+        self.up = True
+        self.published = False
+        self.observer.started(self)
+        self.aio.create_task(self._serve(listener))
+        self.aio.create_task(self._end_when_stopping())
+        self.outside.begin()
+
+    async def _serve(self, listener: Listener) -> None:
+        await self.server.join()
+        await self.server.work()
+        if self.around.http2:
+            await listener.start()
+        self.published = True
+        self.server.serving = True
+
+    async def _end_when_stopping(self) -> None:
+        await self.server.stopping.wait()
+        self.loop.after(0, f"{self.name} stops, removed", self._stop, self.process)
+
+    def _stop(self) -> None:
+        applied = self.id in self.cluster.removed
+        self.observer.count(f"removed member stopped ({'applied' if applied else 'told'})")
+        self.gone = True
+        self.crash()
+
+    def enter(self, work: Callable[[], T]) -> T:
+        """Do something in the member's event loop."""
+        return self.aio.enter(work)
+
+    def propose(self, kind: Kind, body: bytes, done: Callable[[Result], None]) -> None:
+        """Propose a request of the server's own, which needs no user. Raises EtcdError."""
+        if self.parts.core.callers.on:
+            kind, body = Kind.AS_USER, encode_as(SERVER, kind, body)
+        self.member.propose(kind, body, done)
+
+    def terminate(self, ended: Callable[[], None]) -> None:
+        """Stop the server as SIGTERM does, and call `ended` when its process is gone.
+
+        Raises Violation if it leaves requests without an answer, or applied entries that its
+        backend lacks.
+        """
+
+        async def stop() -> None:
+            await self.server.stop()
+            self.loop.after(0.0, f"{self.name} has stopped", end, self.process)
+
+        def end() -> None:
+            member = self.member
+            if member.pending:
+                raise Violation(f"{self.name} has stopped with {member.pending} open requests")
+            self.crash()
+            applied = load_applied(self.backend)
+            if applied is None or applied.index != member.applied_index:
+                raise Violation(
+                    f"{self.name} has stopped at {member.applied_index}, with {applied}"
+                )
+            ended()
+
+        self.stopping = True
+        self.enter(lambda: self.aio.create_task(stop()))
+
+    def crash(self) -> None:
+        """Lose everything that is not durable. What was under way may have been."""
+        self.outside.processor.note("crash")
+        self.up = self.stopping = False
+        if self.network.streams is not None:
+            self.network.streams.died(self)
+        self.process.life += 1
+        self.process.paused_until = 0.0
+        self.writer.crash()
+        self.disk.crash()
+        self.thread.crash()
+        for exchange in self.calls:
+            exchange.died()
+        self.calls = {}
+        connections, self.connections = self.connections, []
+        for connection in connections:
+            connection.died()
+        for report in self.receiving:
+            report(False)
+        self.receiving = []
+        self.backend = self.backend.crash()
+        self.loop.after(0, f"{self.name} is gone", self.aio.bury)
+
+    def dies(self, error: DiskFailed) -> None:
+        """The process ends by itself: its disk has failed."""
+        self.observer.count(f"died: {error}")
+        self.loop.after(0, f"{self.name} dies", self._die, self.process)
+
+    def _die(self) -> None:
+        self.crash()
+        self.on_death()
+
+    def pause(self, seconds: float) -> None:
+        """Stop the process as SIGSTOP does."""
+        self.process.paused_until = self.loop.now + seconds
+
+    def busy(self, at_most_s: float) -> None:
+        """Let the process do nothing else for a while."""
+        if at_most_s:
+            until = self.loop.now + self.loop.random.uniform(0.0, at_most_s)
+            self.process.paused_until = max(self.process.paused_until, until)
+
+    def resume(self) -> None:
+        """Continue it, as SIGCONT does."""
+        self.loop.resume(self.process)
+
+    # What the network brings (Endpoint).
+
+    @property
+    def _handler(self) -> PeerHandler:
+        return self.parts.transport.handler
+
+    def receive(self, message: Message) -> None:
+        if self.up:
+            self.aio.deliver(partial(self._handler.receive, message))
+
+    def receive_snapshot(
+        self, message: Message, content: Chunks, report: Callable[[bool], None]
+    ) -> None:
+        """Store the snapshot and tell Raft; report whether it got here."""
+        if not self.up or self.paused:
+            report(False)
+            return
+
+        async def take() -> None:
+            taken = True
+            try:
+                await self._handler.receive_snapshot(message, content)
+            except StorageError:  # its disk is nearly full
+                taken = False
+            self.receiving.remove(report)
+            report(taken)
+
+        self.receiving.append(report)
+        self._spawn(take)
+
+    def receive_call(self, method: int, payload: bytes, answer: Answered, peer: int = 0) -> None:
+        """Answer another member's call."""
+        if not self.up:
+            answer(None)
+            return
+
+        async def handle() -> None:
+            try:
+                quick = self.parts.transport.quick_call(peer, method, payload)
+                result: bytes | Status = quick or await self._handler.handle_call(method, payload)
+            except EtcdError as error:
+                result = error.status
+            answer(result)
+
+        self._spawn(handle)
+
+    def _spawn(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        aio = self.aio
+        aio.deliver(lambda: aio.create_task(work()))
+
+    def unreachable(self, peer: int) -> None:
+        if self.up:
+            self.enter(lambda: self._handler.unreachable(peer))
+
+    def standing(self, peer: int) -> Standing | None:
+        """What another member is to this one; None when it does not answer."""
+        return self._handler.standing(peer) if self.up else None
+
+    def told_removed(self, by: int) -> None:
+        """Another member refused this one as removed."""
+        if self.up:
+            self.aio.deliver(partial(self._handler.told_removed, by))
+
+
+def _nothing() -> None:
+    pass

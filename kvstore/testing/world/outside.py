@@ -1,0 +1,339 @@
+"""What a simulated member has outside its process: a modelled disk, thread and network.
+
+Everything else is the server's own code: its assembly, its background tasks, its router of gRPC
+calls.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from concurrent.futures import Executor
+from dataclasses import replace
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, cast
+
+from kvstore.api.errors import EtcdError, Status
+from kvstore.server.apply.operations import Answer
+from kvstore.server.auth.passwords import is_right
+from kvstore.server.bootstrap.datadir import State
+from kvstore.server.main.assembly import Parts, PeerEvents, Sizes
+from kvstore.server.main.outside import Transport
+from kvstore.server.mvcc.store import Changes
+from kvstore.server.peer.handshake import Standing
+from kvstore.server.peer.snapshots import Source
+from kvstore.server.peer.stats import Stats
+from kvstore.server.peer.streams import Incoming
+from kvstore.server.peer.transport import PeerHandler, PeerTransport, Replied, resolve_reply
+from kvstore.server.storage.wal.log import Batch
+from kvstore.testing.world.disk import DiskFailed, DiskWriter
+from kvstore.testing.world.loop import Violation
+from kvstore.testing.world.processor import Processor
+from raft import Message
+
+if TYPE_CHECKING:
+    from kvstore.testing.world.node import Node
+
+CHECKPOINT_INTERVAL_S = 0.5
+"""So short that most leases are checkpointed."""
+WATCH_QUEUE = 4
+"""Responses that may wait on a stream: small, so that watchers fall behind."""
+DIAL_S = 0.5
+"""Pause between two looks at who can be reached."""
+
+
+class SimOutside:
+    """The `Outside` of one life of a member."""
+
+    def __init__(self, node: Node) -> None:
+        self.random = node.loop.random
+        self.processor = Processor(node)
+        self._node = node
+        self._transport: PeerTransport | SimTransport
+
+    def processor_time(self) -> float:
+        return self.processor.spent_s
+
+    def next_iteration(self, work: Callable[[], None]) -> None:
+        # A real event loop polls sockets and timers every iteration; this one only if time passes.
+        # Input that arrives while the process is busy comes first.
+        node = self._node
+        busy_s = max(node.process.paused_until - node.loop.now, 0.0)
+        node.aio.call_later(busy_s + self.processor.pause_s(), work)
+
+    def log_writer(
+        self, persisted: Callable[[int], None], observe: Callable[[int, float, float], None]
+    ) -> SimLogWriter:
+        node = self._node
+        node.writer = DiskWriter(
+            node.loop,
+            node.process,
+            node.name,
+            node.disk,
+            lambda token: node.enter(partial(persisted, token)),
+            self.fatal,
+        )
+        return SimLogWriter(node)
+
+    def transport(self, state: State) -> Transport:
+        node, streams = self._node, self._node.network.streams
+        if streams is None:
+            self._transport = SimTransport(node)
+        else:
+            self._transport = PeerTransport(
+                state.cluster.cluster_id,
+                state.member_id,
+                own_urls=(f"http://{node.name}",),
+                connect=partial(streams.connect, node),
+            )
+        return self._transport
+
+    def on_full_disk(self, make_room: Callable[[], None]) -> None:
+        """Do nothing: the simulated log always has room."""
+
+    def backend_thread(self) -> Executor:
+        return self._node.thread
+
+    def fatal(self, error: BaseException) -> None:
+        """End the process; that is a violation unless its disk has failed."""
+        if isinstance(error, DiskFailed):
+            self._node.dies(error)
+        else:
+            self._node.loop.fail(error)
+
+    def begin(self) -> None:
+        """Look for other members, if nothing else does."""
+        if isinstance(self._transport, SimTransport):
+            self._node.aio.create_task(self._transport.dial_forever())
+
+    def accept_peer(self) -> Incoming:
+        """Take a connection that another member has dialed."""
+        assert isinstance(self._transport, PeerTransport)
+        return Incoming(self._transport)
+
+
+def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
+    """Build the server, with small limits, so that it shows the checks what it does."""
+    sizes = Sizes(watch_queue=WATCH_QUEUE, slice_keys=node.around.slice_keys)
+    if not node.around.unhurried:
+        sizes = replace(sizes, checkpoint_interval_s=CHECKPOINT_INTERVAL_S)
+    if node.around.real_sizes:
+        sizes = Sizes()
+    parts = Parts(node.config, state, outside, node.limits, sizes)
+    raft = parts.member.raft
+    raft.config = replace(raft.config, max_message_bytes=node.around.message_bytes)
+    parts.snapshots.chunk_bytes = node.around.chunk_bytes
+    publish, applied, installed = (
+        parts.store.on_events,
+        parts.member.machine.on_applied,
+        parts.snapshots.on_installed,
+    )
+
+    indexes: dict[int, int] = {}
+    """Of the entries whose puts are not finished yet, by revision."""
+
+    def on_events(first: int, changes: Changes) -> None:
+        for revision, events in enumerate(changes, first):
+            node.writing = indexes.pop(revision, parts.member.applied_index)
+            node.observer.published(node, revision, events)
+            node.machine.handle(sum(len(key) + len(stored) for _, key, stored, *_ in events))
+        publish(first, changes)
+
+    def begin(original: Callable[..., int], *puts: Any) -> int:
+        revision = original(*puts)
+        indexes[revision] = parts.member.applied_index
+        return revision
+
+    def on_applied() -> None:
+        applied()
+        node.observer.applied(node)
+        node.busy(node.around.apply_s)
+
+    def on_installed() -> None:
+        node.observer.count(
+            "snapshot installed while committing"
+            if node.thread.interrupted
+            else "snapshot installed"
+        )
+        _check_leases(node, parts)
+        installed()
+        node.busy(node.machine.copy_s())
+
+    def gone(peer: int) -> None:
+        node.observer.gone(node, peer)
+        handler.gone(peer)
+
+    handler = parts.transport.handler
+    assert isinstance(handler, PeerEvents)
+    parts.transport.handler = replace(handler, gone=gone)
+    parts.store.on_events = on_events
+    parts.applier.begin_put = partial(begin, parts.applier.begin_put)
+    parts.applier.begin_puts = partial(begin, parts.applier.begin_puts)
+    parts.member.machine.on_applied = on_applied
+    parts.snapshots.on_installed = on_installed
+    parts.router.on_failure = node.loop.fail
+    outside.processor.meter(parts)
+    if node.around.users:
+        _follow_users(node, parts)
+    _check_leases(node, parts)
+    return parts
+
+
+def _follow_users(node: Node, parts: Parts) -> None:
+    users = parts.member.applier.users
+    carry_out = users.carry_out
+
+    def carried_out(body: bytes, revision: int, index: int) -> Answer:
+        answer = carry_out(body, revision, index)
+        node.observer.changed_users(node, body, index)
+        return answer
+
+    users.carry_out = carried_out  # type: ignore[method-assign]
+    # Tokens have a part in the length of packets, so they must not differ from run to run.
+    serve: Any = parts.router.methods["/etcdserverpb.Auth/Authenticate"].serve
+    auth = serve.__self__
+    auth._random = node.loop.random
+    on_thread = auth._on_thread
+
+    def quickly(work: partial[Any]) -> Awaitable[Any]:
+        known = partial(_is_right, *work.args) if work.func is is_right else work
+        return cast(Awaitable[Any], on_thread(known))
+
+    auth._on_thread = quickly
+
+
+_is_right = cache(is_right)
+"""Simulated clients have few passwords, and each check would take a real millisecond."""
+
+
+def _check_leases(node: Node, parts: Parts) -> None:
+    if parts.lessor.dangling:
+        raise Violation(f"{node.name} has keys with an unknown lease: {parts.lessor.dangling}")
+
+
+class _Content:
+    """A snapshot on its way (`Chunks`)."""
+
+    def __init__(self, size: int) -> None:
+        self.size = size
+        self.chunks: list[bytes] = []
+        self.sha256 = b""
+
+    async def read(self) -> bytes:
+        return self.chunks.pop(0) if self.chunks else b""
+
+    async def digest(self) -> bytes:
+        return self.sha256
+
+
+class SimLogWriter:
+    """Hands batches to the disk, and lets the checks see them (`Log`)."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+
+    def submit(self, token: int, batch: Batch) -> None:
+        node = self._node
+        node.observer.submitted(node, batch)
+        node.writer.submit(token, batch)
+        if batch.snapshot is not None:
+            node.on_snapshot_logged()
+
+    def release(self, index: int) -> None:
+        self._node.writer.release(index)
+        self._node.on_log_released()
+
+    async def close(self) -> None:
+        """Write what is queued; the disk is not the process's."""
+        self._node.writer.close()
+
+
+class SimTransport:
+    """A `Transport` over the simulated network, without connections.
+
+    Each message travels alone; who is connected is what a look every `DIAL_S` finds.
+    """
+
+    handler: PeerHandler
+    gather: Callable[[Callable[[], object]], object]
+    quick_call: Callable[[int, int, bytes], bytes | None]
+
+    def __init__(self, node: Node) -> None:
+        self.stats = Stats()
+        self._node = node
+        self._peers: tuple[int, ...] = ()
+
+    async def listen(self, urls: Sequence[str]) -> None:
+        """There are no ports."""
+
+    def set_peers(self, peers: Mapping[int, tuple[str, ...]]) -> None:
+        self._peers = tuple(peer for peer in sorted(peers) if peer != self._node.id)
+        for peer in [peer for peer in self.stats.connected if peer not in self._peers]:
+            self.stats.disconnect(peer)
+
+    async def dial_forever(self) -> None:
+        network, stats, loop = self._node.network, self.stats, self._node.loop
+        while True:
+            for peer in self._peers:
+                standing = network.dial(self._node.id, peer)
+                if standing is Standing.REMOVED:
+                    self.handler.told_removed(peer)
+                if standing in (Standing.MEMBER, Standing.STRANGER):
+                    if peer not in stats.connected:
+                        stats.connect(peer, loop.now)
+                        self.handler.connected(peer)
+                else:
+                    stats.disconnect(peer)
+                if network.has_ended(self._node.id, peer):
+                    self.handler.gone(peer)
+            await asyncio.sleep(DIAL_S * self._node.around.slower)
+
+    def send(self, messages: Sequence[Message]) -> None:
+        self._node.network.send(messages)
+
+    def reaches(self, peer: int) -> bool:
+        return not self._node.network.is_cut(self._node.id, peer)
+
+    async def call(self, peer: int, method: int, payload: bytes, timeout_s: float) -> bytes:
+        future: asyncio.Future[bytes] = self._node.aio.create_future()
+        self.start_call(peer, method, payload, partial(resolve_reply, future))
+        async with asyncio.timeout(timeout_s):
+            return await future
+
+    def start_call(
+        self, peer: int, method: int, payload: bytes, done: Replied
+    ) -> Callable[[], None]:
+        waiting, aio = [done], self._node.aio
+
+        def answered(result: bytes | Status | None) -> None:
+            reply = EtcdError(result) if isinstance(result, Status) else result
+            if waiting:
+                waiting.pop()(ConnectionError("lost") if reply is None else reply)
+
+        def arrived(result: bytes | Status | None) -> None:
+            aio.deliver(partial(self.gather, partial(answered, result)))
+
+        self._node.network.call(self._node.id, peer, method, payload, arrived)
+        return waiting.clear
+
+    async def send_snapshot(self, message: Message, source: Source) -> bool:
+        """Send it; what is read of the source goes in one piece."""
+        aio = self._node.aio
+        self._node.observer.count("snapshot made")
+        content = _Content(source.size)
+        while chunk := await aio.run_in_executor(None, source.read):
+            content.chunks.append(chunk)
+        content.sha256 = source.digest()
+        sent: asyncio.Future[bool] = aio.create_future()
+
+        def report(ok: bool) -> None:
+            if not sent.done():
+                sent.set_result(ok)
+
+        self._node.network.send_snapshot(
+            message, content, lambda ok: aio.deliver(partial(report, ok))
+        )
+        return await sent
+
+    async def close(self) -> None:
+        """There are no sockets."""

@@ -1,0 +1,212 @@
+"""Processor time of a simulated member: the clock of its scheduler, and the check of its budget.
+
+Work costs time when it is done, whether or not it has asked the scheduler: each step of an entry,
+of a fan-out, of a read and of a job, and each request. A simulated store is small, so its steps are
+a few keys and cost as much as thousands do. Plain puts are free: a real batch of them is one step.
+
+This time uses up budgets, but does not hold the process; `sim.machine` does that. So Raft's
+messages and faults arrive between two steps of an entry, as they do in a long one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from kvstore.server.apply.operations import Answer, Pieces
+from kvstore.server.main.assembly import Parts
+from kvstore.server.mvcc.steps import Steps
+from kvstore.server.node.state_machine import Handler
+from kvstore.server.rpc.reader import Read
+from kvstore.server.scheduling.scheduler import BUDGET_S, Job, Work
+from kvstore.testing.world.loop import Violation
+
+if TYPE_CHECKING:
+    from kvstore.testing.world.node import Node
+
+T = TypeVar("T")
+
+ITERATION_S: Final = 0.0001
+"""Time until the scheduler's jobs run."""
+ENTRY_STALLS: Final = 0.15
+FAN_OUT_STALLS: Final = 0.03
+"""Share of the pauses that last long, while there are faults."""
+STALL_S: Final = 0.02
+"""Their mean length."""
+EXTRA_STEPS: Final = 2 * (len(Work) + 1)
+"""Steps by which an event may exceed the budget. Nothing interrupts a step. Each class may begin
+two when its share is used up: those of an old job and of a new one, or that of an entry and the
+first of its fan-out. The work that runs at once may do the same."""
+
+_DEFERRED: Final = tuple(f"deferred: {work.name.lower()}" for work in Work)
+_BESIDE: Final = {"between_entries": "commit or look", "replace": "snapshot", "stop": "stop"}
+"""Methods of the state machine that may find an entry half applied, and their names in counts."""
+
+
+class Processor:
+    """The processor in one life of a member.
+
+    Attributes:
+        spent_s: time used so far.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self.spent_s = 0.0
+        self._node = node
+        self._step_s = node.around.step_s
+        self._event_at = node.loop.now
+        self._event_began_s = 0.0
+        """`spent_s` at the beginning of the present event."""
+        self._longest_s = self._step_s
+        """The longest step of the present event."""
+        self._idle_at = 0.0
+        """Virtual time at which the work of the last iteration would be over."""
+        self._renewed = True
+        self._alone = node.loop.random.random() < 0.5
+        """Whether each event passes for the only input of its iteration. Else none does."""
+        self._half_written = False
+        """Whether an entry has written something and is not finished."""
+        self._fanning_out = False
+
+    def pause_s(self) -> float:
+        """Return the time until the next iteration."""
+        node = self._node
+        if self._half_written and (hold_s := node.on_half_applied()):
+            return hold_s
+        if (self._half_written or self._fanning_out) and node.loop.now < node.stalls_until:
+            random = node.loop.random
+            if random.random() < (ENTRY_STALLS if self._half_written else FAN_OUT_STALLS):
+                node.observer.stalled(node)
+                return random.expovariate(1 / STALL_S)
+        return ITERATION_S
+
+    def slow_step(self, seconds: float) -> None:
+        """Spend time on a step that is longer than all others."""
+        self._longest_s = max(self._longest_s, seconds)
+        self.spent_s += seconds
+
+    def _spend(self, steps: float = 1.0) -> None:
+        """Spend the time of some steps. End the run if that is too much for one event."""
+        self.spent_s += steps * self._step_s
+        took_s, node = self.spent_s - self._event_began_s, self._node
+        # A member that stops finishes its entry at once.
+        if took_s > BUDGET_S + EXTRA_STEPS * self._longest_s and not node.stopping:
+            text = f"{node.name} exceeds its budget: {took_s:.4f} s in steps of {self._longest_s} s"
+            node.loop.fail(Violation(text))
+
+    def _begin_event(self) -> None:
+        """Begin an iteration, unless the event has come while the last one would still work."""
+        node = self._node
+        if took_s := self.spent_s - self._event_began_s:
+            self._idle_at, self._renewed = self._event_at + took_s, False
+            self._event_began_s, self._longest_s = self.spent_s, self._step_s
+        self._event_at = node.loop.now
+        if not self._renewed and self._event_at >= self._idle_at:
+            self._renewed = True
+            node.parts.scheduler.renew(alone=self._alone)
+
+    def meter(self, parts: Parts) -> None:
+        """Let the work of a member cost time, if its surroundings say so."""
+        machine, node = parts.member.machine, self._node
+        if not self._step_s:
+            node.aio.on_event = partial(parts.scheduler.renew, alone=self._alone)
+            return
+        node.aio.on_event = self._begin_event
+        for kind, handler in machine.handlers.items():
+            machine.handlers[kind] = partial(self._apply, handler)
+        machine.publish = partial(self._fan_out, machine.publish)
+        _wrap(parts.router, "call", self._call)
+        _wrap(parts.core.reader, "start", self._start_read)
+        _wrap(parts.scheduler, "submit", self._submit)
+        _wrap(parts.member, "begin_commit", self._begin_commit)
+        for name, what in _BESIDE.items():
+            _wrap(machine, name, partial(self._beside, what))
+
+    # The work.
+
+    def _apply(self, handler: Handler, body: bytes, answered: bool) -> Answer | Steps[Pieces]:
+        outcome = handler(body, answered)
+        if isinstance(outcome, tuple):
+            self._spend()
+            return outcome
+        return self._entry(outcome)
+
+    def _entry(self, steps: Steps[Pieces]) -> Steps[Pieces]:
+        """Run the steps of an entry. One that writes more keys than it should costs more."""
+        node, paused = self._node, False
+        backend, most = node.backend, 2 * node.around.slice_keys
+        try:
+            while True:
+                before = backend.pending_ops
+                try:
+                    next(steps)
+                except StopIteration as end:
+                    outcome: Pieces = end.value
+                    return outcome
+                finally:
+                    written = backend.pending_ops - before
+                    self._half_written |= written > 0
+                    self._spend(max(written / most, 1.0))
+                event = node.loop.events
+                yield
+                if node.loop.events != event and self._half_written and not paused:
+                    paused = True
+                    node.observer.count("entry paused half applied")
+        finally:
+            self._half_written = False
+            steps.close()
+
+    def _fan_out(self, publish: Callable[[], Iterable[None]]) -> Steps[None]:
+        self._fanning_out = True
+        try:
+            for _ in publish():
+                self._spend()
+                yield
+        finally:
+            self._fanning_out = False
+
+    def _call(self, call: Callable[..., None], *arguments: Any, **named: Any) -> None:
+        call(*arguments, **named)
+        self._spend()
+
+    def _start_read(self, start: Callable[[Read], None], read: Read) -> None:
+        read.begin = partial(self._read, read.begin)
+        start(read)
+
+    def _read(self, begin: Callable[[], Steps[T]]) -> Steps[T]:
+        self._spend()
+        if self._half_written:
+            self._node.observer.count("read beside a half applied entry")
+        return (yield from begin())
+
+    def _submit(self, submit: Callable[..., None], work: Work, job: Job, **named: bool) -> None:
+        self._node.observer.count(_DEFERRED[work])
+        submit(work, partial(self._job, job) if work >= Work.WATCHES else job, **named)
+
+    def _job(self, job: Job) -> bool:
+        more = job()
+        self._spend()
+        return more
+
+    # Half applied entries.
+
+    def note(self, what: str) -> None:
+        """Count something if it happens in the middle of an entry."""
+        if self._half_written:
+            self._node.observer.count(f"{what} in a half applied entry")
+
+    def _beside(self, what: str, method: Callable[..., None], *arguments: Any) -> None:
+        self.note(what)
+        method(*arguments)
+
+    def _begin_commit(self, begin_commit: Callable[[], T]) -> T:
+        """Restarts, snapshots and backups see what is committed: it must be whole entries."""
+        if self._half_written:
+            self._node.loop.fail(Violation(f"{self._node.name} commits half an entry"))
+        return begin_commit()
+
+
+def _wrap(owner: object, name: str, around: Callable[..., Any]) -> None:
+    """Replace a method of one object by a function that gets the original first."""
+    setattr(owner, name, partial(around, getattr(owner, name)))

@@ -1,0 +1,351 @@
+"""Calls of simulated clients: messages to the server's router, over a simulated connection.
+
+A call is what HTTP/2 would make of it: messages that arrive after a while, answers that come back
+in order, a window that stops a server whose client does not read, and an end of the connection when
+the member dies. Nothing of the router is left out, so deadlines, half-closes, cancellations and
+statuses are the server's own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from kvstore.api.errors import Code, Status
+from kvstore.server.front.calls import Plan
+from kvstore.server.front.messages import unframed
+from kvstore.testing.world.loop import Loop
+
+if TYPE_CHECKING:
+    from kvstore.testing.world.node import Node
+
+DELAY_S = 0.001
+"""Mean time on the way between a client and a member."""
+WINDOW = 4
+"""Responses that may be on the way or unread before the server must wait."""
+SPLIT = 0.1
+"""How often the next part of a request takes a packet of its own, so that the server has to wait
+for it: else headers and body always come together."""
+LOST = "connection lost"
+REFUSED = "refused"
+"""The port is closed. Nobody has looked at the call, so gRPC repeats it elsewhere by itself."""
+
+
+OK = Status(Code.OK, "")
+
+Answer = tuple[Sequence[bytes], Status | None, int]
+"""Messages, the status if they are the last, and their size."""
+
+
+@dataclass(frozen=True, slots=True)
+class MemberEnd:
+    """A streaming call, as the router sees it (`Pipe`)."""
+
+    receive: Callable[[], Awaitable[bytes | None]]
+    ready: Callable[[int], list[bytes]]
+    send: Callable[[Sequence[bytes]], Awaitable[None]]
+    peer: str = "client:0"
+
+    def push(self, pieces: Sequence[bytes]) -> Awaitable[None]:
+        """Send responses with their prefixes."""
+        return self.send(unframed(b"".join(pieces)))
+
+
+class Answers:
+    """What the client of a call hears: each message, then the status, once.
+
+    It takes what comes at once, or takes its time (`read_slowly`).
+    """
+
+    def __init__(self, on_message: Callable[[bytes], None], on_end: Callable[[Status], None]):
+        self.ended = False
+        self._on_message = on_message
+        self._on_end = on_end
+        self._on_arrival: Callable[[], None] | None = None
+        """None: the client takes what comes at once."""
+        self._unread: deque[Answer] = deque()
+
+    def read_slowly(self, on_arrival: Callable[[], None] = lambda: None) -> None:
+        """Let responses wait until `read_next`; `on_arrival` hears of each packet."""
+        self._on_arrival = on_arrival
+
+    def read_next(self) -> bool:
+        """Read what the member has sent at once; whether there was anything."""
+        if not self._unread:
+            return False
+        self._read(self._unread.popleft())
+        return True
+
+    def arrived(self, packet: Sequence[Answer]) -> None:
+        """Take answers that have come together."""
+        if self._on_arrival is None:
+            for answer in packet:
+                self._read(answer)
+        else:
+            self._unread.extend(packet)
+            self._on_arrival()
+
+    def _read(self, answer: Answer) -> None:
+        messages, status, size = answer
+        self._has_read(size)
+        for message in messages:
+            if self.ended:
+                return
+            self._on_message(message)
+        if status is not None:
+            self.end(status)
+
+    def _has_read(self, size: int) -> None:
+        """Let the member send more."""
+
+    def end(self, status: Status) -> None:
+        """End the call for its client."""
+        if not self.ended:
+            self.ended = True
+            self._on_end(status)
+
+
+class Exchange(Answers):
+    """One call, from both sides. To the router it is the `Caller` of a unary call.
+
+    ``work`` is done when the member has finished with the call.
+    """
+
+    def __init__(
+        self,
+        loop: Loop,
+        node: Node,
+        path: str,
+        client: str,
+        *,
+        metadata: Mapping[str, str] | None = None,
+        timeout_s: float = 0.0,
+        on_message: Callable[[bytes], None],
+        on_end: Callable[[Status], None],
+    ) -> None:
+        super().__init__(on_message, on_end)
+        self.peer = "client:0"
+        self.streams: dict[int, Any] = {}
+        """The call, while the router has it (`Caller`)."""
+        self.work: asyncio.Future[Any] | None = None
+        self.unread_bytes = 0
+        """Bytes of answers on the way, or that the client has not read."""
+        self._loop = loop
+        self._node = node
+        self._aio = node.aio
+        self._label = f"{client}>{node.name} {path.rpartition('/')[2]}"
+        self._back = f"{node.name}>{client}"
+        self._metadata = {k.encode(): v.encode() for k, v in (metadata or {}).items()}
+        self._timeout = b"%dm" % round(timeout_s * 1000) if timeout_s else b""
+        self._path = path
+        self._plan: Plan | None = None
+        self._arrival = self._answer = loop.now
+        self._request: list[Callable[[], None]] = []
+        self._request_at = -1.0
+        self._response: list[Answer] = []
+        self._response_at = -1.0
+        self._requests: deque[bytes | None] = deque()
+        self._receiver: asyncio.Future[None] | None = None
+        self._sender: asyncio.Future[None] | None = None
+        self._in_flight = 0
+        self._later(self._arrive)
+
+    # The client.
+
+    def send(self, message: bytes, *, last: bool = False) -> None:
+        """Send a request message."""
+        self._later(lambda: self._take(message))
+        if last:
+            self.finish()
+
+    def finish(self) -> None:
+        """Send no more requests."""
+        self._later(lambda: self._take(None))
+
+    def cancel(self) -> None:
+        """Reset the stream; nothing more is heard of it."""
+        if not self.ended:
+            self.ended = True
+            self._later(self._reset)
+
+    def _later(self, work: Callable[[], None]) -> None:
+        """Do something at the member, behind what was sent before. What is sent at one moment goes
+        in one packet, mostly."""
+        loop = self._loop
+        if self._request_at == loop.now:
+            if loop.random.random() >= SPLIT:
+                self._request.append(work)
+                return
+            self._node.observer.count("request in parts")
+        packet = self._request = [work]
+        self._request_at = loop.now
+        delay = loop.random.expovariate(1 / DELAY_S)
+        self._arrival = max(self._arrival, loop.now + delay)
+        loop.after(self._arrival - loop.now, self._label, lambda: self._unpack(packet))
+
+    def _unpack(self, packet: list[Callable[[], None]]) -> None:
+        if self._request is packet:  # which leads back here: a cycle
+            self._request, self._request_at = [], -1.0
+        if self._aio.dead or not self._node.up:
+            self._lost()
+            return
+        self._node.calls[self] = None
+
+        def work() -> None:
+            for part in packet:
+                part()
+
+        self._aio.deliver(work)
+
+    def _lost(self) -> None:
+        """The member has died, or its port is closed."""
+        self.end(Status(Code.UNAVAILABLE, LOST if self.work else REFUSED))
+
+    # The member.
+
+    def _arrive(self) -> None:
+        node = self._node
+        if not node.serves:
+            self._client(self._lost)
+            return
+        plan = node.parts.router.plan(self._path, self._metadata)
+        streamed = isinstance(plan, Plan) and plan.method.kind != "unary"
+        self.work = self._aio.create_task(self._run()) if streamed else self._aio.create_future()
+        self.work.add_done_callback(lambda _: node.calls.pop(self, None))
+        if isinstance(plan, Status):
+            self.refuse(0, plan)
+        else:
+            self._plan = plan
+
+    async def _run(self) -> None:
+        assert self._plan is not None
+        pipe = MemberEnd(self.receive, self.ready, self.respond)
+        status = await self._node.parts.router.run(self._plan, pipe, self._timeout)
+        await self._room()
+        self._respond((), status)
+
+    def died(self) -> None:
+        """The member's process has ended."""
+        self._loop.after(DELAY_S, f"{self._back} reset", self._lost)
+
+    def _take(self, message: bytes | None) -> None:
+        plan = self._plan
+        if plan is None:
+            return
+        if plan.method.kind == "unary":
+            if message is not None:
+                self._node.parts.router.call(plan, self, 0, self._timeout, message)
+            return
+        self._requests.append(message)
+        if self._receiver is not None and not self._receiver.done():
+            self._receiver.set_result(None)
+
+    async def receive(self) -> bytes | None:
+        """Return the next request of a streaming call to the router."""
+        while not self._requests:
+            self._receiver = self._aio.create_future()
+            await self._receiver
+        if self._requests[0] is None:
+            return None
+        return self._requests.popleft()
+
+    def ready(self, most: int) -> list[bytes]:
+        """Return further requests that have come."""
+        found: list[bytes] = []
+        while len(found) < most and self._requests and self._requests[0] is not None:
+            found.append(self._requests.popleft() or b"")
+        return found
+
+    def _reset(self) -> None:
+        for call in list(self.streams.values()):
+            call.leave()
+        self.streams.clear()
+        if self.work is not None:
+            self.work.cancel()
+
+    def answer(self, number: int, message: bytes) -> None:
+        """Take the answer to a unary call (`Caller`)."""
+        self.streams.clear()
+        self._respond((message,), OK)
+        self._finish()
+
+    def refuse(self, number: int, status: Status) -> None:
+        """Take an error instead (`Caller`)."""
+        self.streams.clear()
+        self._respond((), status)
+        self._finish()
+
+    def _finish(self) -> None:
+        if self.work is not None and not self.work.done():
+            self.work.set_result(None)
+
+    async def respond(self, messages: Sequence[bytes]) -> None:
+        """Take responses of a streaming call; wait while too many are on the way."""
+        await self._room()
+        self._respond(messages, None)
+
+    async def _room(self) -> None:
+        while self._in_flight >= WINDOW:
+            self._sender = self._aio.create_future()
+            await self._sender
+
+    def _respond(self, messages: Sequence[bytes], status: Status | None) -> None:
+        self._in_flight += 1
+        size = sum(map(len, messages))
+        self.unread_bytes += size
+        self._node.machine.handle(size)
+        answer = (messages, status, size)
+        if self._response_at == self._loop.now:
+            self._response.append(answer)
+            return
+        packet = self._response = [answer]
+        self._response_at = self._loop.now
+        self._client(lambda: self._arrived(packet))
+
+    def _client(self, work: Callable[[], None]) -> None:
+        """Do something at the client, behind what was sent before."""
+        loop = self._loop
+        delay = loop.random.expovariate(1 / DELAY_S)
+        self._answer = max(self._answer, loop.now + delay)
+        loop.after(self._answer - loop.now, self._back, work)
+
+    def _arrived(self, packet: list[Answer]) -> None:
+        if self._response is packet:
+            self._response, self._response_at = [], -1.0
+        self.arrived(packet)
+
+    def _has_read(self, size: int) -> None:
+        self._in_flight -= 1
+        self.unread_bytes -= size
+        if self._sender is not None and not self._sender.done():
+            self._aio.deliver(partial(_wake, self._sender))
+
+
+class SimPort:
+    """The client port of a member that stops. While the member serves, `Exchange` needs no port."""
+
+    def __init__(self, calls: Mapping[Exchange, None]) -> None:
+        self._calls = calls
+
+    async def refuse(self) -> None:
+        """Nothing to do: `Exchange` looks whether the member serves."""
+
+    async def drained(self, timeout_s: float) -> bool:
+        """Wait until all calls have ended. Return whether they did in time."""
+        work = [call.work for call in self._calls if call.work is not None]
+        if not work:
+            return True
+        _, running = await asyncio.wait(work, timeout=timeout_s)
+        return not running
+
+    async def stop(self) -> None:
+        """Nothing to do: calls that are left end with the process."""
+
+
+def _wake(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)

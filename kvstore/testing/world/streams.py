@@ -1,0 +1,361 @@
+"""TCP between members, as the server's own `PeerTransport` uses it.
+
+A connection keeps the order of its bytes and cuts them anywhere. Bytes that a cut link has not
+delivered are sent again, at growing intervals, until the link works or the connection is given up;
+then the receiver has a beginning of them. A process that ends leaves such a beginning, too, and the
+other end may hear of that late. So what was sent on an old connection can arrive while a new one is
+in use.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+
+from kvstore.server.peer.dial import NobodyListens
+from kvstore.server.peer.streams import Connection
+from kvstore.server.peer.transport import MAX_BUFFERED_BYTES
+from kvstore.server.sockets import PEER_TIMEOUT_S
+from kvstore.server.storage.errors import CodecError
+from kvstore.testing.world.loop import Loop, Violation
+from kvstore.testing.world.surroundings import Surroundings
+
+if TYPE_CHECKING:
+    from kvstore.testing.world.network import Network
+    from kvstore.testing.world.node import Node
+
+P = TypeVar("P", bound=asyncio.Protocol)
+
+RETRANSMIT_S: Final = 0.2
+"""Time until lost bytes are sent again for the first time; it doubles with each attempt."""
+CUT_ANYWHERE: Final = 0.1
+"""How often a read ends within what has arrived."""
+CALLS_BYTES: Final = 50_000
+"""Bytes of calls, answers, heartbeats and votes, which are always sent, that wait on a connection
+until it is given up."""
+MOVES_S: Final = 3.0
+"""Longest time from the first look at a member's new address until somebody listens there."""
+_SOCKET: Final = SimpleNamespace(family=socket.AF_UNIX)
+"""A socket without options to set."""
+
+
+class End(asyncio.Transport):
+    """One end of a connection, in one life of a member. It plans the arrival of what it sends as
+    events of the receiver's process, so a paused receiver reads nothing until it goes on."""
+
+    other: End
+
+    def __init__(self, streams: Streams, node: Node, peer: Node, protocol: asyncio.Protocol | None):
+        """Args: protocol: None until its member knows of the connection."""
+        super().__init__()
+        self.node = node
+        self.protocol = protocol
+        self.lost = False
+        """The protocol has heard of the end, or its process has died."""
+        self._closing = False
+        """Nothing more is written, and nothing that arrives is read."""
+        self._streams = streams
+        self._loop = node.loop
+        self._network = node.network
+        self._aio = node.aio
+        self._peer = peer
+        self._label = f"{node.name}~{peer.name}"
+        self._sent: deque[tuple[float, bytes]] = deque()
+        """(time of arrival, bytes) on their way."""
+        self._longest = 0
+        """Most bytes of one write."""
+        self.waiting = 0
+        """Bytes in `_sent`."""
+        self._last = 0.0
+        """Time at which the last of them arrives."""
+        self._ending = False
+        """The other end hears of the end after the last byte: of `_error`, or of a close."""
+        self._error: Exception | None = None
+        self._planned = False
+        self._reading = True
+        self._unheard_since: float | None = None
+        """Since when nothing of what was sent has been acknowledged."""
+        self._retransmit_s = RETRANSMIT_S
+
+    # What the server asks of a transport.
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        return _SOCKET if name == "socket" else default
+
+    def get_write_buffer_size(self) -> int:
+        """Return the share of the run's small buffer that is full, in bytes of the server's."""
+        return self.waiting * MAX_BUFFERED_BYTES // self._streams.around.buffer_bytes
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        """Members do not wait for room: they look at the buffer's size."""
+
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        self.protocol = cast(asyncio.Protocol, protocol)
+
+    def get_protocol(self) -> asyncio.BaseProtocol:
+        return cast(asyncio.BaseProtocol, self.protocol)
+
+    def pause_reading(self) -> None:
+        self._reading = False
+
+    def resume_reading(self) -> None:
+        self._reading = True
+        self.other.flow()
+
+    def is_closing(self) -> bool:
+        return self._closing
+
+    def write(self, data: bytes) -> None:  # type: ignore[override]
+        if self._closing or not data:
+            return
+        around, now = self._streams.around, self._loop.now
+        self._longest = max(self._longest, len(data))
+        # What an old leader has not taken moves to the new one at once, full buffer or not.
+        forwarded = around.burst * (around.value_bytes + 100)
+        if self.waiting > around.buffer_bytes + forwarded + 2 * self._longest + CALLS_BYTES:
+            raise Violation(f"{self.waiting} bytes wait on a connection: {self._label}")
+        arrival = now + self._streams.latency(self.node.id, self._peer.id)
+        self._last = max(self._last, arrival) + len(data) / around.bytes_per_s
+        self._sent.append((self._last, bytes(data)))
+        self.waiting += len(data)
+        self.flow()
+
+    def close(self) -> None:
+        self._finish(None)
+
+    def abort(self) -> None:
+        self.break_off(0.0)
+
+    # What happens to it.
+
+    def break_off(self, heard_s: float) -> None:
+        """End it with a beginning of what is on its way; the other end hears of that `heard_s`
+        seconds later at the earliest."""
+        if self._closing:
+            return
+        random, sent = self._loop.random, self._sent
+        for _ in range(random.randint(0, len(sent))):
+            sent.pop()
+        if sent and random.random() < 0.5:  # perhaps within a frame
+            at, data = sent.pop()
+            sent.append((at, data[: random.randint(1, len(data))]))
+        self.waiting = sum(len(data) for _, data in sent)
+        self._last = max(self._last, self._loop.now) + heard_s
+        self._finish(ConnectionResetError("reset by peer"))
+
+    def _finish(self, error: Exception | None) -> None:
+        if not self._closing:
+            self._closing = self._ending = True
+            self._error = error
+            self.flow()
+            self._aio.call_soon(self.lose, None)
+
+    def lose(self, error: Exception | None) -> None:
+        """Tell the protocol that the connection has ended."""
+        if not self.lost:
+            self.lost = self._closing = True
+            if self.protocol is not None:
+                self.protocol.connection_lost(error)
+
+    def flow(self) -> None:
+        """Plan the next arrival, if there is anything to arrive and somebody to read it."""
+        if self._planned or self.other.lost or not self.other._reading:
+            return
+        if self._sent:
+            at = self._sent[0][0]
+        elif self._ending:
+            at = self._last
+        else:
+            return
+        self._plan(at - self._loop.now)
+
+    def _plan(self, delay_s: float) -> None:
+        self._planned = True
+        self._loop.after(max(delay_s, 0.0), self._label, self._arrive, self._peer.process)
+
+    def _arrive(self) -> None:
+        """Deliver what is due, unless the link is cut."""
+        self._planned = False
+        if self.other.lost:
+            return
+        passes = self._network.passes(self.node.id, self._peer.id)
+        if passes and self._network.passes(self._peer.id, self.node.id):
+            self._unheard_since, self._retransmit_s = None, RETRANSMIT_S
+        elif self._is_given_up():
+            return
+        if not passes:
+            self._plan(self._retransmit_s)
+            self._retransmit_s *= 2
+            return
+        data = self._take_due()
+        if data:
+            self.other._aio.deliver(partial(self.other.read, data))
+        elif not self._sent and self._ending:
+            self._ending = False
+            self.other._aio.deliver(partial(self.other.hear_end, self._error))
+        self.flow()
+
+    def _is_given_up(self) -> bool:
+        """End both sides if nothing was acknowledged for too long; return whether so."""
+        now = self._loop.now
+        if self._unheard_since is None:
+            self._unheard_since = now
+        if now - self._unheard_since < PEER_TIMEOUT_S:
+            return False
+        self._sent.clear()
+        for end in (self, self.other):  # the other one by its own keep-alives
+            end._aio.deliver(partial(end.lose, TimeoutError("nothing was acknowledged")))
+        return True
+
+    def _take_due(self) -> bytes:
+        sent, loop, parts = self._sent, self._loop, []
+        while sent and sent[0][0] <= loop.now:
+            parts.append(sent.popleft()[1])
+        data = b"".join(parts)
+        if len(data) > 1 and loop.random.random() < CUT_ANYWHERE:
+            at = loop.random.randint(1, len(data) - 1)
+            sent.appendleft((loop.now, data[at:]))
+            data = data[:at]
+        self.waiting -= len(data)
+        return data
+
+    def read(self, data: bytes) -> None:
+        """Hand over what has arrived."""
+        if not self._closing and self.protocol is not None:
+            self.protocol.data_received(data)
+
+    def hear_end(self, error: Exception | None) -> None:
+        """The other end has closed the connection, or its process has died."""
+        if error is not None:
+            self.lose(error)
+        elif not self._closing and (self.protocol is None or not self.protocol.eof_received()):
+            self.close()
+
+
+class Streams:
+    """All connections between members."""
+
+    def __init__(self, network: Network, loop: Loop, around: Surroundings) -> None:
+        self.around = around
+        self._network = network
+        self._loop = loop
+        self._opens: dict[str, float] = {}
+        """URL to which a member has been told to move -> time at which it listens there."""
+        self._ends: list[End] = []
+
+    def latency(self, from_: int, to: int) -> float:
+        """Draw the time that bytes take from one member to another, seconds."""
+        random, network = self._loop.random, self._network
+        lost = random.random() < network.drop
+        return (
+            network.distance(from_, to)
+            + random.expovariate(1 / network.delay_s)
+            + lost * RETRANSMIT_S
+        )
+
+    async def connect(
+        self, node: Node, peer: int, url: str, factory: Callable[[], P]
+    ) -> tuple[asyncio.Transport, P]:
+        """Dial a member. Raises NobodyListens if its process has ended or does not listen at this
+        URL yet; waits for ever where a link is cut."""
+        dialed: asyncio.Future[End] = node.aio.create_future()
+        self._later(
+            node.id, peer, f"{node.name} dials", lambda: self._arrive(node, peer, url, dialed)
+        )
+        end = await dialed
+        if end.lost:
+            raise ConnectionResetError("lost at once")
+        end.protocol = protocol = factory()
+        _expect_whole_frames(node, protocol)
+        protocol.connection_made(end)
+        return end, protocol
+
+    def _later(self, from_: int, to: int, label: str, work: Callable[[], None]) -> None:
+        if self._network.passes(from_, to):
+            self._loop.after(self.latency(from_, to), label, work)
+
+    def _listens(self, node: Node, url: str) -> bool:
+        """Whether a member has a listener at a URL: always at its first one, later at others."""
+        if not node.up or url == f"http://{node.name}":
+            return node.up
+        if url not in self._opens:
+            self._opens[url] = self._loop.now + self._loop.random.uniform(0.0, MOVES_S)
+        return self._loop.now >= self._opens[url]
+
+    def _arrive(self, node: Node, peer: int, url: str, dialed: asyncio.Future[End]) -> None:
+        """The kernel of the dialed machine answers, whatever its process does."""
+        receiver = cast("Node", self._network.endpoints[peer])
+        end: End | None = None
+        if self._listens(receiver, url):
+            protocol = receiver.outside.accept_peer()
+            _expect_whole_frames(receiver, protocol)
+            end = self.join(node, None, receiver, protocol)
+            receiver.aio.deliver(partial(protocol.connection_made, end.other))
+
+        def answered() -> None:
+            if dialed.done():  # the dialer has given up
+                if end is not None:
+                    end.abort()
+            elif end is None:
+                dialed.set_exception(NobodyListens("nobody listens"))
+            elif end.lost:
+                dialed.set_exception(ConnectionResetError("lost at once"))
+            else:
+                dialed.set_result(end)
+
+        aio = node.aio
+        self._later(peer, node.id, f"{node.name} has dialed", lambda: aio.deliver(answered))
+
+    def join(
+        self, node: Node, ours: asyncio.Protocol | None, peer: Node, theirs: asyncio.Protocol
+    ) -> End:
+        """Connect two running members; return the end of the first one.
+
+        Args:
+            ours: None if it is set later, when the member knows that it is connected.
+        """
+        end, other = End(self, node, peer, ours), End(self, peer, node, theirs)
+        end.other, other.other = other, end
+        self._ends = [end for end in self._ends if not end.lost]
+        self._ends += [end, other]
+        return end
+
+    def sever(self) -> None:
+        """Break about half of the connections, as a proxy that restarts does. Both processes live
+        on, and one of them may hear of it late."""
+        random = self._loop.random
+        for end in [end for end in self._ends if not end.lost and random.random() < 0.25]:
+            heard_s = random.choice((0.0, random.uniform(0.0, PEER_TIMEOUT_S)))
+            end.node.aio.deliver(partial(end.break_off, heard_s))
+
+    def waiting_bytes(self, node: Node) -> int:
+        """Return how much of what a member has written waits in its buffers."""
+        return sum(end.waiting for end in self._ends if end.node is node)
+
+    def died(self, node: Node) -> None:
+        """A process has ended: its kernel says so at once, unless the machine is gone as well."""
+        random = self._loop.random
+        for end in [end for end in self._ends if end.node is node and not end.lost]:
+            end.break_off(random.choice((0.0, random.uniform(0.0, PEER_TIMEOUT_S))))
+            end.lost = True
+        self._ends = [end for end in self._ends if not end.lost]
+
+
+def _expect_whole_frames(node: Node, protocol: asyncio.Protocol) -> None:
+    """End the run if a member cannot read a frame: no connection damages bytes. The member would
+    only dial again and repeat what was lost, which hides a bug in writing or reading frames."""
+    if not isinstance(protocol, Connection):
+        return
+    give_up = protocol.give_up
+
+    def checked(problem: object) -> None:
+        if isinstance(problem, CodecError):
+            node.loop.fail(Violation(f"{node.name} cannot read a member's frame: {problem}"))
+        give_up(problem)
+
+    protocol.give_up = checked  # type: ignore[method-assign]

@@ -1,0 +1,108 @@
+"""What a state is called, on both sides of each threshold."""
+
+import pytest
+
+from kvstore.cli.status import in_words
+from kvstore.client.settings import Settings
+from kvstore.dashboard.monitor.diagnosis import MAX_LAG, problems_of, summary_of
+from kvstore.dashboard.monitor.metrics import Metrics
+from kvstore.dashboard.monitor.state import ClusterState, Comparison, Link, MemberState
+
+
+def cluster(links=(), **last):
+    well = {"answers": True, "serves": True, "lag": 0, "db_bytes": 1, "quota_bytes": 100}
+    members = [
+        MemberState(**{"id": id_, "name": id_, "endpoint": f"http://{id_}:1", **well, **changes})
+        for id_, changes in (("a", {}), ("b", {}), ("c", last))
+    ]
+    return ClusterState(members, list(links), quorum=True, leader="a", revision=7)
+
+
+@pytest.mark.parametrize(
+    ("changes", "kinds"),
+    [
+        ({}, []),
+        ({"lag": MAX_LAG}, []),
+        ({"lag": MAX_LAG + 1}, ["lag"]),
+        ({"db_bytes": 79}, []),
+        ({"db_bytes": 80}, ["quota"]),
+        ({"db_bytes": 120, "alarms": [("NOSPACE", "c")]}, ["nospace"]),
+        ({"alarms": [("CORRUPT", "c")]}, ["corrupt"]),
+        ({"serves": False, "alarms": [("NOSPACE", "c")]}, ["not-serving"]),
+        ({"serves": False, "answers": False}, ["down"]),
+        ({"serves": False, "answers": False, "endpoint": ""}, ["unstarted"]),
+        ({"links": [Link(("a", "b"), None)]}, []),
+        ({"links": [Link(("a", "b"), False)]}, ["link"]),
+        ({"links": [Link(("a", "c"), False)], "serves": False, "answers": False}, ["down"]),
+    ],
+)
+def test_each_problem_is_reported_once_with_a_command(changes, kinds):
+    problems = problems_of(cluster(**changes))
+    assert [problem.kind for problem in problems] == kinds
+    assert all(
+        "kvstore " in problem.command and "etcdctl" not in problem.text for problem in problems
+    )
+
+
+@pytest.mark.parametrize(
+    ("member", "command"), [("c", "hashkv"), ("0", "hashkv"), ("dead", "alarm disarm")]
+)
+def test_the_alarm_of_a_removed_member_only_needs_disarming(member, command):
+    (problem,) = problems_of(cluster(alarms=[("CORRUPT", member)]))
+    assert command in problem.command
+
+
+def test_without_the_member_list_no_member_is_taken_for_removed():
+    state = cluster(name="http://c:1", alarms=[("CORRUPT", "dead")])
+    del state.members[:2]
+    (problem,) = problems_of(state)
+    assert "hashkv" in problem.command and "removed" not in problem.text
+
+
+@pytest.mark.parametrize("error", ["connection refused", "timed out", "Socket closed"])
+def test_only_a_member_without_a_process_is_to_be_started(error):
+    (problem,) = problems_of(cluster(serves=False, answers=False, error=error))
+    assert ("Start it" in problem.text) == (error == "connection refused")
+
+
+def test_no_name_is_wrapped_at_its_hyphen():
+    for length in range(60, 100):
+        state = cluster(name=f"{'x' * length} etcd-member-one", lag=MAX_LAG + 1)
+        state.problems = problems_of(state)
+        assert "etcd-member-one" in in_words(state, Settings(""), "a:1").partition("!")[2]
+
+
+def test_names_from_the_cluster_reach_the_terminal_as_text():
+    state = cluster(name="c\x1b[2J\n", endpoint="http://c;rm\x1b", serves=False, answers=False)
+    state.summary, state.problems = summary_of(state), problems_of(state)
+    words = in_words(state, Settings(""), "a:1")
+    assert words.replace("\n", "").isprintable()
+    assert r"ETCDCTL_ENDPOINTS=$'http://c;rm\x1b' kvstore" in words
+
+
+def test_metrics_are_read_as_go_prints_them():
+    metrics = Metrics(
+        "etcd_server_quota_backend_bytes 2.147483648e+09\netcd_server_is_leader NaN\n"
+        'etcd_network_active_peers{Local="a",Remote="b"} 1\n<html>\n'
+    )
+    assert metrics.value("etcd_server_quota_backend_bytes") == 2**31
+    assert metrics.value("etcd_server_is_leader") is None
+    assert metrics.series("etcd_network_active_peers") == [({"Local": "a", "Remote": "b"}, 1)]
+
+
+def test_members_that_are_silent_in_the_same_way_share_one_remedy():
+    state = cluster(serves=False, answers=False, error="timed out")
+    for member in state.members[:2]:
+        member.serves, member.answers, member.error = False, False, "connection refused"
+    refused, timed_out = problems_of(state)
+    assert refused.text.startswith("a and b do not answer (connection refused). Start each")
+    assert refused.command == "ETCDCTL_ENDPOINTS=http://a:1,http://b:1 kvstore endpoint health"
+    assert timed_out.text.startswith("c does not answer (timed out).")
+
+
+@pytest.mark.parametrize("groups", [[["a"], ["b"]], [["a"], ["b"], ["c"]]])
+def test_without_a_majority_no_member_is_blamed_for_data_that_differs(groups):
+    state = cluster()
+    state.comparison = Comparison("hash", 7, [id_ for (id_,) in groups], groups)
+    (problem,) = problems_of(state)
+    assert problem.kind == "data" and "at revision 7, and no majority agrees" in problem.text

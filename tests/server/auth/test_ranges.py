@@ -1,0 +1,83 @@
+"""Merged permissions answer as each key asked alone would."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import assume, given
+from hypothesis import strategies as st
+
+from kvstore.server.auth.ranges import FROM_KEY, Ranges
+
+KEYS = [bytes(pair) for pair in ((a, b) for a in b"abcd" for b in b"\0ax")] + [b"a", b"b", b"d"]
+"""All keys that exist in the model, some of them neighbours: nothing lies between b"a" and
+b"a\\0"."""
+
+key = st.sampled_from(KEYS)
+intervals = st.tuples(key, st.one_of(key, st.just(b""), st.just(FROM_KEY)))
+
+
+def contains(interval: tuple[bytes, bytes], wanted: bytes) -> bool:
+    start, end = interval
+    if not end:
+        return wanted == start
+    return wanted >= start and (end == FROM_KEY or wanted < end)
+
+
+@given(st.lists(intervals, max_size=8), key)
+def test_a_key_is_covered_if_one_permission_has_it(
+    granted: list[tuple[bytes, bytes]], wanted: bytes
+) -> None:
+    """AUT-23."""
+    assert Ranges(granted).covers(wanted) == any(contains(one, wanted) for one in granted)
+
+
+def covered_step_by_step(granted: list[tuple[bytes, bytes]], start: bytes, end: bytes) -> bool:
+    """Walk from `start` to `end` on permissions that have the key reached so far."""
+    at = start
+    while end == FROM_KEY or at < end:
+        steps = [one for one in granted if contains(one, at)]
+        if not steps:
+            return False
+        if any(range_end == FROM_KEY for _, range_end in steps):
+            return True
+        at = max(range_end or only + b"\0" for only, range_end in steps)
+    return True
+
+
+@given(st.lists(intervals, max_size=8), key, st.one_of(key, st.just(FROM_KEY)))
+def test_an_interval_is_covered_if_permissions_lead_through_it_without_a_gap(
+    granted: list[tuple[bytes, bytes]], start: bytes, end: bytes
+) -> None:
+    """AUT-23."""
+    assume(end == FROM_KEY or start < end)
+    assert Ranges(granted).covers(start, end) == covered_step_by_step(granted, start, end)
+
+
+@pytest.mark.parametrize(
+    ("granted", "asked", "covered"),
+    [
+        ([(b"a", b"b"), (b"b", b"c")], (b"a", b"c"), True),
+        ([(b"a", b"c"), (b"b", b"d")], (b"a", b"d"), True),
+        ([(b"a", b""), (b"a\0", b"b")], (b"a", b"b"), True),
+        ([(b"a", b"b"), (b"b\0", b"c")], (b"a", b"c"), False),
+        ([(b"a", b"z")], (b"a", FROM_KEY), False),
+        ([(b"a", b"c"), (b"b", FROM_KEY)], (b"a", FROM_KEY), True),
+        ([(b"b", FROM_KEY)], (b"a", FROM_KEY), False),
+    ],
+)
+def test_neighbours_are_joined_and_gaps_are_not(
+    granted: list[tuple[bytes, bytes]], asked: tuple[bytes, bytes], covered: bool
+) -> None:
+    """AUT-23: a request from a key on needs an open-ended permission."""
+    assert Ranges(granted).covers(*asked) is covered
+
+
+def test_a_permission_for_the_empty_key_gives_no_other() -> None:
+    """Its end would read as the mark for all keys."""
+    assert not Ranges([(b"", b"")]).covers(b"a")
+
+
+def test_a_request_for_an_empty_interval_needs_its_first_key() -> None:
+    ranges = Ranges([(b"b", b"d")])
+    assert ranges.covers(b"c", b"a")
+    assert not ranges.covers(b"d", b"a")

@@ -1,0 +1,211 @@
+"""Real members of different histories keep apart, and those of one find each other."""
+
+import shutil
+import subprocess
+
+import pytest
+
+from kvstore.cli.main import main
+from kvstore.server.bootstrap import identity_file
+from kvstore.testing import wait_until
+from tests.harness.hosts import READY, VOTES, WAIT_S, start_all
+from tests.harness.snapshots import ETCDUTL, OURS
+
+OTHER_HISTORY = "was founded again on an empty disk, restored or forced"
+
+
+def save(host, path):
+    assert main(["snapshot", "save", str(path), f"--endpoints={host.endpoint}"]) == 0
+    return path
+
+
+def restore(host, path, tool=OURS):
+    host.wipe()
+    own = [f"--name={host.name}", f"--initial-advertise-peer-urls={host.peer_url}"]
+    command = [*tool, "restore", path, f"--data-dir={host.data_dir}", *own, *host.flags]
+    subprocess.run(command, check=True, capture_output=True, timeout=WAIT_S)
+
+
+def grown(hosts):
+    """Return one founder, and two members that have joined it."""
+    [first] = hosts.cluster(1)
+    return [first, *(hosts.new(name).join(first).logs(VOTES) for name in ("m2", "m3"))]
+
+
+def test_two_foundings_with_the_same_flags_share_their_ids_but_not_their_history(hosts):
+    [host] = hosts.cluster(1)
+    header, first = host.client.status().header, host.history()
+    host.kill()
+    assert host.start().serves().history() == first
+    host.wipe()
+    again = host.start().serves().client.status().header
+    assert (again.cluster_id, again.member_id) == (header.cluster_id, header.member_id)
+    assert host.history() not in (0, first)
+
+
+def test_a_founder_on_an_empty_disk_and_its_real_cluster_refuse_each_other(hosts):
+    m1, m2, m3 = grown(hosts)
+    m1.client.put("real", "1")
+    m2.kill(), m3.kill(), m1.unmount()
+    m1.start().serves().client.put("stray", "1")
+
+    start_all(m2, m3)
+
+    for host in (m1, m2):
+        host.logs(OTHER_HISTORY)
+        code, said = host.status()
+        assert code == 1 and "different histories" in said, said
+    m2.client.put("later", "1")
+    assert [host.client.value("real") for host in (m1, m2, m3)] == [None, "1", "1"]
+    assert [host.client.value("stray") for host in (m1, m2, m3)] == ["1", None, None]
+    m1.kill()
+    assert "is of history" in m1.start(f"--join={m2.endpoint}").refusal()
+    m1.mount()
+    assert m1.start(f"--join={m2.endpoint}").serves().client.value("later") == "1"
+    wait_until(lambda: m1.status()[0] == 0, WAIT_S, "the cluster is healthy")
+
+
+@pytest.mark.long
+def test_a_founder_on_an_empty_disk_stops_if_its_cluster_calls_before_any_client(hosts):
+    m1, m2, _ = grown(hosts)
+    m1.unmount()
+    assert "has already been bootstrapped" in m1.start().refusal()
+    assert m2.client.put("k", "v")
+
+
+@pytest.mark.long
+def test_a_majority_on_empty_disks_does_not_overwrite_the_member_with_the_data(hosts):
+    m1, m2, m3 = hosts.cluster(3)
+    m3.client.put("real", "1")
+    m3.kill(), m1.unmount(), m2.unmount()
+    start_all(m1, m2)
+    for number in range(20):
+        m1.client.put("stray", str(number))
+
+    m3.start().logs(OTHER_HISTORY)
+
+    assert READY not in m3.log()
+    m2.kill(), m1.mount()
+    m1.start()
+    assert (m3.serves().client.value("real"), m3.client.value("stray")) == ("1", None)
+
+
+def test_founders_may_start_one_after_the_other_and_crash_on_the_way(hosts):
+    m1, m2, m3 = hosts.founders(3)
+    m1.start().logs("serving peer traffic").kill()
+    start_all(m1, m2)
+    m1.client.put("k", "v")
+    m3.start().logs("serving peer traffic").kill()
+    assert m3.start().serves().client.value("k") == "v"
+    assert m1.history() == m2.history() == m3.history() != 0
+
+
+@pytest.mark.long
+def test_a_lone_founder_says_what_it_waits_for_and_stops_when_told(hosts):
+    m1, _, _ = hosts.founders(3)
+    m1.start().logs("waiting for a majority of --initial-cluster").stop()
+
+
+@pytest.mark.long
+def test_members_that_were_restored_separately_agree_on_a_new_history(hosts, tmp_path):
+    members = m1, m2, m3 = hosts.cluster(3)
+    m1.client.put("k", "saved")
+    snapshot, histories = save(m1, tmp_path / "saved.db"), {m1.history()}
+    for tools in ((OURS, OURS, OURS), (OURS, ETCDUTL, OURS)):
+        m1.client.put("k", "later")
+        for host, tool in zip(members, tools, strict=True):
+            restore(host, snapshot, tool)
+        start_all(m1, m2)
+        assert m3.start().serves().client.value("k") == "saved"
+        [new] = {host.history() for host in members}
+        assert new not in histories
+        histories.add(new)
+
+
+@pytest.mark.long
+def test_a_member_that_was_not_restored_keeps_its_data_and_blocks_nobody(hosts, tmp_path):
+    m1, m2, m3 = hosts.cluster(3)
+    m1.client.put("k", "saved")
+    snapshot = save(m1, tmp_path / "saved.db")
+    m3.client.put("k", "later")
+    restore(m1, snapshot), restore(m2, snapshot)
+
+    start_all(m1, m2)
+
+    m1.logs(OTHER_HISTORY), m3.logs(OTHER_HISTORY)
+    assert m1.client.put("new", "1") and m1.client.value("k") == "saved"
+    assert m3.client.get("k", serializable=True).kvs[0].value == b"later"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("third", ["is empty", "has the restored data"])
+def test_a_founder_with_other_data_is_refused(hosts, tmp_path, third):
+    m1, m2, m3 = hosts.cluster(3)
+    m1.client.put("k", "older")
+    older = save(m1, tmp_path / "older.db")
+    m1.client.put("k", "newer")
+    newer = save(m1, tmp_path / "newer.db")
+    restore(m1, newer), restore(m2, newer)
+    m3.wipe() if third == "is empty" else restore(m3, older)
+    start_all(m1, m2)
+
+    m3.start().logs("restore each from the same snapshot")
+
+    m1.logs(f"it {third}")
+    assert READY not in m3.log()
+    m3.wipe()
+    assert m3.join(m1).serves().client.value("k") == "newer"
+
+
+@pytest.mark.long
+def test_the_members_that_a_forced_cluster_has_left_behind_cannot_come_back(hosts):
+    m1, m2, m3 = hosts.cluster(3)
+    before = m1.history()
+    m1.kill()
+    assert "have a quorum with this one" in m1.start("--force-new-cluster").refusal()
+    m2.kill(), m3.kill()
+    m1.start("--force-new-cluster").serves().client.put("k", "forced")
+    assert m1.history() not in (0, before)
+
+    assert "is of history" in m2.start(f"--join={m1.endpoint}").refusal()
+    start_all(m2, m3)
+
+    m1.logs(OTHER_HISTORY), m2.logs(OTHER_HISTORY)
+    assert (m1.client.value("k"), m2.client.value("k")) == ("forced", None)
+    m1.kill(), m2.wipe(), m3.kill()
+    m1.start().serves()
+    assert m2.join(m1).serves().client.value("k") == "forced"
+
+
+def test_a_member_that_was_restored_without_the_cluster_flags_does_not_serve_alone(hosts, tmp_path):
+    [old], (m1, *_) = hosts.cluster(1), hosts.founders(3)
+    old.client.put("k", "v")
+    snapshot = save(old, tmp_path / "saved.db")
+    assert main(["snapshot", "restore", str(snapshot), f"--data-dir={m1.data_dir}"]) == 0
+    assert "was restored as a cluster of one" in m1.start().refusal()
+    assert m1.start(f"--initial-cluster=m1={m1.peer_url}").serves().client.value("k") == "v"
+
+
+def test_a_log_is_not_used_with_the_database_of_another_founding(hosts, tmp_path):
+    [host] = hosts.cluster(1, f"--wal-dir={tmp_path / 'wal'}")
+    for number in range(10):
+        host.client.put("real", str(number))
+    host.unmount()
+    (tmp_path / "wal").rename(tmp_path / "real")
+    host.start().serves().stop()
+    shutil.rmtree(tmp_path / "wal")
+    (tmp_path / "real").rename(tmp_path / "wal")
+    assert "another founding than the log" in host.start().refusal()
+    host.mount()
+    assert host.start().serves().client.value("real") == "9"
+
+
+@pytest.mark.parametrize("content", [None, b"{"], ids=["is missing", "is damaged"])
+def test_data_without_its_identity_starts_only_as_a_new_cluster(hosts, content):
+    [host] = hosts.cluster(1)
+    host.client.put("k", "v")
+    path = host.data_dir / "member/snap" / identity_file.NAME
+    host.stop()
+    path.unlink() if content is None else path.write_bytes(content)
+    assert f"{path} is " in host.start().refusal()
+    assert host.start("--force-new-cluster").serves().client.value("k") == "v"

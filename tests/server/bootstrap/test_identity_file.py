@@ -1,0 +1,78 @@
+"""What a start writes to the identity file, and the digest of a founder's data."""
+
+import errno
+from dataclasses import replace
+
+import pytest
+
+from kvstore.server.bootstrap import identity_file
+from kvstore.server.config.config import Config
+from kvstore.server.members.changes import encode_claim
+from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.members.identity import NO_DATA, UNNAMED, History
+from kvstore.server.node.request import Kind, encode
+from kvstore.server.storage.backend.contract import LEASES
+from kvstore.server.storage.backend.memory import MemoryBackend
+from raft import NORMAL
+
+
+@pytest.fixture
+def cluster():
+    return Cluster.write(MemoryBackend(), 1, [MemberInfo(1, "m", ("http://a:1",))])
+
+
+def start(folder, cluster, url="http://a:1", *, directory=5, entries=()):
+    config = Config(initial_advertise_peer_urls=(url,))
+    return identity_file.for_start(
+        config, folder, cluster, 1, directory=directory, seed=NO_DATA, entries=entries
+    )
+
+
+def admitted(folder, cluster):
+    identity = replace(start(folder, cluster), history=History(7))
+    identity_file.save(folder, identity)
+    cluster.record_claim(1, identity.claim, False)
+    return identity
+
+
+def test_a_start_takes_the_next_number_only_once_the_last_one_is_in_its_log(tmp_path, cluster):
+    first = admitted(tmp_path, cluster)
+    second = start(tmp_path, cluster)
+    assert second.claim.number == first.claim.number + 1
+    assert start(tmp_path, cluster) == second
+    logged = (2, NORMAL, encode(Kind.CLAIM, encode_claim(1, second.claim, new=False)))
+    third = start(tmp_path, cluster, entries=[logged])
+    assert (third.claim.number, third.earlier) == (3, (second.claim.token, first.claim.token))
+
+
+def test_a_directory_counts_as_moved_until_a_start_at_the_new_urls_is_recorded(tmp_path, cluster):
+    admitted(tmp_path, cluster)
+    moved = start(tmp_path, cluster, "http://b:1")
+    assert moved.moved and start(tmp_path, cluster, "http://b:1") == moved
+    assert start(tmp_path, cluster, "http://c:1").claim == moved.claim
+    cluster.record_claim(1, moved.claim, False)
+    assert not start(tmp_path, cluster, "http://c:1").moved
+
+
+@pytest.mark.parametrize("evidence", [{"directory": 0}, {"entries": [(2, NORMAL, b"")]}])
+def test_data_of_an_earlier_release_is_not_taken_for_a_founder(tmp_path, cluster, evidence):
+    assert start(tmp_path, cluster, **evidence).history == UNNAMED
+
+
+def test_a_member_starts_with_its_last_claim_on_a_full_disk(tmp_path, cluster, monkeypatch):
+    def full(*arguments):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    before = admitted(tmp_path, cluster)
+    monkeypatch.setattr(identity_file, "write_all", full)
+    assert start(tmp_path, cluster) == before == identity_file.load(tmp_path)
+
+
+def test_founders_have_the_same_seed_only_with_the_same_data():
+    def seed(*values):
+        backend = MemoryBackend()
+        for number, value in enumerate(values):
+            backend.put(LEASES, bytes([number]), value)
+        return identity_file.seed_of(backend, alone=False)
+
+    assert seed() == NO_DATA != seed(b"a", b"b") == seed(b"a", b"b") != seed(b"a", b"c")

@@ -1,0 +1,366 @@
+"""What one client can use up: time and memory have bounds, and others are served meanwhile."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from select import select
+from typing import cast
+from urllib.request import urlopen
+
+import pytest
+from h2.errors import ErrorCodes
+from h2.events import ConnectionTerminated, DataReceived, PingAckReceived, ResponseReceived
+from h2.settings import SettingCodes
+
+from kvstore.server.front.calls import Call, Deadlines
+from kvstore.server.front.http1 import IGNORED_BYTES, UNREAD_BYTES
+from kvstore.server.front.router import SendMessages
+from kvstore.server.front.turn import Turn
+from kvstore.server.front.wire import Http2Wire
+from kvstore.server.http2.sending import CONNECTION_WINDOW
+from kvstore.server.mvcc import fields
+from kvstore.server.mvcc.fields import Fields
+from tests.server.front.service import SERVICE, WAIT_S, Put, RawClient, Running, frame, put
+from tests.server.scheduling.processor import always_late
+
+GET = b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n"
+
+
+def answers(client: socket.socket, count: int) -> bytes:
+    """Read so many answers, each of which has a body that ends with a brace."""
+    received = b""
+    while received.count(b"}") < count:
+        more = client.recv(65_536)
+        assert more, received
+        received += more
+    return received
+
+
+def test_a_connection_goes_on_behind_a_body_that_nobody_needed(server: Running) -> None:
+    """It comes after the answer: Python's http.client sends headers and body apart."""
+    with socket.create_connection(("127.0.0.1", server.port), timeout=WAIT_S) as client:
+        for _ in range(3):
+            client.sendall(b"POST /nowhere HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n")
+            received = b""
+            while b"not found" not in received:
+                received += client.recv(65_536)
+            client.sendall(b"{}")
+        client.sendall(GET)
+        assert b"200 OK" in answers(client, 1)
+
+
+def test_a_long_body_that_nobody_needs_ends_the_connection_as_announced(server: Running) -> None:
+    head = b"POST /nowhere HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n" % (IGNORED_BYTES + 1)
+    with socket.create_connection(("127.0.0.1", server.port), timeout=WAIT_S) as client:
+        client.sendall(head)
+        received = b"".join(iter(lambda: client.recv(65_536), b""))
+    assert b"404" in received
+    assert b"connection: close" in received.lower()
+
+
+@pytest.mark.parametrize("target", ["http://a/version", "http://a:2379/version?x"])
+def test_a_target_may_be_a_whole_url(server: Running, target: str) -> None:
+    """As a proxy's client sends it."""
+    with socket.create_connection(("127.0.0.1", server.port), timeout=WAIT_S) as client:
+        client.sendall(f"GET {target} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
+        assert b"200 OK" in answers(client, 1)
+
+
+@pytest.mark.long
+def test_requests_in_advance_wait_in_the_socket(server: Running) -> None:
+    """They are answered in their order, but only so many bytes of them are read before."""
+    request = GET[:-2] + b"X-Long: %s\r\n\r\n" % (b"x" * 1000)
+    count = 2 * UNREAD_BYTES // len(request)
+    with socket.create_connection(("127.0.0.1", server.port), timeout=WAIT_S) as client:
+        client.setblocking(False)
+        sent, answered, data = 0, 0, request * count
+        received: list[bytes] = []
+        while answered < count:
+            readable, writable, _ = select(
+                [client], [client] if sent < len(data) else [], [], WAIT_S
+            )
+            assert readable or writable
+            if writable:
+                sent += client.send(data[sent : sent + 65_536])
+            if readable:
+                received.append(client.recv(1 << 20))
+                answered += received[-1].count(b"}")
+    assert b"".join(received).count(b"200 OK") == count
+
+
+class Wire:
+    """A connection that has always more to do."""
+
+    def __init__(self, turn: Turn, *, fails: bool = False) -> None:
+        self.turn = turn
+        self.fails = fails
+        self.went_on = self.flushed = self.aborted = 0
+
+    def flush(self) -> None:
+        if self.fails:
+            raise RuntimeError("a bug in a connection")
+        self.flushed += 1
+
+    def go_on(self) -> None:
+        self.went_on += 1
+        self.turn.put_off(self, busy=True)
+
+    def abort(self) -> None:
+        self.aborted += 1
+
+
+def test_connections_that_have_much_to_say_take_turns() -> None:
+    async def story() -> None:
+        turn = Turn(asyncio.get_running_loop(), always_late())
+        wires = [Wire(turn) for _ in range(5)]
+        for wire in wires:
+            turn.put_off(wire, busy=True)
+        await asyncio.sleep(0)
+        for expected in range(1, 11):
+            await asyncio.sleep(0)
+            assert sum(wire.went_on for wire in wires) == expected
+        assert {wire.went_on for wire in wires} == {2}
+
+    asyncio.run(story())
+
+
+def test_a_connection_that_asks_for_little_passes_those_that_never_end() -> None:
+    async def story() -> None:
+        turn = Turn(asyncio.get_running_loop(), always_late())
+        for _ in range(100):
+            turn.put_off(Wire(turn), busy=True)
+        await asyncio.sleep(0)
+        modest = Wire(turn)
+        turn.put_off(modest, busy=False)
+        for _ in range(3):
+            await asyncio.sleep(0)
+        assert modest.went_on == 1
+
+    asyncio.run(story())
+
+
+def send_unread(client: RawClient, calls: int, size: int = 3000) -> list[int]:
+    """Make calls whose answers do not fit into the client's window; return when all have come."""
+    client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 0})
+    body = frame(Put(value=bytes(size)).SerializeToString())
+    streams = []
+    for _ in range(calls):
+        streams.append(client.open("echo"))
+        client.data(streams[-1], body, end=True)
+    client.h2.ping(b"all sent")
+    client.flush()
+    while client.read() and not any(isinstance(e, PingAckReceived) for e in client.events):
+        pass
+    return streams
+
+
+def test_requests_wait_while_their_client_reads_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvstore.server.front.connection.WAITING_BYTES", 100_000)
+    with Running() as server, RawClient(server.port) as client:
+        streams = send_unread(client, 60)
+        echo = server.router.methods[SERVICE + "echo"]
+        assert 33 <= echo.started < 60
+        client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 65_535})
+        client.flush()
+        for stream in streams:
+            assert client.answer(stream).messages == [bytes(3000)]
+
+
+def test_a_client_that_reads_nothing_sends_no_more_than_its_window(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("kvstore.server.front.connection.WAITING_BYTES", 100_000)
+    size, calls = 90_000, 120
+    with Running() as server, RawClient(server.port) as client:
+        streams = send_unread(client, calls, size)
+        assert client.h2.outbound_flow_control_window <= CONNECTION_WINDOW - calls * size
+        client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 1 << 20})
+        client.flush()
+        for stream in streams:
+            assert client.answer(stream).messages == [bytes(size)]
+        assert client.h2.outbound_flow_control_window > CONNECTION_WINDOW // 2
+
+
+def test_a_client_that_takes_back_its_requests_may_send_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """They waited, and have used up the connection's window."""
+    monkeypatch.setattr("kvstore.server.front.connection.WAITING_BYTES", 100_000)
+    size = 90_000
+    with Running() as server, RawClient(server.port) as client:
+        for stream in reversed(send_unread(client, CONNECTION_WINDOW // (size + 20), size)):
+            client.reset(stream)  # the answers that nobody has read come last
+        assert client.h2.outbound_flow_control_window < size
+        client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 1 << 20})
+        client.flush()
+        answer = client.call("echo", frame(put(bytes(size))))
+        assert answer.messages == [bytes(size)]
+
+
+def test_small_calls_do_not_wait_for_a_long_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvstore.server.front.connection.WAITING_BYTES", 20_000)
+    with Running() as server, RawClient(server.port) as client:
+        client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 1000})
+        client.flush()
+        long = client.open("echo")
+        client.unread.add(long)
+        client.data(long, frame(put(bytes(50_000))), end=True)
+        for _ in range(5):
+            assert client.call("echo", frame(put(b"small"))).messages == [b"small"]
+        client.h2.increment_flow_control_window(60_000, long)
+        client.flush()
+        assert client.answer(long).messages == [bytes(50_000)]
+
+
+def test_a_client_that_reads_nothing_cannot_ask_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvstore.server.front.connection.WAITING_BYTES", 100_000)
+    monkeypatch.setattr("kvstore.server.front.wire.WAITING_REQUESTS", 20)
+    with Running() as server, RawClient(server.port) as client:
+        with contextlib.suppress(OSError):
+            send_unread(client, 80)
+        ends = [e for e in client.events if isinstance(e, ConnectionTerminated)]
+        assert [e.error_code for e in ends] == [ErrorCodes.ENHANCE_YOUR_CALM]
+        with RawClient(server.port) as other:
+            assert other.call("echo", frame(put(b"served"))).messages == [b"served"]
+
+
+def test_answers_leave_though_another_connection_fails(caplog: pytest.LogCaptureFixture) -> None:
+    async def story() -> None:
+        turn = Turn(asyncio.get_running_loop())
+        broken, fine = Wire(turn, fails=True), Wire(turn)
+        turn.touch(broken)
+        turn.touch(fine)
+        turn.flush()
+        assert (broken.aborted, fine.flushed, fine.aborted) == (1, 1, 0)
+
+    asyncio.run(story())
+    assert "a connection has failed" in caplog.text
+
+
+def test_the_client_that_leaves_most_answers_unread_loses_its_connection() -> None:
+    """All together may leave so much; a modest one is served on."""
+    value = bytes(3000)
+    with (
+        Running(max_unread=30_000) as server,
+        RawClient(server.port) as modest,
+        RawClient(server.port) as greedy,
+    ):
+        for client, calls in ((modest, 1), (greedy, 20)):
+            client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 0})
+            for _ in range(calls):
+                body = frame(Put(value=value).SerializeToString())
+                client.data(client.open("echo"), body, end=True)
+        with contextlib.suppress(ConnectionError):
+            while greedy.read():
+                pass
+        modest.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 65_535})
+        modest.flush()
+        assert modest.answer(1).messages == [value]
+        with urlopen(f"http://127.0.0.1:{server.port}/metrics", timeout=WAIT_S) as page:
+            assert b"\nkvstore_http2_unread_connections_total 1\n" in page.read()
+
+
+@pytest.mark.long
+def test_deadlines_of_calls_that_have_ended_cost_little() -> None:
+    """Whatever deadlines clients choose: calls that end soon need no timer, and others share a few
+    thousand."""
+
+    async def story() -> None:
+        deadlines = Deadlines()
+        calls = [cast(Call, type("Open", (), {"over": False, "tick": 0})()) for _ in range(50_000)]
+        for number, call in enumerate(calls):
+            call.deadline = deadlines.after(10 + number**2)
+            deadlines.add(call)
+        for call in calls[::2]:
+            call.over = True
+        deadlines._look()
+        assert [call.tick > 0 for call in calls[:4]] == [False, True, False, True]
+        for call in calls:
+            deadlines.discard(call)
+        assert not any(deadlines._due.values())
+        assert len(deadlines._due) < 5000
+
+    asyncio.run(story())
+
+
+def test_the_oldest_answers_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fields, "KEPT_BYTES", 100_000)
+    monkeypatch.setattr(fields, "SPARE_BYTES", 10_000)
+    kept = Fields()
+    for number in range(10_000):
+        kept.keep([b"%d" % number], [b"field"])
+        assert kept.bytes <= 100_000
+    assert b"9999" in kept.kept and b"0" not in kept.kept
+    for key in list(kept.kept):
+        kept.forget(key)
+    assert kept.bytes == 0
+
+
+def test_values_written_long_ago_leave_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fields, "WRITTEN_BYTES", 100_000)
+    written = fields.Written()
+    for number in range(10_000):
+        written.add(b"%d" % number, b"value %d" % number)
+        assert written.get_many([b"%d" % number]) == [b"value %d" % number]
+        assert len(written._young) + len(written._old) <= 2 * 100_000 // fields.ENTRY_BYTES + 2
+    assert written.get_many([b"0", b"9999"]) == [None, b"value 9999"]
+    written.add(b"9999", bytes(fields.WRITTEN_VALUE_BYTES + 1))
+    assert written.get_many([b"9999"]) == [None]
+
+
+def test_unread_streams_hold_up_no_call(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Neither by their responses nor by the requests that wait behind those."""
+    monkeypatch.setattr("kvstore.server.front.connection.WAITING_BYTES", 100_000)
+    body = frame(put(bytes(16_000)))
+    with Running() as server, RawClient(server.port) as client:
+        client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 100})
+        for _ in range(CONNECTION_WINDOW // (4 * len(body)) + 10):
+            stream = client.open("stream_echo")
+            client.unread.add(stream)
+            client.data(stream, body)
+            client.wait_for(stream, DataReceived)
+            client.data(stream, body * 4)
+        assert client.call("echo", frame(put(b"served"))).messages == [b"served"]
+
+
+def test_unread_answers_hold_up_reads_before_other_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvstore.server.front.connection.READS_WAIT_BYTES", 100_000)
+    with Running() as server, RawClient(server.port) as client:
+        streams = send_unread(client, 60)
+        (wire,) = server.listener.wires
+        assert isinstance(wire, Http2Wire)
+        assert client.call("fail", frame(put(b"answered", b"5"))).message == "answered"
+        assert wire.connection.backed_up
+        for stream in streams:
+            client.reset(stream)
+        assert client.call("fail", frame(put(b"answered", b"5"))).message == "answered"
+        assert not wire.connection.backed_up
+
+
+def test_a_response_that_many_streams_share_counts_once() -> None:
+    shared = bytes(100_000)
+
+    async def send_shared(call: Call, requests: object, send: SendMessages) -> None:
+        await send(shared)
+
+    with Running(max_unread=150_000) as server, RawClient(server.port) as client:
+        server.router.stream(SERVICE + "shared", Put.FromString, send_shared)
+        client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 0})
+        for _ in range(10):
+            client.wait_for(client.open("shared"), ResponseReceived)
+        server.on_loop(server.listener._bound_unread)
+        assert client.call("fail", frame(put(b"answered", b"5"))).message == "answered"
+
+
+@pytest.mark.parametrize("method", ["stream_deaf", "stream_echo"])
+def test_requests_that_wait_in_streams_have_a_bound(method: str) -> None:
+    """Whether their handler does not read them, or they are never completed."""
+    with Running(max_unread=150_000) as server, RawClient(server.port) as client:
+        for _ in range(3):
+            client.data(client.open(method), frame(bytes(90_000))[:60_000])
+        with contextlib.suppress(ConnectionError):
+            while client.read():
+                pass
+        assert server.router.unread_connections == 1

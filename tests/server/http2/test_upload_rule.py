@@ -1,0 +1,80 @@
+"""The rule of `kvstore.server.http2.unfinished` holds for random mixes of senders."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvstore.server.http2.unfinished import LOOK_S, STALL_LOOKS
+from tests.server.http2.senders import BUDGETS, SIZE, Port, outcomes, shrink_budgets
+
+LINKS = 3
+STALL_S = STALL_LOOKS * LOOK_S
+
+sizes = st.sampled_from([2_000, 70_000, 130_000, SIZE])
+slow = st.fixed_dictionaries({"rate": st.sampled_from([500, 20_000, 150_000])})
+paused = st.fixed_dictionaries({"pause_at": st.sampled_from([0, 3, 20_000, 100_000, 290_000])})
+links = st.integers(0, LINKS - 1)
+
+
+def mixes(paces, most=12):
+    """Return lists of (connection, number of uploads, their size, their pace, seconds after)."""
+    groups = st.tuples(links, st.integers(1, most), sizes, paces, st.sampled_from([0, 0.05, 0.3]))
+    return st.lists(groups, min_size=1, max_size=4)
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _small_budgets():
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        shrink_budgets(monkeypatch)
+        yield
+
+
+def begin(mix):
+    port, senders = Port(), []
+    for _ in range(LINKS):
+        port.link()
+    for link, count, size, pace, seconds in mix:
+        senders += port.links[link].upload(count, size, **pace)
+        port.run(seconds)
+    return port, senders
+
+
+@given(mixes(slow | paused), links, sizes)
+def test_an_upload_waits_only_if_others_really_hold_the_memory_and_then_briefly(mix, link, size):
+    port, others = begin(mix)
+    really_held = sum(sender.sent + 512 for sender in others if not sender.outcome)
+    [quick] = port.links[link].upload(1, size)
+    port.carry()
+    if 2 * (really_held + size) + BUDGETS["STEP_BYTES"] // 4 < BUDGETS["STEP_BYTES"] // 2:
+        assert quick.outcome == "served"
+    port.run(4 * STALL_S, until=[quick])
+    assert quick.outcome == "served"
+
+
+@given(mixes(slow, most=8), links, sizes)
+def test_slow_uploads_never_delay_a_quick_one(mix, link, size):
+    port, _ = begin(mix)
+    port.run(0.5)
+    [quick] = port.links[link].upload(1, size)
+    port.carry()
+    assert quick.outcome == "served"
+
+
+@given(mixes(paused | st.sampled_from([{}, {"rate": 400_000}, {"rate": 3_000_000}])))
+def test_every_upload_that_goes_on_arrives_and_all_memory_returns(mix):
+    port, senders = begin(mix)
+    moving = [sender for sender in senders if sender.pause_at >= len(sender.body)]
+    port.run(30 if moving else 0, until=moving)
+    assert outcomes(moving) <= {"served"}
+    for sender in senders:
+        sender.pause_at = math.inf
+    port.run(30, until=senders)
+    assert outcomes(senders) <= {"served", "REFUSED_STREAM"}
+    assert (port.memory.held, port.memory.crowded) == (0, False)
+    [after] = port.links[0].upload()
+    port.run(LOOK_S)
+    assert after.outcome == "served"

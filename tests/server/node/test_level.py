@@ -1,0 +1,69 @@
+"""What the cluster level allows in the log, and what a member does with more than it supports."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvstore.api.errors import Code, EtcdError
+from kvstore.pb import rpc_pb2
+from kvstore.server.formats import LEVEL
+from kvstore.server.node import request
+from kvstore.server.node.level import EntryTooNew
+from kvstore.server.node.member import Limits
+from kvstore.server.node.request import Kind, encode
+from kvstore.server.storage.backend.memory import MemoryBackend
+from raft import NORMAL, ConfChange, ConfChangeType, Message, MessageKind
+from tests.server.node.single import MEMBER_ID, Single
+
+PUT = rpc_pb2.PutRequest(key=b"k").SerializeToString()
+TOO_NEW = encode(Kind.PUT, PUT, level=LEVEL + 1)
+
+
+@pytest.fixture
+def single() -> Single:
+    return Single(MemoryBackend(), Limits())
+
+
+def test_a_request_that_the_level_does_not_allow_never_reaches_the_log(
+    single: Single, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(request.NEEDS, Kind.PUT, LEVEL + 1)
+    monkeypatch.setitem(request.NEEDS, Kind.MEMBER_ADD, LEVEL + 1)
+    last = single.member.raft.last_index
+    for propose in (single.member.propose, single.member.propose_change):
+        kind = Kind.PUT if propose == single.member.propose else Kind.MEMBER_ADD
+        with pytest.raises(EtcdError, match=f"needs cluster level {LEVEL + 1}") as refused:
+            propose(kind, PUT, lambda _: None)
+        assert refused.value.code is Code.FAILED_PRECONDITION
+    single.run()
+    assert single.member.raft.last_index == last
+
+
+def test_a_member_ends_before_it_applies_a_batch_that_needs_a_newer_version(
+    single: Single,
+) -> None:
+    """Half of the batch, and then a snapshot, would look like a state that never was."""
+    single.member.raft.propose([encode(Kind.PUT, PUT), TOO_NEW])
+    single.member.wake()
+    with pytest.raises(EntryTooNew, match=f"level {LEVEL + 1}, .* up to {LEVEL}: run this member"):
+        single.run()
+    assert single.applier.store.revision == 1
+
+
+def test_a_conf_change_that_needs_a_newer_version_ends_the_member(single: Single) -> None:
+    context = encode(Kind.MEMBER_ADD, b"in a later form", level=LEVEL + 1)
+    change = ConfChange(((ConfChangeType.ADD_LEARNER, 7),), context=context)
+    single.member.raft.propose_conf_change(change)
+    single.member.wake()
+    with pytest.raises(EntryTooNew):
+        single.run()
+
+
+def test_a_forwarded_entry_that_this_leader_does_not_support_is_dropped(single: Single) -> None:
+    """In the log it would end every member."""
+    last = single.member.raft.last_index
+    single.member.receive(
+        Message(MessageKind.PROPOSE, MEMBER_ID, 7, entries=[(0, NORMAL, TOO_NEW)])
+    )
+    single.run()
+    assert single.member.raft.last_index == last

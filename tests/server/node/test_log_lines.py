@@ -1,0 +1,15 @@
+"""Clients cannot fill the log."""
+
+from __future__ import annotations
+
+from kvstore.server.node.log_lines import LINES, LINES_PER_S, LogLines
+
+
+def test_lines_run_out_and_come_back() -> None:
+    now = 50.0
+    lines = LogLines(lambda: now)
+    assert [lines.due() for _ in range(LINES + 7)] == [True] * LINES + [False] * 7
+    now += 3.5 / LINES_PER_S
+    assert [lines.due() for _ in range(4)] == [True] * 3 + [False]
+    assert lines.left_out() == {"similar-lines-left-out": 8}
+    assert lines.left_out() == {}

@@ -1,0 +1,156 @@
+"""Real transports on loopback that record what they receive."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+
+from kvstore.api.errors import NO_LEADER, EtcdError
+from kvstore.server.formats import FIRST_LEVEL
+from kvstore.server.peer.handshake import (
+    PROTOCOL_VERSION,
+    Handshake,
+    Purpose,
+    Standing,
+    Verdict,
+)
+from kvstore.server.peer.http import Page, Pages
+from kvstore.server.peer.snapshots import SnapshotReader
+from kvstore.server.peer.transport import PeerTransport
+from kvstore.testing.processes import free_ports
+from raft import Message, MessageKind, SnapshotMeta
+
+CLUSTER = 0xC1
+
+
+def free_port() -> int:
+    return free_ports(1)[0]
+
+
+class Recorder:
+    """A PeerHandler that keeps what it is told."""
+
+    def __init__(self) -> None:
+        self.received: asyncio.Queue[Message] = asyncio.Queue()
+        self.snapshots: list[tuple[Message, bytes, bytes]] = []
+        self.reached: list[int] = []
+        self.unreached: list[int] = []
+        self.ended: list[int] = []
+        self.standings = {1: Standing.MEMBER, 2: Standing.MEMBER}
+        self.told_by: list[int] = []
+        self.cluster_level = FIRST_LEVEL
+
+    def receive(self, message: Message) -> None:
+        self.received.put_nowait(message)
+
+    def connected(self, peer: int) -> None:
+        self.reached.append(peer)
+
+    def unreachable(self, peer: int) -> None:
+        self.unreached.append(peer)
+
+    def gone(self, peer: int) -> None:
+        self.ended.append(peer)
+
+    async def handle_call(self, method: int, payload: bytes) -> bytes:
+        if method == 9:
+            raise EtcdError(NO_LEADER)
+        if method == 8:
+            raise ZeroDivisionError
+        if method == 7:
+            await asyncio.get_running_loop().create_future()
+        return b"%d:" % method + payload
+
+    async def receive_snapshot(self, message: Message, chunks: SnapshotReader) -> None:
+        content = b""
+        while chunk := await chunks.read():
+            content += chunk
+        self.snapshots.append((message, content, await chunks.digest()))
+
+    def standing(self, peer: int) -> Standing:
+        return self.standings.get(peer, Standing.STRANGER)
+
+    def level(self) -> int:
+        return self.cluster_level
+
+    def told_removed(self, by: int) -> None:
+        self.told_by.append(by)
+
+    def pages(self) -> Pages:
+        async def version() -> Page:
+            return Page(b"{}", {"X-Test": "yes"})
+
+        async def broken() -> Page:
+            raise ZeroDivisionError
+
+        return {"/version": version, "/broken": broken}
+
+
+class Chunks:
+    """What a snapshot is sent from."""
+
+    def __init__(self, *chunks: bytes) -> None:
+        self.size = sum(map(len, chunks))
+        self._chunks = iter(chunks)
+        self._digest = hashlib.sha256(b"".join(chunks)).digest()
+
+    def read(self) -> bytes:
+        return next(self._chunks, b"")
+
+    def digest(self) -> bytes:
+        return self._digest
+
+
+def snapshot(to: int = 2, from_: int = 1) -> Message:
+    return Message(MessageKind.SNAPSHOT, to, from_, term=2, snapshot=SnapshotMeta(7, 2))
+
+
+class Peer:
+    def __init__(self, member_id: int, cluster_id: int = CLUSTER) -> None:
+        self.handler = Recorder()
+        self.port = free_port()
+        self.transport = PeerTransport(cluster_id, member_id, own_urls=(self.url,))
+        self.transport.handler = self.handler
+
+    @property
+    def url(self) -> str:
+        return f"http://127.0.0.1:{self.port}"
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    """Poll until true; the test's own time-out bounds it."""
+    async with asyncio.timeout(10):
+        while not condition():
+            await asyncio.sleep(0.005)
+
+
+@asynccontextmanager
+async def two_peers(second_cluster: int = CLUSTER) -> AsyncIterator[tuple[Peer, Peer]]:
+    first, second = Peer(1), Peer(2, second_cluster)
+    for peer in (first, second):
+        await peer.transport.listen([peer.url])
+    urls = {1: (first.url,), 2: (second.url,)}
+    first.transport.set_peers(urls)
+    second.transport.set_peers(urls)
+    try:
+        yield first, second
+    finally:
+        await first.transport.close()
+        await second.transport.close()
+
+
+async def meet(first: Peer, second: Peer) -> None:
+    """Wait until both have dialed each other."""
+    await until(lambda: 2 in first.transport.stats.connected)
+    await until(lambda: 1 in second.transport.stats.connected)
+
+
+async def stream_of(peer: int, receiver: Peer) -> asyncio.StreamWriter:
+    """Open a connection on which a member sends its messages."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", receiver.port)
+    writer.write(Handshake(PROTOCOL_VERSION, Purpose.STREAM, CLUSTER, peer, 1).encode())
+    async with asyncio.timeout(10):
+        assert (await reader.readexactly(3))[0] == Verdict.ACCEPTED
+    return writer

@@ -1,0 +1,174 @@
+"""The reader alone, with drawn reads: bounds hold in every turn, and every read ends once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, LEADER_CHANGED
+from kvstore.server.front.calls import Call, Method, Plan
+from kvstore.server.front.connection import GrpcConnection
+from kvstore.server.front.router import GrpcRouter
+from kvstore.server.http2.head import Heads
+from kvstore.server.mvcc.steps import Steps
+from kvstore.server.rpc import lanes
+from kvstore.server.rpc.reader import (
+    PLACES,
+    PLACES_OF_A_CLIENT,
+    Read,
+    Reader,
+)
+from kvstore.server.scheduling.scheduler import BUDGET_S, Scheduler
+
+ENDLESS = 10**9
+WAIT_S = 30.0
+
+
+class Desk:
+    """A reader whose every slice uses up its time."""
+
+    def __init__(self) -> None:
+        self.slices = 0
+        scheduler = Scheduler(lambda: self.slices * BUDGET_S)
+        self.reader = Reader(asyncio.get_running_loop(), scheduler)
+        self.callers: dict[str, SimpleNamespace] = {}
+        self.open: Counter[str] = Counter()
+
+    def read(self, client: str, slices: int) -> asyncio.Future[int]:
+        caller = self.callers.setdefault(client, SimpleNamespace(peer=client))
+        call = Call(cast(Any, None), caller, 0)
+        return self.reader.run(call, partial(self._steps, client, slices))
+
+    def _steps(self, client: str, slices: int) -> Steps[int]:
+        installs = self.reader.installs
+        self.open[client] += 1
+        try:
+            for number in range(slices):
+                if number:
+                    yield
+                assert self.reader.installs == installs, "it goes on in other data"
+                self.slices += 1
+            return slices
+        finally:
+            self.open[client] -= 1
+
+    async def turn(self) -> None:
+        before = self.slices
+        await asyncio.sleep(0)
+        assert self.slices - before <= 3  # one that gets a place, one that has one, and a new one
+        assert self.open.total() <= PLACES
+        assert max(self.open.values(), default=0) <= PLACES_OF_A_CLIENT
+
+
+@example([(client, 30) for client in "abcd" * 6])
+@example([("a", 2), "install"])
+@given(
+    st.lists(
+        st.tuples(st.sampled_from("abcd"), st.integers(1, 30))
+        | st.integers(0, 100)
+        | st.sampled_from(["turn", "install"]),
+        min_size=20,
+    )
+)
+def test_every_read_ends_and_leaves_nothing(events: list[tuple[str, int] | int | str]) -> None:
+    """An event is a new read, the number of one that is given up, a snapshot, or a turn."""
+
+    async def story() -> None:
+        desk = Desk()
+        reads: list[tuple[Any, int]] = []
+        for event in events:
+            if isinstance(event, tuple):
+                reads.append((desk.read(*event), event[1]))
+            elif isinstance(event, int) and reads:
+                reads[event % len(reads)][0].cancel()
+            elif event == "install":
+                desk.reader.installs += 1
+            else:
+                await desk.turn()
+        while desk.open.total() or not all(read.done() for read, _ in reads):
+            await desk.turn()
+        for read, slices in reads:
+            if not read.cancelled():
+                error = read.exception()
+                assert error.status is LEADER_CHANGED if error else read.result() == slices
+
+    asyncio.run(asyncio.wait_for(story(), WAIT_S))
+
+
+def test_endless_reads_leave_places_to_other_clients_and_never_hold_up_short_ones() -> None:
+    async def story() -> None:
+        desk = Desk()
+        for _ in range(2 * PLACES):
+            desk.read("greedy", ENDLESS)
+        assert await desk.read("greedy", 1) == 1
+        assert await desk.read("modest", 10) == 10
+        for client in range(PLACES):
+            desk.read(str(client), ENDLESS)
+        assert await desk.read("modest", 1) == 1
+        assert desk.open.total() == PLACES
+
+    asyncio.run(asyncio.wait_for(story(), WAIT_S))
+
+
+def test_a_client_with_many_unread_answers_gets_no_further_place() -> None:
+    async def story() -> None:
+        desk = Desk()
+        reads = [desk.read("slow", 50) for _ in range(PLACES)]
+        await desk.read("slow", 1)  # all have had a first slice
+        desk.callers["slow"].backed_up = True
+        await desk.read("other", 1000)
+        assert sum(read.done() for read in reads) == PLACES_OF_A_CLIENT
+        assert not desk.open.total()
+        desk.callers["slow"].backed_up = False
+        assert await asyncio.gather(*reads) == [50] * PLACES
+
+    asyncio.run(asyncio.wait_for(story(), WAIT_S))
+
+
+@pytest.mark.parametrize("how", ["reset", "deadline", "task"])
+def test_a_cancelled_read_frees_its_room_while_others_wait_ahead_of_it(
+    monkeypatch: pytest.MonkeyPatch, how: str
+) -> None:
+    monkeypatch.setattr(lanes, "QUEUED_BYTES", 2 * lanes.CALL_BYTES)
+    plan = Plan(GrpcRouter(), "/s/m", Method("s", "m", "unary", bytes, bytes), {})
+    connection = GrpcConnection(Heads(lambda head: None), "client")
+
+    async def story() -> None:
+        desk = Desk()
+        endless = partial(desk._steps, "client", ENDLESS)
+
+        async def start() -> tuple[Call, asyncio.Future[int] | None]:
+            call, future = Call(plan, connection, 1), None
+            if how == "task":
+                future = desk.reader.run(call, endless)
+            else:
+                desk.reader.start(Read(call, endless, call.reply, call.fail, call.is_over))
+            for _ in range(6):
+                await desk.turn()
+            return call, future
+
+        for _ in range(PLACES_OF_A_CLIENT + 1):
+            await start()
+        for _ in range(5):
+            call, future = await start()
+            if future is not None:
+                future.cancel()
+            elif how == "reset":
+                call.leave()
+            else:
+                call.end(CONTEXT_DEADLINE_EXCEEDED)
+            await desk.turn()
+        await start()
+        assert desk.reader.refused == 0
+        call, future = await start()
+        assert call.over if future is None else future.exception()
+        assert desk.reader.refused == 1
+
+    asyncio.run(story())

@@ -1,0 +1,101 @@
+"""Damage to the pages of a backend's file: it is refused, or it does no harm.
+
+Real files, and damage as disks do it: pages in each other's place, pages whose last write was lost,
+zeros, single bits, a missing end. Flipped bits in values are in `test_lmdb_backend`.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+from random import Random
+
+import pytest
+from lmdb.verify import verify
+
+from kvstore.server.storage.backend.contract import LEASES, META, REVISIONS, TABLES
+from kvstore.server.storage.backend.lmdb import LmdbBackend
+from kvstore.server.storage.backend.pages import check_pages
+from kvstore.server.storage.backend.readonly import LmdbFile
+from kvstore.server.storage.errors import CorruptBackend
+from tests.harness.sampling import rest_long
+from tests.server.storage.damaged_pages import PAGE_BYTES, row
+
+
+@pytest.mark.parametrize("damages", rest_long([40, 250]))
+def test_drawn_damage_is_refused_or_harmless(tmp_path: Path, damages: int) -> None:
+    """In a process of its own: what LMDB does not expect may end one by a signal."""
+    command = (
+        sys.executable,
+        "-m",
+        "tests.server.storage.damaged_pages",
+        str(tmp_path),
+        str(damages),
+    )
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=300)
+    outcomes = ended.stdout.splitlines()
+    assert ended.returncode == 0, f"{outcomes[-1:]} ended it with {ended.returncode}"
+    assert [line for line in outcomes if not line.endswith(("refused", "harmless"))] == []
+    assert len(outcomes) == damages
+    assert sum(line.endswith("refused") for line in outcomes) > damages / 2
+
+
+@pytest.mark.parametrize("table", [META, LEASES])
+def test_an_old_page_is_refused_though_all_in_it_fits(tmp_path: Path, table: str) -> None:
+    """The disk lost the last write of a page that has the same keys since long."""
+    path = tmp_path / "db"
+    backend = LmdbBackend(path)
+    files = []
+    for commit in range(8):
+        for number in range(5):
+            backend.put(table, b"key %d" % number, b"value %d" % commit)
+        backend.commit()
+        files.append(path.read_bytes())
+    backend.close()
+    before, last = files[-2:]
+    pages = [slice(at, at + PAGE_BYTES) for at in range(0, len(before), PAGE_BYTES)]
+    (lost,) = [page for page in pages if b"value 7" in last[page] and b"key 4" in before[page]]
+    path.write_bytes(last[: lost.start] + before[lost] + last[lost.stop :])
+    with pytest.raises(CorruptBackend, match=f"table '{table}' .* a write was lost"):
+        list(LmdbBackend(path).scan(table, b"", None))
+    with pytest.raises(CorruptBackend, match=f"table '{table}' .* a write was lost"):
+        list(LmdbFile(str(path)).scan(table, b"", None))
+
+
+def test_a_file_that_was_cut_short_is_named_with_what_is_left(tmp_path: Path) -> None:
+    path = tmp_path / "db"
+    backend = LmdbBackend(path)
+    for number in range(1000):
+        backend.put(REVISIONS, row(number), bytes(1000))
+    backend.commit()
+    backend.close()
+    for left in (500 * PAGE_BYTES // 3, PAGE_BYTES + 50, 10):
+        os.truncate(path, left)
+        with pytest.raises(CorruptBackend, match=rf"{path}: .* cut short\? \({left} bytes\)"):
+            LmdbBackend(path)
+
+
+@pytest.mark.parametrize("seed", rest_long(range(4)))
+def test_a_sound_file_is_never_refused(tmp_path: Path, seed: int) -> None:
+    """Sizes about the border from which a value has pages of its own, and tables that shrink."""
+    random, path = Random(seed), tmp_path / "db"
+    backend = LmdbBackend(path)
+    last = 0
+    for _ in range(60):
+        for _ in range(random.choice((1, 30, 500))):
+            value = random.randbytes(random.choice((0, 5, 300, 2000, 2020, 2040, 9000)))
+            last += 1
+            backend.put(REVISIONS, row(last), value)
+            backend.put(LEASES, b"%d" % random.randrange(1000), value)
+            backend.delete(LEASES, b"%d" % random.randrange(1000))
+        for number in range(random.randrange(last), random.randrange(last)):
+            backend.delete(REVISIONS, row(number))
+        backend.commit()
+        check_pages(str(path))
+    backend.close()
+    file = LmdbFile(str(path))
+    assert [pair for table in TABLES for pair in file.scan(table, b"", None)]
+    file.close()
+    assert verify(str(path)) == [], "LMDB's own tool agrees"
