@@ -87,17 +87,27 @@ def module_name(path: Path) -> str:
     return ".".join(path.with_suffix("").parts).removesuffix(".__init__")
 
 
+def offered_name(path: Path) -> str:
+    """Return the name under which a module's names are offered: its first, if it has moved."""
+    name = module_name(path)
+    moved = getattr(getattr(importlib.import_module("kvstore"), "_old_paths", None), "MOVED", {})
+    for old, new in moved.items():
+        if f"{name}.".startswith(f"{new}."):
+            return old + name.removeprefix(new)
+    return name
+
+
 def names(tree: Path) -> Iterator[tuple[str, list[str]]]:
     """Yield each public module, class and registry with what it offers."""
     for path in (path for package in PACKAGES for path in (tree / package).rglob("*.py")):
-        name = module_name(path.relative_to(tree))
+        name = offered_name(path.relative_to(tree))
         if name not in DOCUMENTED and "\n__all__" not in path.read_text():
             continue
         module = dict(inspect.getmembers(importlib.import_module(name)))
         exported = module.get("__all__") or [
             key
             for key, thing in module.items()
-            if key[0] != "_" and getattr(thing, "__module__", "") == name
+            if key[0] != "_" and getattr(thing, "__module__", "") == module["__name__"]
         ]
         yield name, [key + signature(module[key]) for key in exported]
         for key in exported:

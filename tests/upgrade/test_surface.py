@@ -13,7 +13,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from tests.harness.imports import imports_of
-from tests.upgrade.exports import PACKAGES, module_name
+from tests.upgrade.exports import PACKAGES, offered_name
 from tests.upgrade.surface import broken, measure, recorded
 from tests.upgrade.versions import PRESENT, RELEASES, ROOT
 
@@ -50,7 +50,7 @@ def test_internal_modules_export_only_what_a_release_did() -> None:
         for package in PACKAGES
         for path in (ROOT / package).rglob("*.py")
         if "__all__" in path.read_text()
-        and (module := module_name(path.relative_to(ROOT))) not in PUBLIC_MODULES
+        and (module := offered_name(path.relative_to(ROOT))) not in PUBLIC_MODULES
         for name in getattr(importlib.import_module(module), "__all__", ())
     }
     assert exported

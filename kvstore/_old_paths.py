@@ -1,0 +1,92 @@
+"""Lets every module be imported under the path that it had up to release 0.4.0.
+
+An old path gives the very module of the new one, so classes, constants and patches are shared. The
+trade-off: type checkers do not run this, and know only the new paths.
+"""
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import CodeType, ModuleType
+
+
+def _into(old: str, new: str, names: str) -> dict[str, str]:
+    return {f"{old}.{name}": f"{new}.{name}" for name in names.split()}
+
+
+MOVED = {
+    **_into("kvstore", "kvstore.api", "errors rpcs version"),
+    **_into("kvstore", "kvstore.testing", "certs report"),
+    **_into("kvstore", "kvstore.text", "field_diff go_syntax kube line_diff"),
+    **_into(
+        "kvstore",
+        "kvstore.server",
+        """apply auth bbolt bootstrap config descriptors flags formats front gateway histogram http2
+        lease mvcc node peer problems rpc scheduling snapshot sockets storage watch""",
+    ),
+    **_into(
+        "kvstore.server",
+        "kvstore.server.main",
+        """allocator assembly auto_compaction auto_defrag backend_thread background backups
+        command_line conversion corruption debug_vars defrag expiry exposure health journal
+        listeners loans log measurements membership metric_table metrics outside process
+        process_stats promotion quota_warning readiness services slow snapshots welcome""",
+    ),
+    "kvstore.apply.guarded": "kvstore.server.apply.simple",
+    "kvstore.local": "kvstore.cli.local_cluster",
+    "kvstore.membership": "kvstore.server.members",
+    "kvstore.monitor": "kvstore.dashboard.monitor",
+    "kvstore.sim": "kvstore.testing.world",
+    "kvstore.transfer": "kvstore.cli.export",
+    "kvstore.ui": "kvstore.dashboard",
+}
+"""The new prefix of each old one. No new module may take an old path."""
+
+
+def new_path(path: str) -> str | None:
+    """Return the present path of a module, or None if it has not moved."""
+    prefix = path
+    while prefix and prefix not in MOVED:
+        prefix = prefix.rpartition(".")[0]
+    return MOVED[prefix] + path.removeprefix(prefix) if prefix else None
+
+
+def install() -> None:
+    """Come first in `sys.meta_path`. Another finder would run a moved package's files twice."""
+    if not isinstance(sys.meta_path[0], _Finder):
+        sys.meta_path.insert(0, _Finder())
+
+
+class _Finder:
+    """Finds the modules that have moved, and no others."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if (new := new_path(name)) is None:
+            return None
+        from importlib.util import find_spec
+
+        if (real := find_spec(new)) is None:
+            return None
+        spec = ModuleSpec(name, _Alias(real), origin=real.origin)  # type: ignore[arg-type]
+        spec.submodule_search_locations = real.submodule_search_locations
+        return spec
+
+
+class _Alias:
+    """The loader of an old path."""
+
+    def __init__(self, real: ModuleSpec) -> None:
+        self._real = real
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        """Import now, before other threads can see the empty module that Python makes next."""
+        import_module(self._real.name)
+
+    def exec_module(self, empty: ModuleType) -> None:
+        sys.modules[empty.__name__] = sys.modules[self._real.name]
+        install()  # Tools such as pytest put their own finders first.
+
+    def get_code(self, name: str) -> CodeType | None:
+        """Return what ``python -m`` runs."""
+        code: CodeType | None = self._real.loader.get_code(self._real.name)  # type: ignore[union-attr]
+        return code

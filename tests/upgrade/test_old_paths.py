@@ -1,0 +1,99 @@
+"""Modules still import under the paths that they had before they moved."""
+
+import importlib
+import json
+import pickle
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from kvstore._old_paths import MOVED, new_path
+from kvstore.server.storage.errors import StorageError
+from tests.upgrade.exports import PACKAGES, module_name
+from tests.upgrade.versions import ROOT
+
+IMPORT_ALL = """
+import importlib, sys
+for line in sys.stdin:
+    old, new = line.split()
+    first, second = (old, new) if sys.argv[1] == "old first" else (new, old)
+    module = importlib.import_module(first)
+    assert module is importlib.import_module(second), old
+    assert module.__name__ == module.__spec__.name == new, old
+    parent, _, name = old.rpartition(".")
+    assert not parent or getattr(sys.modules[parent], name) is module, old
+"""
+NOT_IMPORTABLE = {"jepsen.fuzz.process", "jepsen.mutants.__main__"}
+"""Programs that start when they are imported. They have not moved."""
+
+
+def modules(tree):
+    paths = (path for package in PACKAGES for path in (tree / package).rglob("*.py"))
+    return sorted(module_name(path.relative_to(tree)) for path in paths)
+
+
+def python(*arguments, **options):
+    command = [sys.executable, "-W", "error", *arguments]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, **options)
+
+
+@pytest.mark.parametrize("order", ["old first", "new first"])
+def test_every_module_of_the_last_flat_release_imports_as_the_moved_one(unpacked, order):
+    old = [name for name in modules(unpacked("0.4.0").tree) if name not in NOT_IMPORTABLE]
+    assert "kvstore.server.membership" in old
+    done = python("-c", IMPORT_ALL, order, input="".join(f"{o} {new_path(o) or o}\n" for o in old))
+    assert done.returncode == 0, done.stderr
+
+
+def test_no_present_module_is_hidden_by_an_old_path():
+    assert [name for name in modules(ROOT) if new_path(name)] == []
+    assert set(MOVED.values()) <= set(modules(ROOT))
+
+
+def test_our_own_code_and_documents_use_no_old_path():
+    """Loggers keep their names, and the tests of upgrades need the old paths."""
+    old = re.compile(rf"(?<![\w.])({'|'.join(MOVED).replace('.', '[./]')})\b")
+    folders = (*PACKAGES, "tests", "docs", "proto")
+    found = [
+        f"{path}: {line}"
+        for suffix in ("py", "md")
+        for path in (
+            *ROOT.glob(f"*.{suffix}"),
+            *(p for f in folders for p in (ROOT / f).rglob(f"*.{suffix}")),
+        )
+        if path.parent != Path(__file__).parent and path.name != "_old_paths.py"
+        for line in path.read_text().splitlines()
+        if "kvstore" in line and old.search(line) and "getLogger(" not in line
+    ]
+    assert found == []
+
+
+def test_an_old_path_runs_as_a_program(tmp_path):
+    """A running member of the last release starts this, also after a newer one was installed."""
+    done = python("-m", "kvstore.snapshot.convert", tmp_path / "missing", tmp_path / "snapshot")
+    assert (done.returncode, done.stderr) == (1, "")
+    assert "missing" in json.loads(done.stdout)["error"]
+
+
+def test_a_finder_that_was_installed_later_does_not_load_a_module_twice():
+    script = (
+        "import sys, importlib.machinery, kvstore;"
+        "sys.meta_path.insert(0, importlib.machinery.PathFinder);"
+        "import kvstore.storage.errors as old; print(old.__name__)"
+    )
+    assert python("-c", script).stdout == "kvstore.server.storage.errors\n"
+
+
+def test_a_pickle_with_an_old_path_loads():
+    assert pickle.loads(b"ckvstore.storage.errors\nStorageError\n.") is StorageError
+
+
+@pytest.mark.parametrize(
+    "name", ["kvstore.storage.none", "kvstore.server.none", "kvstore.storages"]
+)
+def test_a_missing_module_is_named_as_it_was_asked_for(name):
+    with pytest.raises(ModuleNotFoundError, match=f"'{name}'"):
+        importlib.import_module(name)
