@@ -174,3 +174,10 @@ def test_random_schedules_keep_every_safety_property_and_end_in_progress():
     clusters = [run_schedule(seed, 2000, thrifty=True) for seed in range(20)]
     assert sum(each.max_commit for each in clusters) > 200
     assert sum(each.reads_served for each in clusters) > 40
+
+
+def test_a_follower_that_has_read_gets_the_next_entries_at_once():
+    leader = leading()
+    leader.step(Message(K.READ_INDEX, 1, 3, context=1))
+    settle(leader)
+    assert write(leader) == [2, 3]

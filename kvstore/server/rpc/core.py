@@ -255,6 +255,12 @@ class Core:
         self.member.read_index(partial(_resolve_read, future))
         return future
 
+    def local_read(self) -> asyncio.Future[None]:
+        """Return a future that is done once a serializable read or a new watch may be served."""
+        future: asyncio.Future[None] = self.loop.create_future()
+        self.member.local_reads.add(partial(_resolve_read, future))
+        return future
+
     async def read_index_at_last(self) -> None:
         """Like `read_index`, but keep waiting while there is no leader.
 

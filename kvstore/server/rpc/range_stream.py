@@ -42,8 +42,7 @@ class RangeStreamService:
         core = self._core
         request = await single_request(requests)
         check_range_stream(request)
-        if not request.serializable:
-            await core.read_index()
+        await (core.local_read() if request.serializable else core.read_index())
         next_part = partial(next, self._parts(call, request), None)
         while (part := await core.reader.run(call, partial(in_one_slice, next_part))) is not None:
             if part:
