@@ -1,4 +1,4 @@
-"""An etcd-compatible, Raft-based consistent key-value store."""
+"""A consistent key-value store with etcd's API: its server, client, commands and test tools."""
 
 from kvstore import _old_paths
 

@@ -1,1 +1,1 @@
-"""The ``kvstore`` command: its subcommands, the server's flags and the local cluster."""
+"""The ``kvstore`` command: etcdctl's subcommands and our own, such as the local cluster."""

@@ -45,7 +45,8 @@ def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
         metavar="DIR",
         help="data directory of a running kvstore local, to inject faults (needs --write)",
     )
-    parser.add_argument("--inherit", type=int, help=argparse.SUPPRESS)  # see `local.dashboard`
+    # See `local_cluster.dashboard`.
+    parser.add_argument("--inherit", type=int, help=argparse.SUPPRESS)
     add_flags(parser, environment, channel=False)
     return parser
 

@@ -1,4 +1,4 @@
-"""Clusters for an application's own tests: start one, break it and heal it in ten lines.
+"""Tools that test a program under faults: real clusters, pytest fixtures and `simulate`.
 
 The pytest plugin (`plugin`) provides fixtures. `Cluster` does the same without pytest. Names are
 imported on first use, because every pytest run in the environment loads this package.

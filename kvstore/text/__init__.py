@@ -1,1 +1,1 @@
-"""Text for terminals: columns, escapes, and suggestions for misspelt words."""
+"""Text that people read and type: tables, diffs, Go's value syntax and Kubernetes' objects."""

@@ -149,7 +149,7 @@ class Host:
         self.later(f"exits: {self.refusal}", self.kill)
 
     def begin(self, state: State, wal: Wal) -> None:
-        """Run the member, as `server.process` does."""
+        """Run the member, as `server.main.process` does."""
         directory = self.directory
         for url in self.config.join.endpoints if self.config.join else ():
             other = self.hosts.at(url)

@@ -1,7 +1,7 @@
 """``--join``: a member without data adds itself to a running cluster, as a learner.
 
 It acts as a client, so it needs what an operator needs: with authentication, the role root. This
-blocks, because nothing else is running yet. `server.promotion` does the rest.
+blocks, because nothing else is running yet. `main.promotion` does the rest.
 """
 
 from __future__ import annotations

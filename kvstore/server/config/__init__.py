@@ -1,1 +1,1 @@
-"""A member's typed settings, and the rules that they must obey. `cli` parses the flags."""
+"""A member's typed settings, and the rules that they must obey. `flags` parses the flags."""

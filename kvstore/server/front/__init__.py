@@ -1,6 +1,6 @@
 """What clients connect to: one port for gRPC, plain HTTP and websockets.
 
 `listener` accepts connections, and `wire` looks at their first bytes. HTTP/2 goes on in
-`http2`, HTTP/1.1 in `http1`. gRPC calls are served by `router`, all other requests by
+`server.http2`, HTTP/1.1 in `http1`. gRPC calls are served by `router`, all other requests by
 applications that get an `exchange.Exchange`, whichever protocol they came by.
 """

@@ -1,4 +1,4 @@
-"""Finds the claims (`membership.identity`) in log entries that may not be applied yet."""
+"""Finds the claims (`members.identity`) in log entries that may not be applied yet."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ Byte layout of an entry's data::
 
 For Put, DeleteRange, Txn, Compact, LeaseGrant and LeaseRevoke the body is the client's protobuf
 message, once it has been checked. Membership changes are JSON objects
-(`membership.changes`). Those that change the voters travel as the context of a conf change, in the
+(`members.changes`). Those that change the voters travel as the context of a conf change, in the
 same layout.
 
 `level` is the lowest cluster level at which all members can apply the entry. `life` and `number`
@@ -66,7 +66,7 @@ class Kind(IntEnum):
     AS_USER = 21
     """Another request, and who has sent it (`node.as_user`)."""
     CLAIM = 22
-    """A start of a member's data directory (`membership.identity`)."""
+    """A start of a member's data directory (`members.identity`)."""
 
 
 NEEDS: Final[dict[int, int]] = {

@@ -14,7 +14,7 @@ speaks, and the highest cluster level. Both sides then speak the newest version 
 Whatever else a later version has to say follows the handshake, so this layout can stay.
 
 In minor version 1, that answer is provisional, and the receiver's introduction follows its support
-(`membership.identity`). The dialing side sends its own in the same form, and gets the final answer.
+(`members.identity`). The dialing side sends its own in the same form, and gets the final answer.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class Verdict(IntEnum):
 
 
 class Introducer(Protocol):
-    """Decides by their introductions which members may connect (`server.identities`)."""
+    """Decides by their introductions which members may connect (`main.identities`)."""
 
     def introduce(self, peer: int) -> bytes:
         """Return this member's introduction to another."""

@@ -1,6 +1,6 @@
 """The Cluster service: lists members and changes them.
 
-The member that receives a request makes the advisory checks (`membership.rules`) itself. Only the
+The member that receives a request makes the advisory checks (`members.rules`) itself. Only the
 leader knows whether a learner is ready, so that question goes to the leader. Changes go through the
 log like any other write and are answered once they are applied here.
 """

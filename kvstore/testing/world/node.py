@@ -223,7 +223,7 @@ class Node:
         """It is ending as it should; see `terminate`."""
         self.commit_s = COMMIT_S
         self.stalls_until = 0.0
-        """Until this time, some entries and fan-outs pause for long (`sim.processor`)."""
+        """Until this time, some entries and fan-outs pause for long (`processor`)."""
         content, log_start = state
         self.backend: MemoryBackend | FileBackend = content
         self.snap_dir = SNAP_DIR

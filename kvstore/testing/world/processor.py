@@ -4,7 +4,7 @@ Work costs time when it is done, whether or not it has asked the scheduler: each
 of a fan-out, of a read and of a job, and each request. A simulated store is small, so its steps are
 a few keys and cost as much as thousands do. Plain puts are free: a real batch of them is one step.
 
-This time uses up budgets, but does not hold the process; `sim.machine` does that. So Raft's
+This time uses up budgets, but does not hold the process; `machine` does that. So Raft's
 messages and faults arrive between two steps of an entry, as they do in a long one.
 """
 

@@ -23,7 +23,7 @@ class Surroundings:
     real_sizes: bool = False
     """Queues and steps are as large as on a real member."""
     streams: bool = False
-    """Members talk through the server's own `PeerTransport` (`sim.streams`). Else each message
+    """Members talk through the server's own `PeerTransport` (`streams`). Else each message
     travels alone, which loses, doubles and reorders more than TCP can."""
     message_bytes: int = 1024 * 1024
     """Most bytes of entries in one message."""
@@ -36,7 +36,7 @@ class Surroundings:
     apply_s: float = 0.0
     """Longest time for which a batch of entries keeps a member busy, whatever its size."""
     step_s: float = 0.0
-    """Processor time of one step of work (`sim.processor`); 0: no budget is ever used up."""
+    """Processor time of one step of work (`processor`); 0: no budget is ever used up."""
     slice_keys: int = SLICE_KEYS
     """Keys in one step of an entry or of its events."""
     handled_bytes_per_s: float = math.inf
@@ -58,7 +58,7 @@ class Surroundings:
     http2: bool = False
     """Clients speak HTTP/2 to the members' own ports (`sim.http2`). It costs more than messages."""
     users: bool = False
-    """Authentication is enabled during the run, and permissions change (`sim.users`)."""
+    """Authentication is enabled during the run, and permissions change (`jepsen.sim.users`)."""
     minority: str = ""
     """How a minority fails for longer than all others: one of `MINORITY_FAULTS`; empty: not."""
 

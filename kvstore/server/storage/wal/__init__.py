@@ -1,4 +1,4 @@
-"""The write-ahead log."""
+"""The write-ahead log, which makes Raft's entries and votes durable."""
 
 from kvstore.server.storage.wal.log import Appended, Batch, Recovered, Wal
 
