@@ -1,6 +1,6 @@
-"""Every RPC as a method, for tests and fault injection, on the `Rpcs` of `kvstore.client`.
+"""RPCs as methods, for fault injection, on the `Rpcs` of `kvstore.client`.
 
-`Calls` has one method for each RPC and serves synchronous and asyncio channels alike; `Client` is
+`Calls` serves synchronous and asyncio channels alike; `Client` is
 the synchronous client. Neither retries, fails over or caches: callers see each response as it came.
 
 The trade-off: since one body serves both channels, the methods return ``Any``: the response itself
@@ -32,11 +32,6 @@ class Calls:
     def call(self, name: str, request: Any, timeout: float = DEFAULT_TIMEOUT) -> Any:
         """Call ``etcdserverpb.<name>`` (such as ``KV/Put``) with a ready request."""
         return self.rpcs[name](request, timeout=timeout)
-
-    def call_that_needs_a_leader(self, name: str, request: Any) -> Any:
-        """`call` with the metadata ``hasleader: true`` (GEN-12)."""
-        metadata = (("hasleader", "true"),)
-        return self.rpcs[name](request, timeout=DEFAULT_TIMEOUT, metadata=metadata)
 
     def put(
         self, key: bytes, value: bytes = b"", *, timeout: float = DEFAULT_TIMEOUT, **fields: Any
@@ -80,11 +75,6 @@ class Calls:
     def revoke(self, lease_id: int) -> Any:
         """Lease.LeaseRevoke."""
         return self.call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease_id))
-
-    def time_to_live(self, lease_id: int, *, keys: bool = False) -> Any:
-        """Lease.LeaseTimeToLive."""
-        request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
-        return self.call("Lease/LeaseTimeToLive", request)
 
     def member_list(self, *, linearizable: bool = True, timeout: float = DEFAULT_TIMEOUT) -> Any:
         """Cluster.MemberList."""
@@ -135,12 +125,6 @@ class Calls:
         """Maintenance.MoveLeader."""
         request = rpc_pb2.MoveLeaderRequest(targetID=target)
         return self.call("Maintenance/MoveLeader", request, timeout)
-
-    def downgrade(self, action: int, version: str = "") -> Any:
-        """Maintenance.Downgrade; action 0 VALIDATE, 1 ENABLE, 2 CANCEL, or any other number."""
-        fields: dict[str, Any] = {"action": action, "version": version}
-        request = rpc_pb2.DowngradeRequest(**fields)
-        return self.call("Maintenance/Downgrade", request)
 
     def health(self) -> Any:
         """grpc.health.v1.Health.Check."""
@@ -193,22 +177,6 @@ class Client(Calls):
         """Maintenance.Snapshot: returns the call, an iterator of responses."""
         return self.rpcs["Maintenance/Snapshot"](rpc_pb2.SnapshotRequest(), timeout=120.0)
 
-    def raw_unary(self, method: str, body: bytes, timeout: float = DEFAULT_TIMEOUT) -> bytes:
-        """Call any method path with any bytes as the message."""
-        answer: bytes = self.channel.unary_unary(method)(body, timeout=timeout)
-        return answer
-
     def close(self) -> None:
         """Close the channel."""
         self.channel.close()
-
-
-def put_op(key: bytes, value: bytes) -> Any:
-    """Return a Txn operation that puts."""
-    return rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=value))
-
-
-def delete_op(key: bytes, range_end: bytes = b"") -> Any:
-    """Return a Txn operation that deletes."""
-    request = rpc_pb2.DeleteRangeRequest(key=key, range_end=range_end)
-    return rpc_pb2.RequestOp(request_delete_range=request)

@@ -15,14 +15,16 @@ from pathlib import Path
 from typing import Final
 
 from jepsen import document
-from jepsen.hunts import absent, compactions, leases, permissions, reads, snapshots, watches
+from jepsen.hunts import compactions, leases, permissions, reads, snapshots, watches
 from jepsen.hunts.base import Hunt, Outcome, Result, Server, hunt
 from jepsen.options import output_directory, output_file
 from kvstore.cli.parser import Parser
 from kvstore.text.spelling import did_you_mean, meant
 
-_MODULES: Final = (watches, compactions, snapshots, leases, reads, permissions, absent)
+_MODULES: Final = (watches, compactions, snapshots, leases, reads, permissions)
 HUNTS: Final[dict[str, Hunt]] = {made.name: made for module in _MODULES for made in module.HUNTS}
+NOT_HUNTED: Final = ("PR-20615", "17247")
+"""Bugs that no client can see. Releases listed them, so ``--only`` accepts them."""
 RESULTS: Final = Path("jepsen/results/hunts.json")
 
 
@@ -54,7 +56,9 @@ def main(arguments: Sequence[str]) -> int:
         return _write_table(options.json or RESULTS)
     names = tuple(filter(None, options.only.split(","))) or tuple(HUNTS)
     for name in names:
-        if name not in HUNTS:
+        if name in NOT_HUNTED:
+            print(f"{name}: no experiment can show this bug")
+        elif name not in HUNTS:
             close = did_you_mean(meant(name, HUNTS))
             sys.stderr.write(f"--only: {name!r} is not one of {', '.join(HUNTS)}{close}\n")
             return 2
@@ -65,7 +69,7 @@ def main(arguments: Sequence[str]) -> int:
         return 2
     results = []
     for name in names:
-        if options.cheap and not HUNTS[name].cheap:
+        if name in NOT_HUNTED or (options.cheap and not HUNTS[name].cheap):
             continue
         result = hunt(HUNTS[name], server, options.out)
         results.append(result)

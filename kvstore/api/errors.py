@@ -94,7 +94,6 @@ MEMBER_NOT_FOUND = _etcd(Code.NOT_FOUND, "member not found")
 MEMBER_NOT_LEARNER = _etcd(_FAILED, "can only promote a learner member")
 LEARNER_NOT_READY = _etcd(_FAILED, "can only promote a learner member which is in sync with leader")
 TOO_MANY_LEARNERS = _etcd(_FAILED, "too many learner members in cluster")
-CLUSTER_ID_MISMATCH = _etcd(_FAILED, "cluster ID mismatch")
 REQUEST_TOO_LARGE = _etcd(_INVALID, "request is too large")
 REQUEST_TOO_MANY_REQUESTS = _etcd(Code.UNKNOWN, "too many requests")
 ROOT_USER_NOT_EXIST = _etcd(_FAILED, "root user does not exist")
@@ -128,9 +127,6 @@ TIMEOUT_DUE_TO_LEADER_FAIL = _etcd(
 TIMEOUT_DUE_TO_CONNECTION_LOST = _etcd(
     _UNAVAILABLE, "request timed out, possibly due to connection lost"
 )
-TIMEOUT_WAIT_APPLIED_INDEX = _etcd(
-    _UNAVAILABLE, "request timed out, waiting for the applied index took too long"
-)
 OUTCOME_UNKNOWN = _etcd(
     _UNAVAILABLE, "request may have been applied: a snapshot replaced the log that would tell"
 )
@@ -142,8 +138,6 @@ BAD_LEADER_TRANSFEREE = _etcd(_FAILED, "bad leader transferee")
 WRONG_DOWNGRADE_VERSION_FORMAT = _etcd(_INVALID, "wrong downgrade target version format")
 INVALID_DOWNGRADE_TARGET_VERSION = _etcd(_INVALID, "invalid downgrade target version")
 CLUSTER_VERSION_UNAVAILABLE = _etcd(_FAILED, "cluster version not found during downgrade")
-DOWNGRADE_IN_PROCESS = _etcd(_FAILED, "cluster has a downgrade job in progress")
-NO_INFLIGHT_DOWNGRADE = _etcd(_FAILED, "no inflight downgrade job")
 CANCELED = _etcd(Code.CANCELLED, "request canceled")
 DEADLINE_EXCEEDED = _etcd(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
 

@@ -95,9 +95,11 @@ def test_a_taken_port_ends_the_command(tmp_path: Path, capsys: pytest.CaptureFix
     assert not (tmp_path / "data").exists()
 
 
-def test_a_second_run_continues_the_data(tmp_path: Path) -> None:
+def test_claiming_a_directory_again_leaves_its_files(tmp_path: Path) -> None:
     claim_data_dir(tmp_path / "data", 3, 2379)
+    (tmp_path / "data/member").write_text("kept")
     claim_data_dir(tmp_path / "data", 3, 2379)
+    assert (tmp_path / "data/member").read_text() == "kept"
 
 
 def test_data_of_a_cluster_of_another_shape_are_refused(tmp_path: Path) -> None:

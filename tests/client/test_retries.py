@@ -12,7 +12,6 @@ import pytest
 
 from kvstore.api import errors
 from kvstore.api.errors import NOT_SUPPORTED_FOR_LEARNER
-from kvstore.api.rpcs import find_rpc
 from kvstore.client import Client, OutcomeUnknown, Tls, never_sent, open_channel, prefix_end
 from kvstore.pb import rpc_pb2
 from kvstore.testing.processes import free_ports
@@ -127,14 +126,6 @@ def test_a_missing_certificate_is_named() -> None:
 def test_the_end_of_a_prefix_is_the_next_one(prefix: bytes, end: bytes) -> None:
     """RNG-06"""
     assert prefix_end(prefix) == end
-
-
-def test_an_rpc_is_found_with_its_messages() -> None:
-    assert find_rpc("KV/Put").path == "/etcdserverpb.KV/Put"
-    assert find_rpc("KV/Put").request is rpc_pb2.PutRequest
-    assert find_rpc("grpc.health.v1.Health/Watch").server_streaming
-    with pytest.raises(KeyError):
-        find_rpc("KV/Pot")
 
 
 def test_a_learner_among_the_endpoints_is_skipped():

@@ -1,4 +1,4 @@
-"""The etcd client of the tests: that of `jepsen.client`, and the same calls on asyncio.
+"""The etcd client of the tests: that of `jepsen.client` with more calls, also on asyncio.
 
 What may not live here: retries, failover, caching; a test must see each answer as it came.
 """
@@ -13,9 +13,50 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from jepsen.client import Calls, Client, delete_op, put_op
+from jepsen import client
+from jepsen.client import DEFAULT_TIMEOUT
 from kvstore.client import OPTIONS, prefix_end
 from kvstore.pb import rpc_pb2
+
+
+class Calls(client.Calls):
+    """The RPCs over any grpcio channel."""
+
+    def call_that_needs_a_leader(self, name: str, request: Any) -> Any:
+        """`call` with the metadata ``hasleader: true`` (GEN-12)."""
+        metadata = (("hasleader", "true"),)
+        return self.rpcs[name](request, timeout=DEFAULT_TIMEOUT, metadata=metadata)
+
+    def time_to_live(self, lease_id: int, *, keys: bool = False) -> Any:
+        """Lease.LeaseTimeToLive."""
+        request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
+        return self.call("Lease/LeaseTimeToLive", request)
+
+    def downgrade(self, action: int, version: str = "") -> Any:
+        """Maintenance.Downgrade; action 0 VALIDATE, 1 ENABLE, 2 CANCEL, or any other number."""
+        fields: dict[str, Any] = {"action": action, "version": version}
+        request = rpc_pb2.DowngradeRequest(**fields)
+        return self.call("Maintenance/Downgrade", request)
+
+
+class Client(Calls, client.Client):
+    """The synchronous client of one endpoint."""
+
+    def raw_unary(self, method: str, body: bytes, timeout: float = DEFAULT_TIMEOUT) -> bytes:
+        """Call any method path with any bytes as the message."""
+        answer: bytes = self.channel.unary_unary(method)(body, timeout=timeout)
+        return answer
+
+
+def put_op(key: bytes, value: bytes) -> Any:
+    """Return a Txn operation that puts."""
+    return rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=value))
+
+
+def delete_op(key: bytes, range_end: bytes = b"") -> Any:
+    """Return a Txn operation that deletes."""
+    request = rpc_pb2.DeleteRangeRequest(key=key, range_end=range_end)
+    return rpc_pb2.RequestOp(request_delete_range=request)
 
 
 class AsyncClient(Calls):

@@ -17,9 +17,9 @@ from typing import Any
 
 import grpc
 
-from jepsen.client import Calls, put_op
 from kvstore.client import prefix_end
 from kvstore.pb import rpc_pb2
+from tests.harness.client import Calls, put_op
 from tests.harness.cluster import Cluster
 
 POLICIES = ("pick_first", "round_robin")

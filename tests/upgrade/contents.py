@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Any
 
-from jepsen.client import Client, delete_op, put_op
 from kvstore.pb import rpc_pb2 as pb
 from kvstore.testing import Cluster
 from kvstore.testing.processes import wait_until
+from tests.harness.client import Client, delete_op, put_op
 from tests.upgrade.versions import Version
 
 WAIT_S = 60.0

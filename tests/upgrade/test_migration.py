@@ -17,7 +17,6 @@ from typing import Any
 import grpc
 import pytest
 
-from jepsen.client import Client
 from kvstore.cli.defrag import defragment
 from kvstore.pb.rpc_pb2 import LeaseGrantRequest
 from kvstore.server.bootstrap import migration
@@ -34,6 +33,7 @@ from kvstore.server.storage.wal import Wal
 from kvstore.testing import Cluster, membership
 from kvstore.testing.processes import wait_until
 from raft import NORMAL
+from tests.harness.client import Client
 from tests.server.storage.disks import mounted_tmpfs
 from tests.upgrade.contents import (
     CALM,

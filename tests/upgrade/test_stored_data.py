@@ -12,11 +12,11 @@ from pathlib import Path
 import grpc
 import pytest
 
-from jepsen.client import Client
 from kvstore.client import PermissionDenied
 from kvstore.pb.rpc_pb2 import NOSPACE, AlarmRequest
 from kvstore.testing import Cluster, User
 from kvstore.testing.processes import free_ports, wait_until
+from tests.harness.client import Client
 from tests.harness.ports import free_base_port
 from tests.upgrade.contents import (
     CALM,

@@ -220,8 +220,6 @@ class Activity:
         match need:
             case "a write":
                 return bool(self._last_write) or "LeaseGrant" in self.methods
-            case "two writes":
-                return self.chains
             case "a watch":
                 return "Watch" in self.methods
             case "a lease":

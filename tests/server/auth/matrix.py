@@ -191,9 +191,11 @@ def ask_gateway(world: World, path: str, request: Message, token: str) -> str:
     return canceled(result["cancel_reason"]) if result.get("canceled") else OK
 
 
+_NO_DOWNGRADE = errors.Status(errors.Code(9), "etcdserver: no inflight downgrade job")
+"""Only etcd gives this answer."""
 NAMES: Final = {
     status: name for name, status in vars(errors).items() if isinstance(status, errors.Status)
-}
+} | {_NO_DOWNGRADE: "NO_INFLIGHT_DOWNGRADE"}
 
 
 def named(code: int, text: str) -> str:
