@@ -39,7 +39,7 @@ They sit in a proxy for gRPC and the JSON gateway, which
 ## Faults in chaos
 
 Chaos chooses their targets and arguments from its seed. *Default* says whether a fault comes when
-it tests a [program](../chaos.md) or a [server](../testing.md#test-a-server-chaos).
+it tests a [program](../chaos.md) or a [server](../reliability.md#chaos).
 
 | Fault | Default | Effect |
 |:--|:--|:--|

@@ -37,7 +37,7 @@ def eventually(command: str) -> str:
 
 
 def test_a_cluster_that_lost_its_quorum_serves_and_grows_again(terminal: Terminal) -> None:
-    diagnose, copy, force, check = blocks("docs/lost-quorum.md", "sh")
+    diagnose, copy, force, check = blocks("docs/backup.md", "sh")
     with terminal.running(member("m1"), ready=""):
         with terminal.running(member("m2"), ready=""), terminal.running(member("m3"), READY):
             terminal.shell(eventually("kvstore put before kept"))
