@@ -75,8 +75,10 @@ def _section(name: str) -> str:
 
 
 def _default(name: str) -> str:
-    if name == "pause-copy":
+    if name in ("pause-copy", "pause-holder"):
         return "program, with `--copies`"
+    if name == "kill-copy":
+        return "program, with `--restartable`"
     mixes = {"program": PROGRAM_MIX, "server": FAULTS, "`--kubernetes`": KUBERNETES_MIX}
     return ", ".join(word for word, mix in mixes.items() if name in mix)
 
