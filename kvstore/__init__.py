@@ -3,3 +3,7 @@
 from kvstore import _old_paths
 
 _old_paths.install()
+
+TYPE_CHECKING = False  # Importing `typing` would delay the handling of signals in `__main__`.
+if not TYPE_CHECKING:
+    __getattr__ = _old_paths.old_attribute

@@ -36,6 +36,7 @@ MOVED = {
     "kvstore.local": "kvstore.cli.local_cluster",
     "kvstore.membership": "kvstore.server.members",
     "kvstore.monitor": "kvstore.dashboard.monitor",
+    "kvstore.server.apply.guarded": "kvstore.server.apply.simple",  # as `from … import` asks
     "kvstore.sim": "kvstore.testing.world",
     "kvstore.transfer": "kvstore.cli.export",
     "kvstore.ui": "kvstore.dashboard",
@@ -49,6 +50,13 @@ def new_path(path: str) -> str | None:
     while prefix and prefix not in MOVED:
         prefix = prefix.rpartition(".")[0]
     return MOVED[prefix] + path.removeprefix(prefix) if prefix else None
+
+
+def old_attribute(name: str) -> ModuleType:
+    """Return a module that was an attribute of `kvstore` once another module had imported it."""
+    if f"kvstore.{name}" not in MOVED:
+        raise AttributeError(f"module 'kvstore' has no attribute {name!r}")
+    return import_module(f"kvstore.{name}")
 
 
 def install() -> None:
@@ -90,3 +98,8 @@ class _Alias:
         """Return what ``python -m`` runs."""
         code: CodeType | None = self._real.loader.get_code(self._real.name)  # type: ignore[union-attr]
         return code
+
+    def get_data(self, path: str) -> bytes:
+        """Return a file of the package, for `pkgutil.get_data`."""
+        data: bytes = self._real.loader.get_data(path)  # type: ignore[union-attr]
+        return data

@@ -16,6 +16,7 @@ from typing import Final
 
 from jepsen import document
 from jepsen.hunts import compactions, leases, permissions, reads, snapshots, watches
+from jepsen.hunts.absent import NOT_HUNTED
 from jepsen.hunts.base import Hunt, Outcome, Result, Server, hunt
 from jepsen.options import output_directory, output_file
 from kvstore.cli.parser import Parser
@@ -23,8 +24,6 @@ from kvstore.text.spelling import did_you_mean, meant
 
 _MODULES: Final = (watches, compactions, snapshots, leases, reads, permissions)
 HUNTS: Final[dict[str, Hunt]] = {made.name: made for module in _MODULES for made in module.HUNTS}
-NOT_HUNTED: Final = ("PR-20615", "17247")
-"""Bugs that no client can see. Releases listed them, so ``--only`` accepts them."""
 RESULTS: Final = Path("jepsen/results/hunts.json")
 
 

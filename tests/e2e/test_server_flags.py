@@ -146,7 +146,7 @@ def test_a_signal_from_within_leaves_its_stack_in_the_log(tmp_path: Path) -> Non
         cluster.members[0].signal(signal.SIGBUS)
         assert cluster.members[0].wait_exit() == -signal.SIGBUS
     assert "Fatal Python error: Bus error" in path.read_text()
-    assert "server/process.py" in path.read_text()
+    assert "main/process.py" in path.read_text()
 
 
 # Sockets.

@@ -79,7 +79,9 @@ def test_the_plugin_imports_nothing_else_until_a_fixture_is_used(pytester: pytes
         def test_unrelated():
             heavy = ("kvstore", "raft", "grpc", "google.protobuf", "cryptography")
             loaded = sorted(name for name in sys.modules if name.startswith(heavy))
-            assert loaded == ["kvstore", "kvstore.testing", "kvstore.testing.plugin"]
+            assert loaded == [
+                "kvstore", "kvstore._old_paths", "kvstore.testing", "kvstore.testing.plugin"
+            ]
         """
     )
     pytester.runpytest_subprocess().assert_outcomes(passed=1)

@@ -87,6 +87,20 @@ def test_a_finder_that_was_installed_later_does_not_load_a_module_twice():
     assert python("-c", script).stdout == "kvstore.server.storage.errors\n"
 
 
+@pytest.mark.parametrize(
+    "script",
+    [
+        "from kvstore.apply import guarded",
+        "import kvstore.client; kvstore.errors.EtcdError; assert not hasattr(kvstore, 'none')",
+        "import pkgutil; assert b'<html' in pkgutil.get_data('kvstore.ui', 'static/index.html')",
+        "import importlib.resources as r; (r.files('kvstore.kube') / 'schema.txt').read_text()",
+    ],
+)
+def test_an_old_path_works_in_other_ways_than_import(script):
+    done = python("-c", script)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
 def test_a_pickle_with_an_old_path_loads():
     assert pickle.loads(b"ckvstore.storage.errors\nStorageError\n.") is StorageError
 
