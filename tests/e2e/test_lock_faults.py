@@ -186,7 +186,7 @@ def test_a_waiter_on_a_member_brought_back_by_a_snapshot_gets_its_turn(tmp_path:
         reader.start()
         assert seen.get(timeout=WAIT_SECONDS) == b"0"
 
-        cluster.pause(away)
+        cluster.pause_with_clients(away)
         Locks(client).unlock(held.key).result()
         Locks(client).proclaim(b"1", leader).result()
         # More than is on its way to it already (256 messages), and than the log still holds.

@@ -148,7 +148,7 @@ def test_scenario_20271_defragmentation_beside_the_receipt_of_a_snapshot(tmp_pat
     with three_members(tmp_path, "--snapshot-count=50", "--snapshot-catchup-entries=10") as cluster:
         write_rounds(cluster.client(0), 1)
         away = cluster.followers()[0]
-        cluster.pause(away)
+        cluster.pause_with_clients(away)
         others = [i for i in range(3) if i != away]
         write_rounds(cluster.client(others[0]), 2)
         # More messages than may be on their way to a member that does not answer.

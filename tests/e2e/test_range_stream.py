@@ -190,7 +190,7 @@ def test_a_snapshot_ends_a_reader_of_what_it_replaced(tmp_path: Path) -> None:
         slow = Client(cluster.endpoints[away], SLOW)
         parts = stream(slow, **interval)
         next(parts)
-        cluster.pause(away)
+        cluster.pause_with_clients(away)
         cluster.lose_log(cluster.leader(), needed)
         cluster.resume(away)
         wait_until(_says(cluster, away, "installed a snapshot"), DEADLINE_SECONDS, "a snapshot")

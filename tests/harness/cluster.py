@@ -112,6 +112,13 @@ class Cluster(testing.Cluster):
         )
         return int(target)
 
+    def pause_with_clients(self, number: int) -> None:
+        """Pause a follower that gets each write in a message of its own. A few hundred writes then
+        fill its window; the batches for a quiet follower would all wait in its socket."""
+        for _ in range(2):  # The first read can overtake an acknowledgement, which revokes it.
+            self.client(number).get(b"any")
+        self.pause(number)
+
     def lose_log(self, number: int, index: int) -> None:
         """Write through a leader until its log begins after `index`: who has less needs a
         snapshot. It keeps the log for a lost member until it takes that one for dead."""
