@@ -94,7 +94,9 @@ def overtaken_write(stage: Stage) -> None:
     old.disk.stuck_until = done_at + 4.0
     stage.until(lambda: old.disk.holds(index, term))
     stage.run(1.2, 2.0)
+    old.disk.may_finish = False
     stage.crash(old)
+    old.disk.may_finish = True
     if not old.disk.holds(index, term):
         raise Missed
     stage.start(old)

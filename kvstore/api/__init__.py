@@ -1,1 +1,1 @@
-"""What etcd's API defines beside its messages: the RPCs, the errors and the version."""
+"""The RPCs, errors and version of etcd's API. Its messages are in `kvstore.pb`."""

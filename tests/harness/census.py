@@ -8,6 +8,7 @@ from __future__ import annotations
 import gc
 import json
 import signal
+import struct
 import sys
 from collections import Counter
 from pathlib import Path
@@ -51,6 +52,7 @@ def _in_cycles(garbage):
 
 
 def _report(path):
+    struct._clearcache()  # It keeps a format for each size of a batch, up to a hundred.
     gc.set_debug(gc.DEBUG_SAVEALL)
     gc.collect()
     gc.set_debug(0)

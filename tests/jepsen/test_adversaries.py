@@ -24,9 +24,9 @@ AIMED = [m for m in mutants().values() if isinstance(m.hunt, Sim) and m.hunt.adv
 
 @pytest.mark.parametrize("adversary", ADVERSARIES)
 def test_the_sound_server_passes_and_the_pattern_was_there(adversary: str) -> None:
-    """In most seeds; `simulate` raises Violation for any broken promise."""
-    reached = [simulate(seed, aimed(adversary)).counts.get(HAZARD, 0) > 0 for seed in range(5)]
-    assert sum(reached) >= 3
+    """In each seed; `simulate` raises Violation for any broken promise."""
+    for seed in range(3):
+        assert simulate(seed, aimed(adversary)).counts.get(HAZARD, 0) > 0, seed
 
 
 @pytest.mark.parametrize("mutant", AIMED, ids=lambda mutant: str(mutant.name))

@@ -30,7 +30,7 @@ HANDFUL: Final = 7
 the first for longer than the rounds that it saves would take. Else a slow client would set the pace
 of a fast one."""
 MOST_SAVED: Final = 2
-"""Maximum number of rounds that a wait saves: whoever misses one round shares the next."""
+"""Maximum number of rounds that a wait saves, because requests that miss a round share the next."""
 MAX_PAUSE: Final = 64
 """Maximum number of rounds without a wait, after many in vain."""
 

@@ -42,6 +42,8 @@ class Disk:
         """Mean time of a group's write."""
         self.stuck_until = 0.0
         """Time until which no write gets done."""
+        self.may_finish = True
+        """Whether a write that is under way at a crash may still get done."""
         self.failing = ""
         """Why the next write fails; empty: it does not."""
         self._log = Replay(
@@ -135,7 +137,7 @@ class DiskWriter:
         if not self._writing:
             return
         group = [batch for _, batch in self._writing]
-        if self._loop.random.random() < 0.5:
+        if self._loop.random.random() < 0.5 and self._disk.may_finish:
             self._disk.append(group)
         else:
             self._disk.tear(group)
