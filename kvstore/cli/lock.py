@@ -92,11 +92,18 @@ def _elect(call: Invocation) -> None:
     news: queue.SimpleQueue[Any] = queue.SimpleQueue()
     with child.on_signals(_interrupt), contextlib.suppress(KeyboardInterrupt):
         threading.Thread(target=_observe, args=(call, election, news.put), daemon=True).start()
-        while (first := news.get()) is not None:
+        while (first := _next(news)) is not None:
             if isinstance(first, Exception):
                 raise first
             call.show(as_text(first, call.options), first)
     return None
+
+
+def _next(news: queue.SimpleQueue[Any]) -> Any:
+    """Wait in short steps. Python handles a signal that came just before a wait only after it."""
+    while True:
+        with contextlib.suppress(queue.Empty):
+            return news.get(timeout=child.CHECK_S)
 
 
 def _observe(call: Invocation, election: Election[Any], report: Callable[[object], None]) -> None:
