@@ -34,6 +34,13 @@ KUBERNETES = FOLDER / "kubernetes"
 """The official client, which is too large for the set-up of `make test`."""
 PYTHON_ETCD3 = FOLDER / "python-etcd3"
 """Without its other dependencies, so that it uses our protobuf and grpcio."""
+TOOZ = FOLDER / "tooz"
+PATRONI = FOLDER / "patroni"
+ON_DEMAND = {
+    TOOZ: ("tooz==9.2.0", "etcd3gw==2.8.0"),
+    PATRONI: ("patroni[etcd3]==4.1.5", "psycopg2-binary==2.9.13"),
+}
+"""Only `tests.bench.findings` needs these, so ``make tools`` leaves them out."""
 TIME_LIMIT_S = 300
 
 
@@ -84,6 +91,17 @@ def _node_client() -> None:
 def _pip(target: Path, *arguments: str) -> None:
     pip = (sys.executable, "-m", "pip", "install", "--quiet")
     _run(*pip, f"--target={target}", *arguments, folder=FOLDER)
+
+
+def require(folder: Path) -> None:
+    """Fill `NODE_MODULES` or a folder of `ON_DEMAND`, unless it exists. Raises `Missing`."""
+    if folder.exists():
+        return
+    FOLDER.mkdir(exist_ok=True)
+    if folder == NODE_MODULES:
+        _node_client()
+    else:
+        _pip(folder, *ON_DEMAND[folder])
 
 
 def _link_etcd_programs() -> None:
