@@ -21,7 +21,7 @@ from jepsen.verdict import worst
 from jepsen.workloads import WORKLOADS
 from kvstore.api.version import own_version
 from kvstore.cli.parser import Parser
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 EXIT_CODES: Final = {Validity.VALID: 0, Validity.INVALID: 1, Validity.UNKNOWN: 3}
 

@@ -23,7 +23,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from kvstore.testing.report.records import Fault, Sample
+from kvstore.testing.recording.records import Fault, Sample
 
 
 class Outcome(StrEnum):

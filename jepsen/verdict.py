@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from jepsen.history import Op
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 MAX_FINDINGS: Final = 20
 """Findings kept for each checker. All are counted, but nobody reads more."""

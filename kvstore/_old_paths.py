@@ -14,6 +14,8 @@ def _into(old: str, new: str, names: str) -> dict[str, str]:
     return {f"{old}.{name}": f"{new}.{name}" for name in names.split()}
 
 
+_RECORDING = "causes key_history records"
+
 MOVED = {
     **_into("kvstore", "kvstore.api", "errors rpcs version"),
     **_into("kvstore", "kvstore.testing", "certs report"),
@@ -32,6 +34,10 @@ MOVED = {
         listeners loans log measurements membership metric_table metrics outside process
         process_stats promotion quota_warning readiness services slow snapshots welcome""",
     ),
+    **_into("kvstore.report", "kvstore.testing.recording", _RECORDING),
+    **_into("kvstore.testing.report", "kvstore.testing.recording", _RECORDING),
+    "kvstore.report.words": "kvstore.text.words",
+    "kvstore.testing.report.words": "kvstore.text.words",
     "kvstore.apply.guarded": "kvstore.server.apply.simple",
     "kvstore.local": "kvstore.cli.local_cluster",
     "kvstore.membership": "kvstore.server.members",

@@ -8,19 +8,30 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from jepsen.chaos.faults import ALL_FAULTS, FAULTS, KUBERNETES_MIX, PROGRAM_MIX, cluster_options
+from jepsen.chaos.faults import (
+    ALL_FAULTS,
+    FAULTS,
+    FOR_PROGRAMS,
+    KUBERNETES_MIX,
+    PROGRAM_MIX,
+    cluster_options,
+)
 from jepsen.chaos.faults.apiserver import RestartApiserver
-from jepsen.chaos.faults.copies import KillCopy, OnCopy, PauseCopy, PauseHolder
 from jepsen.chaos.server_command import TERMS
 from jepsen.options import above_zero, whole
 from jepsen.workloads import WORKLOADS
 from kvstore.cli.parser import Parser
+from kvstore.testing.checks import rules
+from kvstore.testing.faults import steps
+from kvstore.testing.faults.catalogue import KINDS, defaults
+from kvstore.testing.faults.kind import Mix, Requires
 from kvstore.text.spelling import did_you_mean, meant
 
 MAX_COPIES: Final = 32
-MAX_STEP: Final = 1_000_000
+TIMEOUT_S: Final = 30.0
 _FOR_WORKLOADS: Final = ("workloads", "clients", "rate", "network")
 _FOR_PROGRAMS: Final = (
+    "allow",
     "check",
     "copies",
     "kubernetes",
@@ -29,6 +40,7 @@ _FOR_PROGRAMS: Final = (
     "timeout",
     "shrink",
     "steps",
+    "strict",
     "tls",
     "user",
 )
@@ -44,7 +56,7 @@ def _described(kinds: Mapping[str, type]) -> str:
 
 def parser() -> argparse.ArgumentParser:
     """Return the parser of the command line."""
-    mix = {name: ALL_FAULTS[name] for name in PROGRAM_MIX}
+    mix = {name: FOR_PROGRAMS[name] for name in PROGRAM_MIX}
     others = {name: kind for name, kind in ALL_FAULTS.items() if name not in mix}
     made = Parser(
         prog="kvstore chaos",
@@ -54,6 +66,7 @@ Start a cluster of real processes and inject faults.
 
 With a COMMAND, test that program. It finds the cluster in ETCDCTL_ENDPOINTS, or
 in {endpoints} or {urls} in its arguments, and passes if it exits with 0.
+Checks look for misuse of etcd in its calls; with --strict, their errors fail it.
 Without one, run built-in workloads and check the server's guarantees.
 
 Exit code: 0 valid, 1 invalid, 2 wrong options or no start, 3 unknown.""",
@@ -120,6 +133,18 @@ Exit code: 0 valid, 1 invalid, 2 wrong options or no start, 3 unknown.""",
 
 def _add_program_options(group: argparse._ArgumentGroup) -> None:
     group.add_argument(
+        "--strict",
+        action="store_true",
+        help="fail if a check finds an error; the program need not exit",
+    )
+    group.add_argument(
+        "--allow",
+        action="extend",
+        type=_checks,
+        metavar="NAME",
+        help=f"turn a check off; repeatable: {', '.join(rules.CHECKS)}",
+    )
+    group.add_argument(
         "--check",
         metavar="SHELL_COMMAND",
         help="for services: must exit with 0 after healing; retried while the program runs",
@@ -146,7 +171,6 @@ def _add_program_options(group: argparse._ArgumentGroup) -> None:
     group.add_argument(
         "--timeout",
         type=above_zero,
-        default=30.0,
         metavar="SECONDS",
         help="time for the first call, and for the exit or the check after healing (default 30)",
     )
@@ -156,7 +180,7 @@ def _add_program_options(group: argparse._ArgumentGroup) -> None:
         help="after a failure, find the fewest faults that cause it",
     )
     group.add_argument(
-        "--steps", type=_steps, help="only these faults of the seed's schedule: 3,7 or none"
+        "--steps", type=_steps, help="only these faults of the seed: fail@3,kill@7 or none"
     )
     group.add_argument("--tls", action="store_true", help="serve over TLS, and set ETCDCTL_CACERT")
     group.add_argument(
@@ -182,18 +206,21 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
         if getattr(options, name) != made.get_default(name):
             made.error(f"--{name} works only with{'' if command is None else 'out'} -- COMMAND")
     options.named_faults = options.faults
-    if RestartApiserver.name in options.faults and not options.kubernetes:
+    named = [*options.faults, *(step.name for step in options.steps or ())]
+    if RestartApiserver.name in named and not options.kubernetes:
         made.error(f"the fault {RestartApiserver.name} works only with --kubernetes")
     if options.kubernetes and options.user:
         made.error("--user does not work with --kubernetes: kube-apiserver sends no password")
+    if options.kubernetes and options.strict:
+        made.error("--strict does not work with --kubernetes: the checks read only calls to etcd")
     if command is None:
         _choose_for_workloads(made, options)
     elif options.kubernetes:
-        options.faults = options.faults or KUBERNETES_MIX + (PauseCopy.name,) * (options.copies > 1)
+        options.faults = options.faults or KUBERNETES_MIX + ("pause-copy",) * (options.copies > 1)
     elif not options.faults:
-        options.faults = PROGRAM_MIX + (PauseCopy.name, PauseHolder.name) * (options.copies > 1)
-    if options.restartable and KillCopy.name not in options.faults:
-        options.faults += (KillCopy.name,)
+        options.faults = PROGRAM_MIX + defaults(Mix.COPIES) * (options.copies > 1)
+    if options.restartable:
+        options.faults += tuple(n for n in defaults(Mix.RESTARTABLE) if n not in options.faults)
     return words, options, command
 
 
@@ -201,7 +228,7 @@ def _choose_for_workloads(made: argparse.ArgumentParser, options: argparse.Names
     options.faults = options.faults or tuple(FAULTS)
     kinds = [ALL_FAULTS[name] for name in options.faults]
     for kind in kinds:
-        if issubclass(kind, OnCopy):
+        if kind.name in KINDS and KINDS[kind.name].requires is Requires.PROGRAM:
             made.error(f"the fault {kind.name} works only with -- COMMAND")
     if options.network == "namespaces" and "call_faults" in cluster_options(kinds):
         made.error("faults on calls work only with --network=proxies")
@@ -212,8 +239,21 @@ def _choose_for_workloads(made: argparse.ArgumentParser, options: argparse.Names
     options.workloads = options.workloads or tuple(w for w in WORKLOADS if w not in misled)
 
 
-def _steps(text: str) -> tuple[int, ...]:
-    return () if text == "none" else tuple(map(whole(1, MAX_STEP), text.split(",")))
+def _steps(text: str) -> tuple[steps.Step, ...]:
+    try:
+        chosen = steps.parse(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    for name in filter(None, (step.name for step in chosen)):
+        _names(ALL_FAULTS)(name)
+    return chosen
+
+
+def _checks(text: str) -> list[str]:
+    try:
+        return sorted(rules.known(text.replace(",", " ").split() or [text]))
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def _user(text: str) -> str:

@@ -23,7 +23,8 @@ from jepsen.mutants.launch import program
 from jepsen.mutants.registry import mutants
 from kvstore.testing import namespaces
 from kvstore.testing.processes import PROGRAM, NotInTime
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.file import FILE_NAME
+from kvstore.testing.recording.records import Validity
 
 __all__ = ["EXIT_CODES", "TERMS", "main", "page", "parser", "summary"]
 
@@ -33,6 +34,7 @@ EXIT_CODES = {Validity.VALID: 0, Validity.INVALID: 1, Validity.UNKNOWN: 3}
 def main(arguments: Sequence[str]) -> int:
     """Run the command and return its exit code."""
     words, options, command = parse(arguments)
+    options.repeats = options.seed is not None
     if options.seed is None:
         options.seed = int(time.time())
     ended_by = signal.SIGINT
@@ -102,7 +104,7 @@ def _directory(out: Path | None) -> Path:
         raise UsageError(
             f"--out: {directory} contains the members of another run: choose another folder"
         )
-    names = (HISTORY, REPORT, "program.log", "copy-1.log", "check.log", "shrink")
+    names = (HISTORY, REPORT, FILE_NAME, "program.log", "copy-1.log", "check.log", "shrink")
     for path in (directory / name for name in names):
         if path.exists():
             raise UsageError(f"--out: the run would overwrite {path}: choose another folder")

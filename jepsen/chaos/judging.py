@@ -13,8 +13,8 @@ from jepsen.history import Op, Outcome, Record
 from jepsen.report import headline
 from jepsen.verdict import Verdict, worst
 from jepsen.workloads import Workload
-from kvstore.testing.report.records import Fault, Validity
-from kvstore.testing.report.words import printable
+from kvstore.testing.recording.records import Fault, Validity
+from kvstore.text.words import printable
 
 MOST_HARMLESS = 0.1
 """Share of the kinds of injected faults that may have had no effect."""

@@ -9,7 +9,7 @@ from jepsen.chaos.client import Connection, Failed
 from jepsen.chaos.faults import Done
 from jepsen.verdict import Finding, Verdict
 from kvstore.testing import Cluster
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 _CRASH = re.compile(
     rb"Traceback \(most recent call last\)|\"level\":\"(?:fatal|critical|panic)\""

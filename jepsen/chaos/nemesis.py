@@ -24,8 +24,8 @@ from kvstore.server.storage.errors import StorageError
 from kvstore.testing import Cluster, FaultMissed, MemberEnded, NotInTime
 from kvstore.testing.namespaces import NamespaceError
 from kvstore.testing.processes import POLL_S
-from kvstore.testing.report import records
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording import records
+from kvstore.testing.recording.records import Validity
 from kvstore.testing.rpc_errors import needs_login
 
 RECOVERY_S: Final = 60.0

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable
 from typing import Final, Self, TextIO
 
-from kvstore.testing.report.words import printable
+from kvstore.text.words import printable
 
 TICK_S: Final = 0.25
 _ERASE: Final = "\r\x1b[K"

@@ -8,7 +8,7 @@ from typing import Any
 
 from jepsen.chaos.client import Failed
 from jepsen.history import Op, Outcome, Record
-from kvstore.testing.report.records import Fault
+from kvstore.testing.recording.records import Fault
 
 
 class Recorder:

@@ -30,7 +30,7 @@ from jepsen.verdict import Finding, Verdict, worst
 from jepsen.workloads import WORKLOADS, Workload
 from kvstore.testing import Cluster
 from kvstore.testing.processes import PROGRAM
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 CLIENTS_S = 60.0
 """Longest time that a client's operation may take after healing. Longer than any lease lives."""

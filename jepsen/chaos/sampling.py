@@ -11,7 +11,7 @@ import grpc
 from jepsen.chaos.client import failed
 from jepsen.chaos.recorder import Recorder
 from kvstore.testing import Cluster
-from kvstore.testing.report.records import Sample
+from kvstore.testing.recording.records import Sample
 
 SAMPLE_S: Final = 0.5
 

@@ -15,7 +15,7 @@ from jepsen.mutants.registry import Chaos, Mutant, mutants
 from jepsen.report import glossary, html
 from jepsen.verdict import Verdict
 from kvstore.testing import unshare
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 TERMS: Final = """\
 the summary has one line for each check:

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 CHECKER: Final = "durability"
 LAST_LOOK: Final = -1

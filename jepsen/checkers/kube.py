@@ -32,7 +32,7 @@ from jepsen.checkers.revisions import real_time
 from jepsen.checkers.watch import DELETE, PUT, Event, Known, Reference
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 CHECKER: Final = "kube"
 LAST: Final = "~last"

@@ -21,7 +21,7 @@ from typing import Final
 
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 LEASE: Final = "lease"
 LOCK: Final = "lock"

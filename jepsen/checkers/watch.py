@@ -37,7 +37,7 @@ from typing import Any, Final, NamedTuple
 
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 CHECKER: Final = "watch"
 PUT: Final = "PUT"

@@ -177,7 +177,7 @@ def _simulate(mutant: Mutant, plan: Sim, seeds: list[int], budget_s: float) -> F
 def _chaos(mutant: Mutant, plan: Chaos, first_seed: int) -> Found:
     from jepsen.chaos import runner
     from jepsen.mutants.launch import program
-    from kvstore.testing.report.records import Validity
+    from kvstore.testing.recording.records import Validity
 
     other, called = ("", plan.runs, ""), 0
     for attempt in range(plan.runs):

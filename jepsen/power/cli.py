@@ -13,7 +13,7 @@ from jepsen.options import whole
 from jepsen.power import disk
 from jepsen.power.run import cut_again_and_again
 from kvstore.cli.parser import Parser
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 
 def main(arguments: Sequence[str]) -> int:

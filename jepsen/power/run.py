@@ -22,7 +22,7 @@ from jepsen.power.disk import PowerDisk
 from jepsen.verdict import Finding, Verdict
 from kvstore.testing import Cluster, MemberEnded, NotInTime
 from kvstore.testing.processes import PROGRAM
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 WRITERS = 8
 VALUE_BYTES = 200

@@ -8,10 +8,10 @@ from typing import Any, Final
 from jepsen.checkers.durability import LAST_LOOK
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding
+from kvstore.testing.recording.records import NS_PER_S
 from kvstore.testing.report.page import text
-from kvstore.testing.report.records import NS_PER_S
 from kvstore.testing.report.timeline import Timeline
-from kvstore.testing.report.words import count, duration
+from kvstore.text.words import count, duration
 
 MAX_OPS: Final = 40
 """Operations shown for a finding: the last ones, which include the wrong answer."""

@@ -9,8 +9,8 @@ from typing import Any, Final, NamedTuple
 from jepsen.chaos.faults import FAULTS
 from jepsen.history import Op, Outcome, Record
 from jepsen.verdict import Finding, Verdict, worst
-from kvstore.testing.report.records import Fault, Validity
-from kvstore.testing.report.words import count, duration, printable
+from kvstore.testing.recording.records import Fault, Validity
+from kvstore.text.words import count, duration, printable
 
 MAX_SENTENCE: Final = 300
 _CLEAREST: Final = ("durability", "linearizable", "revisions", "logs", "set", "lease", "recovery")

@@ -13,11 +13,11 @@ from jepsen.report import counter_example, glossary, headline
 from jepsen.report.headline import Similar
 from jepsen.report.series import Interval, intervals, length_s
 from jepsen.verdict import MAX_FINDINGS, Verdict, worst
+from kvstore.testing.recording.records import NS_PER_S, Fault, Sample, Validity
 from kvstore.testing.report import page, svg
 from kvstore.testing.report.page import text
-from kvstore.testing.report.records import NS_PER_S, Fault, Sample, Validity
 from kvstore.testing.report.timeline import Timeline, caption, lane, scale
-from kvstore.testing.report.words import count
+from kvstore.text.words import count
 
 BARS: Final = 160
 """Intervals on the timeline."""

@@ -13,7 +13,7 @@ from jepsen.history import Outcome
 from jepsen.sim.channel import Channel, World
 from jepsen.workloads import WORKLOADS
 from kvstore.pb import rpc_pb2
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 from kvstore.testing.world.loop import Violation
 from kvstore.testing.world.node import Node
 

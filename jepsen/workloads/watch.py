@@ -14,7 +14,7 @@ from jepsen.history import Op, Outcome, Record
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 from kvstore.pb import kv_pb2, rpc_pb2
-from kvstore.testing.report.records import Fault, Validity
+from kvstore.testing.recording.records import Fault, Validity
 
 KEYS = 6
 WATCHERS = 6

@@ -21,15 +21,9 @@ from kvstore.cli.local_cluster.fault_socket import (
     connect,
 )
 from kvstore.cli.parser import Parser
-from kvstore.testing.faults.catalogue import CATALOGUE
+from kvstore.testing.faults.catalogue import CATALOGUE, KINDS
 from kvstore.testing.security import ROOT
 
-INSTANT: Final = frozenset(
-    {"restart", "compact-watch", "expire-lease", "expire-tokens", "rollback"}
-)
-"""Faults that leave nothing to heal."""
-AS_ROOT: Final = frozenset({"compact-watch", "expire-lease", "nospace", "heal"})
-"""Commands that call the cluster as root once authentication is enabled."""
 EXIT_INTERRUPTED: Final = 130
 _OWN_COMMANDS: Final = {
     "heal": "End all faults and start ended members. Fails if a fault has hit nothing.",
@@ -63,7 +57,7 @@ def parser() -> Parser:
         command = commands.add_parser(name, help=summary, description=description)
         if fault:
             fault_options.add_parameters(command, fault)
-        if fault and name not in INSTANT:
+        if fault and not KINDS[name].instant:
             command.add_argument(
                 "--for",
                 dest="for_s",
@@ -71,7 +65,7 @@ def parser() -> Parser:
                 metavar="DURATION",
                 help="heal the fault after this time, such as 10s; the command returns at once",
             )
-        if name in AS_ROOT:
+        if name == "heal" or (fault and KINDS[name].as_root):
             for flag, text in (("user", "root or root:PASSWORD"), ("password", "root's password")):
                 variable = f"ETCDCTL_{flag.upper()}"
                 text_and_variable = f"{text}, if authentication is enabled ({variable})"

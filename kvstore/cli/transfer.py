@@ -16,7 +16,7 @@ from kvstore.cli.export.importer import Conflict, Importer
 from kvstore.cli.export.records import BadFile, line_of, read_records
 from kvstore.cli.meter import progress_on
 from kvstore.client import Compacted, NoSpace
-from kvstore.testing.report.words import count
+from kvstore.text.words import count
 
 _EXIT_CLOSED_PIPE: Final = 128 + signal.SIGPIPE
 """As shells report a program whose reader has gone."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -16,24 +16,28 @@ from kvstore.testing.security import ROOT, User, enable_auth
 
 if TYPE_CHECKING:
     from kvstore.testing.cluster import Cluster
+    from kvstore.testing.faults.backend import Backend
 
 CALL_S: Final = 5.0
 """Default timeout of one call, seconds."""
+Metadata = tuple[tuple[str, str], ...]
+Send = Callable[[int, str, Any, float, Metadata], Any]
+"""Makes one call: to a member's number, with an RPC's name, a request and a timeout."""
 
 
 class Admin:
     """Keeps one token for all members: a member without a majority accepts it but issues none."""
 
-    def __init__(self, cluster: Cluster, users: Mapping[str, User]) -> None:
+    def __init__(self, cluster: Backend, users: Mapping[str, User], send: Send) -> None:
         self.users = users
         self.users_pending = bool(users)
-        self._cluster = cluster
-        self._metadata: tuple[tuple[str, str], ...] = ()
+        self._cluster, self._send = cluster, send
+        self._metadata: Metadata = ()
 
     def call(self, number: int, rpc: str, request: Any, timeout_s: float = CALL_S) -> Any:
         """Call a member, and log in if it demands that. Raises grpc.RpcError."""
         try:
-            return self._send(number, rpc, request, timeout_s)
+            return self._send(number, rpc, request, timeout_s, self._metadata)
         except grpc.RpcError as error:
             if not needs_login(error):
                 raise
@@ -41,7 +45,7 @@ class Admin:
                 error.add_note("Authentication is enabled: set the cluster's root_password.")
                 raise
         self._log_in(number)
-        return self._send(number, rpc, request, timeout_s)
+        return self._send(number, rpc, request, timeout_s, self._metadata)
 
     def add_users(self, number: int, timeout_s: float) -> None:
         """Add the cluster's users, if any, and enable authentication. Raises NotInTime."""
@@ -58,10 +62,15 @@ class Admin:
         issuer = cluster.leader() if cluster.members[number].learner else number
         self._metadata = ()
         with ignoring(errors.AUTH_NOT_ENABLED):
-            self._metadata = (("token", self._send(issuer, "Auth/Authenticate", request).token),)
+            token = self._send(issuer, "Auth/Authenticate", request, CALL_S, ()).token
+            self._metadata = (("token", token),)
 
-    def _send(self, number: int, rpc: str, request: Any, timeout_s: float = CALL_S) -> Any:
-        call = Rpcs(self._cluster.channel(number))[rpc]
-        # Older grpcio reconnects promptly only while a call waits for the connection.
-        wait = self._cluster.members[number].running
-        return call(request, timeout=timeout_s, metadata=self._metadata, wait_for_ready=wait)
+
+def send_by_grpc(
+    cluster: Cluster, number: int, rpc: str, request: Any, timeout_s: float, metadata: Metadata
+) -> Any:
+    """Call a real member."""
+    call = Rpcs(cluster.channel(number))[rpc]
+    # Older grpcio reconnects promptly only while a call waits for the connection.
+    wait = cluster.members[number].running
+    return call(request, timeout=timeout_s, metadata=metadata, wait_for_ready=wait)

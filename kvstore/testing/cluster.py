@@ -31,28 +31,29 @@ import grpc
 from kvstore.client import AsyncClient, Client, open_channel
 from kvstore.pb import rpc_pb2
 from kvstore.testing import membership, probes
-from kvstore.testing.admin import Admin
+from kvstore.testing.admin import Admin, send_by_grpc
 from kvstore.testing.clients import Clients
 from kvstore.testing.faults.calls import (
     compact_watch,
+    cut_watch,
     delay,
     expire_tokens,
     fail,
+    fail_release,
     lose_answer,
     silence_watch,
 )
 from kvstore.testing.faults.healing import heal
-from kvstore.testing.faults.injection import FaultUnavailable, Injection, Injections, Target
+from kvstore.testing.faults.injection import Injection, Injections, Target
 from kvstore.testing.faults.links import LinkFaults, cut, partition, slow
 from kvstore.testing.faults.members import kill, kill_together, pause, restart
 from kvstore.testing.faults.rollback import rollback, snapshot
 from kvstore.testing.faults.store import expire_lease, nospace
-from kvstore.testing.faults.targets import resolve
+from kvstore.testing.faults.targets import followers, require_members, resolve
 from kvstore.testing.journal import Journal
 from kvstore.testing.layout import Layout
 from kvstore.testing.links import Links
 from kvstore.testing.namespaces import Namespaces
-from kvstore.testing.network import Network
 from kvstore.testing.probes import ASK_S
 from kvstore.testing.processes import PROGRAM, START_S, STOP_S, Member, NotInTime, wait_until
 from kvstore.testing.security import ROOT, User, parse_users
@@ -112,7 +113,7 @@ class Cluster:
         self.directory = directory
         parsed = parse_users(users or {})
         self.root_password = parsed[ROOT].password if parsed else ""
-        self._admin = Admin(self, parsed)
+        self._admin = Admin(self, parsed, partial(send_by_grpc, self))
         self._layout = layout = self._new_layout(
             directory, links, client_links, network, tls, call_faults
         )
@@ -126,18 +127,13 @@ class Cluster:
             self._close_proxies()
             raise
         self._journal = Journal(self.members)
-        self._injections = Injections(self)
+        self._injections = Injections(self.members, self._journal.record)
         self._link_faults = LinkFaults(self)
 
     def _member(self, number: int) -> Member:
         return self._layout.member(number, self.flags)
 
-    def _require(self, *numbers: int) -> None:
-        """Raise ValueError for a number that no member has."""
-        for number in numbers:
-            if number not in range(len(self.members)):
-                last = len(self.members) - 1
-                raise ValueError(f"number: there is no member {number}, only 0 to {last}")
+    _require = require_members
 
     def _begin(self, operation: str, *numbers: int) -> None:
         """Check the members of an operation, and record it for `report`."""
@@ -303,6 +299,8 @@ class Cluster:
     delay = delay
     silence_watch = silence_watch
     compact_watch = compact_watch
+    cut_watch = cut_watch
+    fail_release = fail_release
     expire_tokens = expire_tokens
     expire_lease = expire_lease
     nospace = nospace
@@ -326,12 +324,6 @@ class Cluster:
         finally:
             self.heal()
 
-    @property
-    def _links(self) -> Network:
-        if self.links is None:
-            raise FaultUnavailable("links")
-        return self.links
-
     # Questions.
 
     def status(self, number: int, timeout_s: float = ASK_S) -> Any:
@@ -351,10 +343,7 @@ class Cluster:
 
     def followers(self) -> list[int]:
         """Return the leader's peers, except those that are down, paused or cut off from it."""
-        leader = self.leader()
-        cuts = self.links.cuts() if self.links is not None else set()
-        peers = [i for i in self.numbers if i != leader and self.members[i].active]
-        return [i for i in peers if cuts.isdisjoint([(i, leader), (leader, i)])]
+        return followers(self)
 
     def wait_ready(self, *numbers: int, timeout_s: float = START_S) -> None:
         """Wait until members (by default all running ones) answer a linearizable read.

@@ -8,7 +8,8 @@ from collections.abc import Mapping
 from jepsen.chaos.faults import ALL_FAULTS, FAULTS, KUBERNETES_MIX, PROGRAM_MIX
 from jepsen.workloads import WORKLOADS
 from kvstore.cli import fault_options
-from kvstore.testing.faults.catalogue import CATALOGUE
+from kvstore.testing.faults.catalogue import CATALOGUE, defaults
+from kvstore.testing.faults.kind import Mix
 
 _PAGE = """\
 # Faults and workloads
@@ -39,7 +40,8 @@ They sit in a proxy for gRPC and the JSON gateway, which
 ## Faults in chaos
 
 Chaos chooses their targets and arguments from its seed. *Default* says whether a fault comes when
-it tests a [program](../chaos.md) or a [server](../reliability.md#chaos).
+it tests a [program](../chaos.md), with which options, and when it tests a
+[server](../reliability.md#chaos). For a program, `kill` and `pause` hit one member.
 
 | Fault | Default | Effect |
 |:--|:--|:--|
@@ -75,11 +77,14 @@ def _section(name: str) -> str:
 
 
 def _default(name: str) -> str:
-    if name in ("pause-copy", "pause-holder"):
-        return "program, with `--copies`"
-    if name == "kill-copy":
-        return "program, with `--restartable`"
-    mixes = {"program": PROGRAM_MIX, "server": FAULTS, "`--kubernetes`": KUBERNETES_MIX}
+    mixes = {
+        "program": PROGRAM_MIX,
+        "`--copies`": defaults(Mix.COPIES),
+        "`--restartable`": defaults(Mix.RESTARTABLE),
+        "`--kubernetes`": KUBERNETES_MIX,
+        "`simulate`": defaults(Mix.SIMULATION),
+        "server": FAULTS,
+    }
     return ", ".join(word for word, mix in mixes.items() if name in mix)
 
 

@@ -6,10 +6,11 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from tests.conformance import report as conformance
-from tests.docs import commands, faults, flags, limits, metrics, results
+from tests.docs import checks, commands, faults, flags, limits, metrics, results
 
 ROOT = Path(__file__).parents[2]
 PAGES: Mapping[str, Callable[[], str]] = {
+    "docs/reference/checks.md": checks.render,
     "docs/reference/commands.md": commands.render,
     "docs/reference/conformance.md": conformance.render,
     "docs/reference/faults.md": faults.render,

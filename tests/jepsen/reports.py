@@ -10,8 +10,12 @@ from jepsen.checkers import linearizable, revisions
 from jepsen.history import Op, Outcome, Record
 from jepsen.report import html
 from jepsen.verdict import Finding, Verdict
-from kvstore.testing.report.program_run import Call, Exit, Line, Process, ProgramRun, Shrunk
-from kvstore.testing.report.records import Fault, Sample, Validity
+from kvstore.testing.checks.finding import Finding as Incident
+from kvstore.testing.checks.finding import Found, Level
+from kvstore.testing.recording.calls import Call, Hit
+from kvstore.testing.recording.records import Fault, Sample, Validity
+from kvstore.testing.recording.run import Exit, Line, Process, Recording
+from kvstore.testing.report.program_run import ProgramRun, Shrunk
 
 MS, S = 1_000_000, 1_000_000_000
 MARKUP = "</code></pre></title>\"'><img id=injected src=x onerror=alert(1)><script>x=1</script>"
@@ -64,7 +68,7 @@ def program_run(
     *, valid: bool, copies: int = 2, calls: int = 600, lines: int = 200, foreign: str = "text"
 ) -> ProgramRun:
     """Return a minute of `calls` and `lines` in all. If invalid, copy 1 fails at 42 s."""
-    random = Random(1)
+    random, key = Random(1), foreign.encode(errors="surrogateescape")
     names = ("kill", "lose-answer", "compact-watch", "partition", "expire-lease")
     faults = [
         Fault(names[n % 5], ["m1"], (2 + 5 * n) * S, (5 + 5 * n) * S, foreign, int(n != 2))
@@ -72,12 +76,12 @@ def program_run(
     ]
 
     def call(time: int) -> Call:
-        made = Call(time, time + 3 * MS, random.choice(("Put", "Range", "Txn")), foreign, "m0")
+        made = Call(time, time + 3 * MS, random.choice(("Put", "Range", "Txn")), key, "m0")
         fault = next((f for f in faults if f.effect and f.start < time < f.end), None)
         if fault is None or random.random() < 0.7:
             return made
-        hit = fault.name if fault.name == "lose-answer" else ""
-        return replace(made, code="UNAVAILABLE", message=foreign, fault=hit)
+        hits = (Hit(time, fault.name),) * (fault.name == "lose-answer")
+        return replace(made, code="UNAVAILABLE", message=foreign, hits=hits)
 
     def process(number: int) -> Process:
         failed = not valid and number == 1
@@ -89,14 +93,16 @@ def program_run(
         exit_ = Exit(end, f"exited with code {int(failed)}", failed)
         return Process(f"copy {number}", own, output, [exit_])
 
+    processes = [process(number + 1) for number in range(copies)]
+    facts = {"who": "copy 1", "time": S, "certain_at": 0, "calls": processes[0].calls[:2]}
+    incident = Incident(level=Level.ERROR, text=foreign, **facts)
     return ProgramRun(
+        recording=Recording(processes=processes, faults=faults, samples=samples(60)),
+        found=[] if valid else [Found("watch-gap", foreign, incident, 2)],
         validity=Validity.VALID if valid else Validity.INVALID,
         sentence=f"{'Valid' if valid else 'Invalid'}: {foreign}",
         program=foreign,
         repeat=f"kvstore chaos --seed=7 -- {foreign}",
-        processes=[process(number + 1) for number in range(copies)],
-        faults=faults,
-        samples=samples(60),
         shrunk=None if valid else Shrunk([f"lose-answer {foreign}"], 2, 3, f"shrunk {foreign}"),
         notes=[foreign],
         facts={"seed": foreign},

@@ -30,8 +30,9 @@ def test_faults_on_calls_come_earlier_than_faults_on_members():
         steps = (schedule.steps(seed, PROGRAM_MIX, 2, 1) for seed in range(100))
         return statistics.mean(next(s.number for s in each if s.name == name) for each in steps)
 
-    assert max(map(mean_number, ("lose-answer", "compact-watch", "expire-lease"))) < 6
-    assert min(map(mean_number, ("kill", "partition"))) > 8
+    middle = (len(PROGRAM_MIX) + 1) / 2
+    assert max(map(mean_number, ("lose-answer", "compact-watch", "expire-lease"))) < middle - 1.5
+    assert min(map(mean_number, ("kill", "partition"))) > middle + 1.5
 
 
 def test_the_report_points_out_a_write_after_the_lease_and_hides_the_password(tmp_path):
@@ -39,7 +40,7 @@ def test_the_report_points_out_a_write_after_the_lease_and_hides_the_password(tm
     code, output = chaos_here(tmp_path, *options, *example("invoices", "bug"), 120)
     assert code == 1, output
     assert re.search(
-        r"Invalid: .* At [\d.]+ s, under pause-holder, copy [12] wrote .* after", output
+        r"warning write-without-lock: .* after pause-holder copy [12] .* later it wrote", output
     )
     page = text_of(tmp_path / "report.html")
     assert re.search(r"lease [0-9a-f]+ .*expired", page)

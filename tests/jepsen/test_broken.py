@@ -10,7 +10,7 @@ import pytest
 from jepsen.chaos.judging import summary
 from jepsen.checkers import append
 from jepsen.verdict import MAX_FINDINGS, Finding, Findings
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 from tests.jepsen.broken import BROKEN
 from tests.jepsen.checks import CHECKS
 

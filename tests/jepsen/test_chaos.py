@@ -17,7 +17,7 @@ from jepsen.chaos.runner import HISTORY
 from jepsen.commands import end
 from jepsen.history import Op, Outcome
 from jepsen.workloads import WORKLOADS
-from kvstore.testing.report.records import Fault, Sample, Validity
+from kvstore.testing.recording.records import Fault, Sample, Validity
 from tests.jepsen import mix
 from tests.jepsen.programs import jepsen_here
 

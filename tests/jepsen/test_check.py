@@ -16,7 +16,7 @@ from jepsen.chaos.runner import HISTORY
 from jepsen.check import main
 from jepsen.history import Op, Outcome, Record
 from jepsen.workloads import WORKLOADS
-from kvstore.testing.report.records import Fault
+from kvstore.testing.recording.records import Fault
 
 
 def recorded() -> list[Record]:

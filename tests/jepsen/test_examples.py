@@ -23,7 +23,7 @@ def test_the_bug_is_found(tmp_path, name):
     assert code == 1, output
     assert SYMPTOMS[name] in output
     if name == "invoices":  # either copy may notice, so the write tells which one was frozen
-        assert re.search(r"copy [12] wrote .* after its lease", output)
+        assert re.search(r"write-without-lock: The lease of copy [12] ended .* it wrote", output)
     else:
         assert re.search(f"Faults that had touched it: .*{FAULT_OF[name]}", output)
 

@@ -14,7 +14,7 @@ from jepsen.history import Outcome
 from jepsen.mutants.registry import Chaos, mutants
 from jepsen.report import headline
 from jepsen.verdict import Finding, Verdict
-from kvstore.testing.report.records import Fault, Validity
+from kvstore.testing.recording.records import Fault, Validity
 from tests.jepsen.reports import MS, register, stale_read
 
 STALE = "Invalid: a read on m2 returned the old value 712, 9 ms after 744 was acknowledged."

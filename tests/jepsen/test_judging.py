@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jepsen.chaos.judging import worth
-from kvstore.testing.report.records import Fault, Validity
+from kvstore.testing.recording.records import Fault, Validity
 
 
 def fault(name: str, effect: int) -> Fault:

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from jepsen.checkers import kube
 from jepsen.history import Op, Outcome
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 PODS = "kube/pods/"
 

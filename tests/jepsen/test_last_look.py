@@ -12,7 +12,7 @@ from jepsen.chaos.recorder import Recorder, blank
 from jepsen.history import Outcome
 from jepsen.workloads.append import LAST_READS, Append
 from kvstore.testing import Cluster
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 
 def test_all_lists_are_read_at_the_end_however_many_there_are(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from jepsen.checkers import once
 from jepsen.history import Op, Outcome
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 OK, INFO, FAIL = Outcome.OK, Outcome.INFO, Outcome.FAIL
 

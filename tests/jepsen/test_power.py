@@ -11,7 +11,7 @@ import pytest
 from jepsen.power import disk
 from jepsen.power.disk import PowerDisk
 from jepsen.power.run import cut_again_and_again
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 pytestmark = pytest.mark.skipif(bool(disk.missing()), reason=disk.missing() or "-")
 

@@ -14,14 +14,13 @@ import pytest
 from jepsen.chaos import arguments
 from jepsen.chaos.faults import ALL_FAULTS, FAULTS, PROGRAM_MIX
 from jepsen.chaos.program import schedule, shrink
-from jepsen.chaos.program.outcome import Outcome
 from kvstore.testing import wait_until
 from kvstore.testing.faults.catalogue import CATALOGUE
-from kvstore.testing.report.records import Fault
 from tests.harness.etcdctl import distro_binary
 from tests.jepsen.programs import ENVIRONMENT, HANG_S, chaos, chaos_here, start
 
 SMALL = ("--seed=1", "--size=1", "--fault-seconds=0.3", "--pause-seconds=0.1")
+ONE_LONG_PAUSE = "--loop --pause-seconds=3 --fault-seconds=4"
 SERVICE = ("--", "sh", "-c", "while :; do etcdctl put alive $KVSTORE_COPY; sleep 0.2; done")
 
 
@@ -52,21 +51,6 @@ def test_a_seed_fixes_the_schedule_and_every_kind_comes_before_any_repeats():
 
     assert first(1) == first(1) != first(2)
     assert sorted(step.name for step in first(1)) == sorted(PROGRAM_MIX)
-
-
-def test_hits_are_counted_while_calls_still_arrive():
-    class Call:
-        caller = "program"
-
-        @property
-        def end(self):
-            outcome.calls.append(self)  # as the proxy's thread may at this moment
-            return 5
-
-    before, after = ((None, Fault("kill", [], start, 9, effect=1)) for start in (4, 6))
-    outcome = Outcome(steps=[before, after])
-    outcome.calls.extend([Call(), Call()])
-    assert outcome.hits == [before]
 
 
 @pytest.mark.parametrize("needed", [set(), {0}, {13}, {12, 13}, {2, 13}, {3, 9}])
@@ -127,9 +111,10 @@ def test_a_script_that_the_system_refuses_is_named(tmp_path):
         ("", "true", 3, "exited without a call to the cluster; it must use ETCDCTL_ENDPOINTS"),
         ("--timeout=1", "sleep 600", 3, "made no call within 1 s"),
         ("", "exit 7", 1, "exited with code 7 without ever calling the cluster"),
-        ("--pause-seconds=300", "etcdctl get a", 3, "no call during or after a fault"),
-        ("--pause-seconds=2", "etcdctl get a; sleep 4", 3, "no call during or after a fault"),
-        ("--pause-seconds=2 --loop", "etcdctl get a; sleep 4", 0, "calls under 1 fault"),
+        ("--pause-seconds=300", "etcdctl get a", 3, "no fault touched it"),
+        ("--pause-seconds=2", "etcdctl get a; sleep 4", 3, "no fault touched it"),
+        ("--pause-seconds=2 --loop", "etcdctl get a; sleep 4", 3, "no fault touched it"),
+        (ONE_LONG_PAUSE, "etcdctl --dial-timeout=60s get a", 0, "calls under 1 fault"),
         ("--pause-seconds=300", "etcdctl get a; kill -SEGV $$", 1, "killed by signal 11"),
         ("--timeout=8", "etcdctl get a; trap '' TERM; sleep 600", 1, "still ran 8 s after"),
     ],
@@ -200,7 +185,7 @@ def test_a_fault_that_was_asked_for_must_hit(tmp_path, faults, said):
 @pytest.mark.parametrize(("password", "code"), [("root", 0), ("other", 3)])
 def test_a_program_may_enable_authentication_itself(tmp_path, password, code):
     script = f"""etcdctl user add root:{password} && etcdctl user grant-role root root &&
-        etcdctl auth enable && sleep 600"""
+        etcdctl auth enable && while :; do etcdctl --user=root:{password} put b 1; done"""
     check = f"--check=etcdctl --user=root:{password} put a 1"
     options = ["--size=1", "--steps=1", "--faults=nospace", "--pause-seconds=8", check]
     got, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
@@ -281,6 +266,7 @@ def test_the_whole_catalogue_hits_a_program_on_etcd(tmp_path):
                 with etcd.mirror("a"), etcd.lease() as lease:
                     while True:
                         etcd.put("a", "1", lease=lease)
+                        etcd.delete("a")
                         time.sleep(0.1)
             time.sleep(0.1)
     """

@@ -16,7 +16,7 @@ from jepsen.report import counter_example, glossary, html
 from jepsen.report.series import intervals
 from jepsen.verdict import Finding, Verdict
 from jepsen.workloads import WORKLOADS
-from kvstore.testing.report.records import Fault, Sample, Validity, reigns
+from kvstore.testing.recording.records import Fault, Sample, Validity, reigns
 from tests.jepsen.reports import register, server_page, stale_read
 from tests.jepsen.served import serve_registers
 

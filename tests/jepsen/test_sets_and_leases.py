@@ -14,7 +14,7 @@ from jepsen.checkers.leases import check_leases, check_locks
 from jepsen.checkers.sets import check_bank, check_set
 from jepsen.history import Op
 from jepsen.verdict import Verdict
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 from tests.jepsen.histories import FAIL, INFO, made
 
 element, bank, lease, lock = made("set"), made("bank"), made("lease"), made("lock")

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from jepsen.checkers import watch
 from jepsen.history import Op, Outcome
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 
 Responses = list[list[Any]]
 

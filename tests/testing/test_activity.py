@@ -1,24 +1,28 @@
 """The proxy follows what a program does, says it in words, and stops chosen writes."""
 
 import json
+import time
 from concurrent.futures import ThreadPoolExecutor
 from urllib.request import urlopen
 
+import grpc
 import pytest
 
-from kvstore.client import Client, Key, OutcomeUnknown, Put
+from kvstore.client import Client, Key, OutcomeUnknown, Put, Rpcs, open_channel
+from kvstore.pb import rpc_pb2
 from kvstore.testing import wait_until
 from kvstore.testing.calls import aims
 from kvstore.testing.calls.activity import Activity
+from kvstore.testing.recording.recorder import Recorder
+from kvstore.testing.report.sentences import asked, got
 
 pytestmark = pytest.mark.etcd(call_faults=True, links=False)
 
 
 @pytest.fixture
 def records(etcd):
-    etcd.calls.follow(Activity(summarize=True))
-    etcd.calls.observe((records := []).append)
-    return records
+    etcd.calls.follow(Recorder(time.monotonic_ns), Activity())
+    return lambda: etcd.calls.recorded(Recorder.calls)["program"]
 
 
 def test_a_record_says_what_was_compared_written_and_got(etcd, records):
@@ -27,11 +31,30 @@ def test_a_record_says_what_was_compared_written_and_got(etcd, records):
     with etcd.lose_answer(count=1), pytest.raises(OutcomeUnknown):
         client.put("b", b"\xff")
     client.get("b")
-    txn, put, get = (record for record in records if record.method != "Check")
-    assert txn.asked.startswith('if version("a") = 0 then put "a" = "line\\nxxx')
-    assert len(txn.asked) < 120
+    txn, put, get = (record for record in records() if record.method != "Check")
+    assert asked(txn).startswith('if version("a") = 0 then put "a" = "line\\nxxx')
+    assert len(asked(txn)) < 120
     assert (txn.revision, put.revision, get.revision) == (2, 3, 0)
-    assert (put.fault, get.got) == ("lose-answer", '"b" = "\\xff" (revision 3)')
+    assert (put.fault, got(get)) == ("lose-answer", '"b" = "\\xff" (revision 3)')
+
+
+def test_a_reset_cuts_the_watch_on_its_connection_and_a_client_only_closes_its_own(etcd, records):
+    client = etcd.client()
+    with open_channel(etcd.endpoints[0]) as channel:
+        rpcs = Rpcs(channel)
+        creates = [rpc_pb2.WatchRequest(create_request={"key": key}) for key in (b"other", b"a")]
+        stream = rpcs["Watch/Watch"](iter(creates[:1]), timeout=60)
+        assert next(stream).created
+        stream.cancel()
+        stream = rpcs["Watch/Watch"](iter(creates[1:]), timeout=60)
+        assert next(stream).created
+        revision = client.put("a", "1").header.revision
+        assert next(stream).events
+        with etcd.lose_answer(count=1, error="reset"), pytest.raises(grpc.RpcError):
+            rpcs["KV/Put"](rpc_pb2.PutRequest(key=b"b"), timeout=60)
+    closed, cut = (watch for call in records() for watch in call.watches)
+    assert (closed.ending, cut.ending) == ("closed", "cut")
+    assert (cut.span.key, cut.first, cut.last) == (b"a", revision, revision)
 
 
 def test_only_a_holders_write_is_stopped_and_it_arrives_when_it_is_released(etcd, records):
@@ -78,7 +101,7 @@ def test_the_member_list_keeps_a_caller_on_its_own_ports(etcd):
 
 
 def test_a_leaders_key_comes_before_the_keys_that_all_copies_have(etcd):
-    etcd.calls.follow(activity := Activity(summarize=False))
+    etcd.calls.follow(Recorder(time.monotonic_ns), activity := Activity())
     for name, keys in (("a", ["pg/members/a"]), ("b", ["pg/members/b", "pg/leader"])):
         with Client(etcd.calls.endpoints(name), timeout_s=60) as client:
             lease = client.lease(60, renew=False)

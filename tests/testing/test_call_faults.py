@@ -334,6 +334,50 @@ def test_a_compaction_that_fails_halfway_leaves_no_key(cluster, client, key, mon
     assert client.get(calls.SCRATCH_KEY) is None
 
 
+def test_a_cut_watch_gets_no_held_event_and_the_next_one_only_its_creation(cluster, rpc, key):
+    def watch():
+        stream = rpc.rpcs["Watch/Watch"](iter([create(key, start)]), timeout=DEADLINE_S)
+        assert next(stream).created
+        return stream
+
+    start = rpc.call("KV/Range", rpc_pb2.RangeRequest(key=key)).header.revision + 1
+    first = watch()
+    with cluster.cut_watch(prefix=key, delay_s=2, again=1) as fault:
+        rpc.put(key)
+        for stream in (lambda: first, watch):
+            with pytest.raises(grpc.RpcError, match="server stopped"):
+                next(stream())
+        assert (fault.hits, fault.active) == (2, False)
+        assert next(watch()).events
+
+
+def test_a_cut_that_is_healed_early_delivers_the_events(cluster, client, key):
+    watch = client.watch(key)
+    fault = cluster.cut_watch(prefix=key, delay_s=600)
+    client.put(key)
+    fault.heal()
+    assert (next(watch), fault.hits) == (([b"1"], 0), 0)
+
+
+def test_only_the_release_of_a_leased_key_fails(cluster, rpc, key):
+    used, unused = (rpc.call("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=60)) for _ in "ab")
+    rpc.call("KV/Put", rpc_pb2.PutRequest(key=key, lease=used.ID))
+    rpc.put(key + b"plain")
+    delete = rpc_pb2.DeleteRangeRequest(key=key)
+    releases = {
+        "KV/DeleteRange": delete,
+        "KV/Txn": rpc_pb2.TxnRequest(success=[{"request_delete_range": delete}]),
+        "Lease/LeaseRevoke": rpc_pb2.LeaseRevokeRequest(ID=used.ID),
+    }
+    with cluster.fail_release() as fault:
+        for name, request in releases.items():
+            with pytest.raises(Failed, match="no leader"):
+                rpc.call(name, request)
+        assert rpc.call("KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=key + b"plain")).deleted
+        rpc.call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=unused.ID))
+    assert (fault.hits, rpc.call("KV/DeleteRange", delete).deleted) == (3, 1)
+
+
 def test_renewals_fail_by_default_and_watches_only_by_name(cluster, rpc, key):
     lease = rpc.call("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=60)).ID
     requests = queue.Queue()

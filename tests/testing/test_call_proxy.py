@@ -4,6 +4,7 @@ import json
 import shutil
 import socket
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 
@@ -12,10 +13,11 @@ import pytest
 import wsproto
 from wsproto import events
 
-from kvstore.api.errors import Code
 from kvstore.client import ClientError, Rpcs, Tls, open_channel
 from kvstore.pb import rpc_pb2
 from kvstore.testing import CLIENTS, Cluster, User, wait_until
+from kvstore.testing.calls.activity import Activity
+from kvstore.testing.recording.recorder import Recorder
 from kvstore.tls.certificates import CALLS
 
 DEADLINE_S = 30.0
@@ -64,14 +66,13 @@ def test_an_unread_stream_blocks_no_other_call(cluster):
 
 
 def test_calls_are_recorded_under_the_callers_name(cluster):
-    records = []
-    cluster.calls.observe(records.append)
+    cluster.calls.follow(Recorder(time.monotonic_ns), Activity())
     client = cluster.client(endpoints=cluster.calls.endpoints("copy 2"), timeout_s=DEADLINE_S)
     with pytest.raises(ClientError):
         client.put("recorded", "1", lease=1)
-    [record] = [each for each in records if each.method == "Put"]
-    assert (record.caller, record.member, record.key) == ("copy 2", "m0", b"recorded")
-    assert record.status.code is Code.NOT_FOUND
+    calls = cluster.calls.recorded(Recorder.calls)["copy 2"]
+    [call] = [each for each in calls if each.method == "Put"]
+    assert (call.member, call.key, call.code) == ("m0", b"recorded", "NOT_FOUND")
 
 
 def test_a_frozen_member_answers_no_ping_and_greets_no_client(cluster):

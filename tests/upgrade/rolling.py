@@ -16,7 +16,7 @@ from jepsen.chaos.faults.processes import GRACEFUL
 from jepsen.chaos.runner import Plan, run
 from jepsen.verdict import Finding
 from kvstore.testing import Cluster
-from kvstore.testing.report.records import Validity
+from kvstore.testing.recording.records import Validity
 from tests.upgrade.versions import Version
 
 Steps = Sequence[tuple[int, Version]]

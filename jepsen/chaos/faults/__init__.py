@@ -12,7 +12,6 @@ from jepsen.chaos.faults import (
     catalogue,
     clients,
     clocks,
-    copies,
     damage,
     disks,
     links,
@@ -22,6 +21,8 @@ from jepsen.chaos.faults import (
     snapshots,
 )
 from jepsen.chaos.faults.base import Done, Fault
+from kvstore.testing.faults.catalogue import defaults
+from kvstore.testing.faults.kind import Mix
 
 FAULTS: dict[str, type[Fault]] = {
     kind.name: kind
@@ -68,34 +69,18 @@ FAULTS: dict[str, type[Fault]] = {
 """The default mix for the built-in workloads. It has no faults on calls, whose proxy would stand
 between the workloads and the HTTP/2 server that they test."""
 
-_FOR_PROGRAMS = (
-    catalogue.Restart,
-    catalogue.Partition,
-    catalogue.Cut,
-    catalogue.Slow,
-    catalogue.LoseAnswer,
-    catalogue.Fail,
-    catalogue.Delay,
-    catalogue.SilenceWatch,
-    catalogue.CompactWatch,
-    catalogue.ExpireLease,
-    catalogue.ExpireTokens,
-    catalogue.NoSpace,
-)
-_ON_REQUEST = (catalogue.Rollback, members.Rejoin, apiserver.RestartApiserver)
-_ON_COPIES = (copies.PauseCopy, copies.PauseHolder, copies.KillCopy)
-PROGRAM_MIX = ("kill", "pause", *(kind.name for kind in _FOR_PROGRAMS))
+PROGRAM_MIX = defaults(Mix.PROGRAM)
 """The default mix for a command: the whole catalogue except rollback, which discards data."""
-KUBERNETES_MIX = (
-    *("kill-leader", "pause", "partition", "slow", "lose-answer", "fail", "delay"),
-    *("silence-watch", "compact-watch", apiserver.RestartApiserver.name),
-)
+KUBERNETES_MIX = ("kill-leader", *defaults(Mix.KUBERNETES), apiserver.RestartApiserver.name)
 """The default mix with ``--kubernetes``: what a client of kube-apiserver can feel."""
 
+_ON_REQUEST = (members.Rejoin, apiserver.RestartApiserver)
 ALL_FAULTS: Mapping[str, type[Fault]] = ChainMap(
-    FAULTS, {kind.name: kind for kind in (*_FOR_PROGRAMS, *_ON_REQUEST, *_ON_COPIES)}
+    FAULTS, {**catalogue.SCRIPTED, **{kind.name: kind for kind in _ON_REQUEST}}
 )
 """Includes faults that a caller adds to `FAULTS`."""
+FOR_PROGRAMS: Mapping[str, type[Fault]] = ChainMap(catalogue.SCRIPTED, ALL_FAULTS)  # type: ignore[arg-type]
+"""The same names. A program gets the catalogue's kill and pause, as in the simulation."""
 
 
 def cluster_options(kinds: Iterable[type[Fault]]) -> dict[str, Any]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from jepsen.chaos.faults.base import Done, Fault
 from kvstore.testing.kube.control_plane import ControlPlane
 from kvstore.testing.kube.programs import APISERVER, ControlPlaneError
+from kvstore.testing.recording.run import Reach
 
 
 class RestartApiserver(Fault):
@@ -12,6 +13,7 @@ class RestartApiserver(Fault):
 
     name = "restart-apiserver"
     length = 0.0
+    _reach = Reach.PROCESSES
     plane: ControlPlane
     """The trial sets it."""
 

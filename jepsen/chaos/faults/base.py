@@ -17,6 +17,7 @@ from typing import ClassVar, Final
 
 from jepsen.verdict import Finding
 from kvstore.testing import Cluster, MemberEnded, NotInTime
+from kvstore.testing.recording.run import Reach
 
 LEADER_S: Final = 5.0
 """How long a fault that targets the leader waits for one."""
@@ -67,6 +68,7 @@ class Fault(ABC):
     """Whether it waits for timeouts of the server, and so takes ten seconds or more."""
     outlasts_leases: ClassVar[bool] = False
     """Whether it may last until a program's leases have expired, if that is longer."""
+    _reach: ClassVar[Reach] = Reach.MEMBERS
 
     def __init__(self, cluster: Cluster, random: Random) -> None:
         self.cluster = cluster

@@ -14,21 +14,31 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from jepsen.chaos.arguments import TIMEOUT_S
+from jepsen.chaos.faults import FOR_PROGRAMS
 from jepsen.chaos.invocation import REPORT, Invocation, UsageError
 from jepsen.chaos.program import shrink, trial
 from jepsen.chaos.program.copies import LOG_BYTES, CannotStart
 from jepsen.chaos.program.outcome import Outcome, judge, with_need
-from jepsen.chaos.program.schedule import Step
+from jepsen.chaos.program.plan import Plan
 from jepsen.chaos.progress import LinesOnly, Progress
-from jepsen.report import glossary, html
+from jepsen.report import html
+from kvstore.testing.checks.verdict import Verdict
+from kvstore.testing.faults.steps import Step, spell
 from kvstore.testing.kube.programs import ControlPlaneError
+from kvstore.testing.recording import file
+from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.report import program
-from kvstore.testing.report.key_history import KeyHistory, Notice
 from kvstore.testing.report.program_run import ProgramRun, Shrunk
-from kvstore.testing.report.records import Validity
-from kvstore.testing.report.words import count, printable, without_ansi
+from kvstore.text.words import count, printable, without_ansi
 
 LAST_LINES: Final = 10
+MAX_SPELLED: Final = 60
+"""The command that repeats a run with more steps than this has only its seed."""
+OTHER_FAULTS: Final = (
+    "The default faults change between releases. If an earlier one printed this seed, it now means"
+    " other faults."
+)
 
 
 def require_programs(command: Sequence[str], check: str | None) -> None:
@@ -52,12 +62,14 @@ def require_programs(command: Sequence[str], check: str | None) -> None:
 def execute(invocation: Invocation) -> Validity:
     """Raises NotStarted, UsageError, or KeyboardInterrupt with a text that says what was kept."""
     options, directory = invocation.options, invocation.directory
-    plan = trial.Plan(
+    plan = Plan(
         command=invocation.command,
         check=options.check or "",
         copies=options.copies,
         loop=options.loop,
         kubernetes=options.kubernetes,
+        strict=options.strict,
+        allowed=options.allow or (),
         seed=options.seed,
         faults=options.faults,
         named_faults=options.named_faults,
@@ -65,7 +77,8 @@ def execute(invocation: Invocation) -> Validity:
         seconds=options.seconds,
         fault_s=options.fault_seconds,
         pause_s=options.pause_seconds,
-        timeout_s=options.timeout,
+        timeout_s=options.timeout or TIMEOUT_S,
+        may_take_s=options.timeout or 0.0,
         size=options.size,
         user=options.user or "",
         cluster={"program": invocation.server, "flags": options.flags, "tls": options.tls},
@@ -74,14 +87,18 @@ def execute(invocation: Invocation) -> Validity:
     try:
         with Progress(sys.stdout) as progress:
             progress.say(f"seed {plan.seed}, in {directory}")
+            if options.repeats and plan.steps is None and not plan.named_faults:
+                progress.say(OTHER_FAULTS)
             outcome = _run(plan, progress)
             progress.phase("writing the report")
-            run = _report(invocation, outcome)
+            verdict, sentence = _judge(plan, outcome)
+            run = _report(invocation, outcome, verdict, sentence)
             _write(invocation, run)
+            _save(run, directory, progress)
             if options.shrink and run.validity is Validity.INVALID and outcome.hits:
                 progress.say(run.sentence)
-                shrunk = _shrink(invocation, plan, outcome, progress)
-                run = replace(run, shrunk=shrunk, sentence=_with_fewest(run, outcome, shrunk))
+                shrunk = _shrink(invocation, plan, outcome, verdict, progress)
+                run = replace(run, shrunk=shrunk, sentence=_with_fewest(run, verdict, shrunk))
                 _write(invocation, run)
     except (CannotStart, ControlPlaneError) as error:
         raise UsageError(str(error)) from None
@@ -94,35 +111,60 @@ def execute(invocation: Invocation) -> Validity:
     return run.validity
 
 
-def _shrink(invocation: Invocation, plan: trial.Plan, first: Outcome, progress: Progress) -> Shrunk:
-    numbers = itertools.count(1)
+def _judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
+    named = plan.named_faults if plan.steps is None else ()
+    return judge(outcome, named, strict=plan.strict, allowed=plan.allowed)
+
+
+def _shrink(
+    invocation: Invocation, plan: Plan, first: Outcome, verdict: Verdict, progress: Progress
+) -> Shrunk:
+    numbers, changes = itertools.count(1), dict[str, object](shrink=None)
+    if plan.strict and not plan.check and not verdict.failed_check:
+        # With fewer faults, a strict run would stop the program before it can fail.
+        plan = replace(plan, may_take_s=max(plan.may_take_s, first.recording.end / NS_PER_S))
+        changes["timeout"] = round(max(plan.may_take_s, plan.timeout_s))
 
     def fails(steps: Sequence[Step]) -> bool:
         directory = plan.directory / "shrink" / str(number := next(numbers))
         directory.mkdir(parents=True, exist_ok=True)
         names = ", ".join(map(str, steps)) or "no fault"
         progress.phase(f"shrinking, run {number}: {names}")
-        smaller = replace(plan, steps=[step.number for step in steps], directory=directory)
-        failure = _run(smaller, LinesOnly(lambda _: None)).failure
-        progress.say(f"  run {number}: {printable(failure.text) if failure else 'passed'}")
-        return bool(failure and first.failure and failure.problem is first.failure.problem)
+        smaller = replace(plan, steps=steps, directory=directory)
+        outcome = _run(smaller, LinesOnly(lambda _: None))
+        again, _ = _judge(smaller, outcome)
+        invalid = again.validity is Validity.INVALID
+        progress.say(f"  run {number}: {printable(_problem(again)) if invalid else 'passed'}")
+        if verdict.failed_check:
+            return verdict.failed_check in again.errors
+        return invalid and _how(outcome) == _how(first)
 
-    fewest, failures = shrink.shrink([step for step, _ in first.hits], fails)
-    chosen = ",".join(str(step.number) for step in fewest) or "none"
-    command = invocation.repeat(steps=chosen, shrink=None)
+    pointed_to = [found.first.fault for found in verdict.found]
+    suspects = [step for step, fault in first.hits if fault in pointed_to]
+    fewest, failures = shrink.shrink([step for step, _ in first.hits], fails, suspects)
+    command = invocation.repeat(steps=spell(fewest), **changes)
     return Shrunk([str(step) for step in fewest], failures, shrink.CONFIRMATIONS, command)
 
 
-def _with_fewest(run: ProgramRun, outcome: Outcome, shrunk: Shrunk) -> str:
+def _how(outcome: Outcome) -> tuple[bool, ...]:
+    """Tell an exit, a hang and a failed check apart."""
+    return () if outcome.culprit is None else (outcome.culprit.name == trial.CHECK, outcome.hung)
+
+
+def _problem(verdict: Verdict) -> str:
+    return verdict.failure or f"the checks found {verdict.failed_check}"
+
+
+def _with_fewest(run: ProgramRun, verdict: Verdict, shrunk: Shrunk) -> str:
     """Return the verdict with the faults that shrinking has left, if they failed again."""
-    if not shrunk.failures or outcome.failure is None:
+    if not shrunk.failures:
         return run.sentence
     faults = f"with only {', '.join(shrunk.faults)}" if shrunk.faults else "without any fault"
     again = f"It failed in {shrunk.failures} of {shrunk.runs} runs {faults}."
-    return printable(f"Invalid: {outcome.failure.text}. {again}")
+    return printable(f"Invalid: {_problem(verdict)}. {again}")
 
 
-def _run(plan: trial.Plan, progress: Progress) -> Outcome:
+def _run(plan: Plan, progress: Progress) -> Outcome:
     """Run a trial. Then delete the members' data, 65 MB each, and keep their logs."""
     try:
         return trial.run(plan, progress)
@@ -131,41 +173,32 @@ def _run(plan: trial.Plan, progress: Progress) -> Outcome:
             shutil.rmtree(data, ignore_errors=True)
 
 
-def _report(invocation: Invocation, outcome: Outcome) -> ProgramRun:
-    options = invocation.options
-    whole = options.steps is None
-    validity, sentence = judge(outcome, options.named_faults if whole else ())
-    processes = outcome.recorded()
-    late = [n for n in KeyHistory(processes, outcome.changes).notices if n.late]
-    notes = _notes(outcome, validity, options.faults if whole else ())
-    if late and validity is Validity.INVALID:  # whichever copy has failed, this is a lead
-        sentence += f" {_late(late, outcome)}"
-    elif late:
-        notes.insert(0, _late(late, outcome))
+def _report(
+    invocation: Invocation, outcome: Outcome, verdict: Verdict, sentence: str
+) -> ProgramRun:
+    options, steps = invocation.options, [step for step, _ in outcome.steps]
+    notes = _notes(outcome, verdict.validity, options.faults if options.steps is None else ())
+    drawn = {"steps": spell(steps)} if 0 < len(steps) <= MAX_SPELLED else {}
     return ProgramRun(
-        validity=validity,
+        recording=outcome.recording,
+        validity=verdict.validity,
         sentence=printable(sentence, 2000),
         program=shlex.join(invocation.command),
-        repeat=invocation.repeat(shrink=None),
-        processes=processes,
-        changes=list(outcome.changes),
-        faults=[fault for _, fault in outcome.steps],
-        samples=outcome.samples,
-        healing=outcome.healing,
-        notes=notes,
+        repeat=invocation.repeat(shrink=None, **drawn),
+        found=verdict.found,
+        notes=[*verdict.notes, *notes],
         facts=invocation.facts(),
         left_out=outcome.left_out,
-        explain=glossary.fault,
+        explain=lambda name: (FOR_PROGRAMS[name].__doc__ or "").partition("\n")[0],
     )
 
 
-def _late(writes: Sequence[Notice], outcome: Outcome) -> str:
-    """Return the last write after a lease's end, and the fault that held its writer up, if any."""
-    last = writes[-1]
-    during = [f for _, f in outcome.hits if last.who in f.targets and f.start <= last.time <= f.end]
-    under = "".join(f", under {fault.name}" for fault in during[-1:])
-    more = f" The report lists {len(writes) - 1:,} more like it." if writes[1:] else ""
-    return f"At {last.time / 1e9:.1f} s{under}, {last.who} {last.text}.{more}"
+def _save(run: ProgramRun, directory: Path, progress: Progress) -> None:
+    """A full disk must not cost the verdict."""
+    try:
+        file.save(run.recording, directory)
+    except OSError as error:
+        progress.say(f"{file.FILE_NAME} is not complete: {error}")
 
 
 def _write(invocation: Invocation, run: ProgramRun) -> None:
@@ -193,8 +226,8 @@ def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[
         tried = {step.name for step, _ in outcome.steps} | {*outcome.left_out, *outcome.unfelt}
         if untried := [name for name in faults if name not in tried]:
             notes.append(f"The run ended before these faults came: {', '.join(untried)}.")
-    if dropped := outcome.dropped_calls:
-        notes.append(f"The report omits the first {count(dropped, 'call')}.")
+    if whole_from := outcome.recording.whole_from:
+        notes.append(f"The report omits the calls of the first {whole_from / NS_PER_S:.0f} s.")
     for copy in outcome.processes:
         if dropped := copy.lines - len(copy.output):
             where = "the start of its output" if copy.logged_bytes > LOG_BYTES else "them"
@@ -206,11 +239,18 @@ def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[
 
 def _summary(run: ProgramRun, outcome: Outcome, report: Path) -> str:
     lines = [""]
-    if outcome.failure and (copy := outcome.failure.copy) and copy.output:
+    if (copy := outcome.culprit) and copy.output:
         lines.append(f"last lines of {copy.log}:")
         last = list(copy.output)[-LAST_LINES:]
         lines += [*(f"  {printable(without_ansi(line.text), 300)}" for line in last), ""]
+    for found in run.found:
+        lines += [
+            printable(str(found)),
+            f"  calls: {report}#{found.check}",
+            f"  fix: {found.manual}",
+        ]
     lines += [
+        *[""] * bool(run.found),
         run.sentence,
         *map(printable, run.notes),
         f"report: {report}",

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from kvstore.testing.report.program_run import Exit, Line
+from kvstore.testing.recording.run import Exit, Line
 
 MAX_LINES: Final = 100_000
 """The newest lines of each process stay in memory, for the report."""

@@ -9,17 +9,14 @@ import asyncio
 import json
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from datetime import datetime
 from http import HTTPStatus
 from typing import Any, Final
 
-from kvstore.api.errors import Code, Status
 from kvstore.testing import Cluster
-from kvstore.testing.calls.record import Record
 from kvstore.testing.kube.control_plane import ControlPlane, store_flags
 from kvstore.testing.kube.programs import APISERVER
-from kvstore.testing.report.program_run import Call
+from kvstore.testing.recording.calls import OK, Call
 
 POLL_S: Final = 0.05
 
@@ -53,16 +50,16 @@ class AuditedControlPlane(ControlPlane):
         self._credentials.write_kubeconfig(path, self.url, caller)
         return self.environment | {"KUBECONFIG": str(path)}
 
-    async def follow(self, take: Callable[[Record], None]) -> None:
+    async def follow(self, now: Callable[[], int], take: Callable[[str, Call], None]) -> None:
         """Pass on the program's calls until cancelled, and then the last ones."""
         try:
             while True:
-                self._read_on(take)
+                self._read_on(now, take)
                 await asyncio.sleep(POLL_S)
         finally:
-            self._read_on(take)
+            self._read_on(now, take)
 
-    def _read_on(self, take: Callable[[Record], None]) -> None:
+    def _read_on(self, now: Callable[[], int], take: Callable[[str, Call], None]) -> None:
         with self._audit_log.open("rb") as log:
             log.seek(self._read)
             whole, end, _ = log.read().rpartition(b"\n")
@@ -73,34 +70,24 @@ class AuditedControlPlane(ControlPlane):
             except ValueError:  # kube-apiserver was killed in the middle of it
                 continue
             if (event["stage"] == "ResponseStarted") == (event["verb"] == "watch"):
-                take(_record(event))
+                take(event["user"]["username"], _call(event, now()))
 
 
-class _Request(Record):
-    """A call to kube-apiserver. Its failure is named by the HTTP status."""
-
-    def since(self, began: int) -> Call:
-        call = super().since(began)
-        return replace(call, code=self.got) if self.status.code else call
-
-
-def _record(event: dict[str, Any]) -> Record:
-    offset = time.monotonic_ns() - time.time_ns()
+def _call(event: dict[str, Any], now: int) -> Call:
+    """Return a call to kube-apiserver. Its failure is named by the HTTP status."""
+    offset = now - time.time_ns()
     start, end = (
         round(datetime.fromisoformat(event[name]).timestamp() * 1e9) + offset
         for name in ("requestReceivedTimestamp", "stageTimestamp")
     )
-    answer = event.get("responseStatus", {})
-    number = answer.get("code", 500)
-    request = _Request(event["user"]["username"], APISERVER, event["verb"], start, end)
+    number = event.get("responseStatus", {}).get("code", 500)
     path, name = event["requestURI"], event.get("objectRef", {}).get("name")
     if event["verb"] not in ("list", "watch"):
         path = path.partition("?")[0]
-    request.key = (f"{path} {name}" if name and f"/{name}" not in path else path).encode()
-    request.got = f"{number} {_phrase(number)}"
-    failed = number >= HTTPStatus.BAD_REQUEST
-    request.status = Status(Code.UNKNOWN if failed else Code.OK, answer.get("message", ""))
-    return request
+    key = (f"{path} {name}" if name and f"/{name}" not in path else path).encode()
+    status, failed = f"{number} {_phrase(number)}", number >= HTTPStatus.BAD_REQUEST
+    # kube-apiserver's own message can quote a Secret's values.
+    return Call(start, end, event["verb"], key, APISERVER, *((status,) if failed else (OK, status)))
 
 
 def _phrase(number: int) -> str:

@@ -1,4 +1,4 @@
-"""The faults of a run, as a function of its seed alone.
+"""The faults of a run, one at a time, as a function of its seed.
 
 Each step has its own random numbers, so it stays the same when `--steps` leaves others out.
 """
@@ -6,13 +6,14 @@ Each step has its own random numbers, so it stays the same when `--steps` leaves
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
 from random import Random
-from typing import Final
+from typing import Final, NamedTuple
 
-from jepsen.chaos.faults import ALL_FAULTS
-from jepsen.chaos.faults.copies import Aimed
+from jepsen.chaos.faults import FOR_PROGRAMS
+from kvstore.testing.faults.catalogue import KINDS
+from kvstore.testing.faults.kind import Kind
+from kvstore.testing.faults.steps import Step
 
 AIMED_EVERY: Final = 3
 """Other faults between two aimed ones of a kind."""
@@ -20,21 +21,20 @@ EARLY: Final = 0.25
 """Share of the faults on members and links that come among those on calls, watches and leases."""
 
 
-@dataclass(frozen=True, slots=True)
-class Step:
-    """One fault, after a pause. `seed` chooses its targets and arguments."""
+class Timed(NamedTuple):
+    """A step after a pause. `usual_s` is the time that a fault of the usual length lasts."""
 
     number: int
     name: str
     pause_s: float
-    seconds: float
-    seed: str
+    usual_s: float
 
-    def __str__(self) -> str:
-        return f"{self.name} (step {self.number})"
+    @property
+    def step(self) -> Step:
+        return Step(self.number, self.name)
 
 
-def steps(seed: int, names: Sequence[str], fault_s: float, pause_s: float) -> Iterator[Step]:
+def steps(seed: int, names: Sequence[str], fault_s: float, pause_s: float) -> Iterator[Timed]:
     """Yield steps without end, numbered from 1.
 
     Every kind comes once before any is repeated. Only the aimed ones come more often, since each
@@ -42,16 +42,43 @@ def steps(seed: int, names: Sequence[str], fault_s: float, pause_s: float) -> It
     the others often leave a program untouched.
     """
     random, numbers = Random(seed), itertools.count(1)
-    aimed = [name for name in names if issubclass(ALL_FAULTS[name], Aimed)]
+    aimed = [kind.name for kind in _kinds(names) if kind.aimed]
     others = [name for name in names if name not in aimed]
     while names:
-        order = sorted(others, key=lambda n: random.uniform(0, EARLY if ALL_FAULTS[n].needs else 1))
+        order = sorted(
+            others, key=lambda n: random.uniform(0, EARLY if FOR_PROGRAMS[n].needs else 1)
+        )
+        for kind in _kinds(others):
+            if kind.after in order[(at := order.index(kind.name)) :]:
+                order.remove(kind.after)
+                order.insert(at, kind.after)
         for start in range(0, len(order) or 1, AIMED_EVERY):
             for name in (
                 *order[start : start + 1],
                 *aimed,
                 *order[start + 1 : start + AIMED_EVERY],
             ):
-                number, length = next(numbers), ALL_FAULTS[name].length
                 pause, seconds = (random.uniform(0.75, 1.25) * mean for mean in (pause_s, fault_s))
-                yield Step(number, name, pause, seconds * length, f"{seed}/{number}")
+                yield Timed(next(numbers), name, pause, seconds)
+
+
+def chosen(all_steps: Iterable[Timed], wanted: Sequence[Step]) -> list[Timed]:
+    """Return the steps with these numbers. One that has a name is of that kind in any release."""
+    names = dict(wanted)
+    first = itertools.islice(all_steps, max(names, default=0))
+    return [s._replace(name=names[s.number] or s.name) for s in first if s.number in names]
+
+
+def closing(names: Sequence[str]) -> list[Kind]:
+    """Return the kinds that come once more at the end, in an order in which none repairs another.
+
+    What they break can last for good, and a check can only say so if no later fault mends it.
+    """
+    kinds = _kinds(names)
+    last = sorted((kind for kind in kinds if kind.closing), key=lambda kind: kind.closing)
+    return last if any(kind.repairs for kind in kinds) and len(kinds) > 1 else []
+
+
+def _kinds(names: Iterable[str]) -> list[Kind]:
+    """Leave out the faults that are made for testing the server."""
+    return [KINDS[name] for name in names if name in KINDS]

@@ -7,7 +7,10 @@ result is therefore run again several times, and those runs alone give its failu
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Final, TypeVar
+
+from kvstore.testing.faults import steps
 
 T = TypeVar("T")
 
@@ -15,21 +18,24 @@ MAX_RUNS: Final = 20
 CONFIRMATIONS: Final = 5
 
 
-def shrink(faults: Sequence[T], fails: Callable[[Sequence[T]], bool]) -> tuple[Sequence[T], int]:
-    """Return the fewest faults that failed, and how many of the confirming runs failed too."""
-    fewest, tried = tuple(faults), set[tuple[T, ...]]()
-    while len(tried) < MAX_RUNS:
-        candidate = next((each for each in _smaller(fewest) if each not in tried), None)
-        if candidate is None:
-            break
-        tried.add(candidate)
-        if fails(candidate):
-            fewest = candidate
+def shrink(
+    faults: Sequence[T], fails: Callable[[Sequence[T]], bool], suspects: Sequence[T] = ()
+) -> tuple[Sequence[T], int]:
+    """Return the fewest faults that failed, and how many of the confirming runs failed too.
+
+    Args:
+        suspects: those that a finding points to. Each is tried alone first.
+    """
+    smaller = partial(_smaller, suspects)
+    fewest = steps.shrink(
+        tuple(faults), smaller, lambda some: some if fails(some) else None, MAX_RUNS
+    )
     return fewest, sum(fails(fewest) for _ in range(CONFIRMATIONS))
 
 
-def _smaller(faults: tuple[T, ...]) -> Iterator[tuple[T, ...]]:
+def _smaller(suspects: Sequence[T], faults: tuple[T, ...]) -> Iterator[tuple[T, ...]]:
     """Yield candidates, likely ones first: a run that passes takes the longest."""
+    yield from ((suspect,) for suspect in suspects if len(faults) > 1 and suspect in faults)
     yield from (faults[-size:] for size in (1, 2) if size < len(faults))
     size = (len(faults) + 1) // 2
     while size:

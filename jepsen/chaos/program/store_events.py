@@ -9,7 +9,7 @@ from typing import Final
 from kvstore.client import ClientError, RolledBack
 from kvstore.pb.kv_pb2 import Event
 from kvstore.testing import Cluster
-from kvstore.testing.report.program_run import Change
+from kvstore.testing.recording.run import Change
 
 RETRY_S: Final = 0.2
 

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from kvstore.cli.export.records import BadFile, Record
 from kvstore.client import Client, Get, InvalidRequest, Key, OutcomeUnknown, Put
 from kvstore.client.txn import Operations, R
-from kvstore.testing.report.words import count, quoted
+from kvstore.text.words import count, quoted
 
 BATCH_KEYS: Final = 128
 """The default of ``--max-txn-ops``. A batch that a server refuses as too large is halved."""

@@ -8,26 +8,49 @@ Everything here belongs to the proxy's event loop; other threads may only read.
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Any, Final
 
-from kvstore.testing.calls import summaries
-from kvstore.testing.calls.record import Record
-from kvstore.testing.report.program_run import Change
+from kvstore.testing.recording.calls import Call
+from kvstore.testing.recording.key_history import key_shape
+from kvstore.testing.recording.run import Change
 
 RELATED_S: Final = 2.0
 """Two writes of a caller that are further apart are not taken for parts of one piece of work."""
 MAX_REMEMBERED: Final = 10_000
 """Leases, and kinds of writes."""
-_VARIABLE: Final = re.compile(rb"[0-9a-fA-F-]*[0-9][0-9a-fA-F-]*")
-"""The numbers and ids in a key."""
+IN_FLIGHT_S: Final = 0.02
+"""Time in which requests of a killed process may still arrive."""
+MAX_START_S: Final = 15.0
+"""Longest time that a killed process gets for its work, however slowly it has started."""
 
 Shape = tuple[str, frozenset[bytes]]
 """A write's method and keys without their numbers. It stands for a place in the program."""
+
+
+class Need(StrEnum):
+    """What a program must have or do, so that a fault can hit it."""
+
+    NOTHING = ""
+    COPY = "a running copy"
+    CALL = "a call"
+    WRITE = "a write"
+    WATCH = "a watch"
+    LEASE = "a lease"
+    LEASED_KEY = "a leased key"
+    RELEASE = "the release of a leased key"
+    LOGIN = "a login"
+
+
+_SHOWN_BY: Final = {
+    "Watch": (Need.WATCH,),
+    "LeaseGrant": (Need.LEASE, Need.WRITE),
+    "Authenticate": (Need.LOGIN,),
+}
 
 
 @dataclass(slots=True, eq=False)
@@ -86,47 +109,64 @@ class Breakpoint:
 
 
 class Activity:
-    """The callers' methods, claims and writes so far.
+    """The callers' claims and writes so far.
 
     Attributes:
-        methods: all that were called.
+        shown: the needs that the program has met at some time.
         member: the name of the member that got the last call.
         ttl_s: that of the last lease with a key, or 0.
         works_under_claims: whether a caller has written other keys while it had a claim.
         chains: whether a caller has made two writes in a row.
     """
 
-    def __init__(self, *, summarize: bool) -> None:
-        """Args: summarize: fill in `Record.asked` and `Record.got`."""
-        self.methods: set[str] = set()
+    def __init__(self) -> None:
+        self.shown = {Need.NOTHING, Need.COPY, Need.CALL}
         self.member, self.ttl_s, self.chains = "", 0, False
         self.works_under_claims = False
         self.claims: dict[bytes, Claim] = {}
         self.breakpoints: list[Breakpoint] = []
-        self._summarize = summarize
         self._ttls: dict[int, int] = {}
         self._last_write: dict[str, tuple[Shape, float]] = {}
         self._last_work: dict[str, float] = {}
         """When each caller last wrote something other than a claim."""
         self._tried: set[tuple[str, object]] = set()
+        self._killed_at: dict[str, float] = {}
+        self._recovered_at: dict[str, float] = {}
 
-    def on_request(self, record: Record, request: Any, *, may_stop: bool) -> Breakpoint | None:
-        """Note a request, and return the breakpoint that stops it, if any."""
-        self.methods.add(record.method)
-        self.member = record.member
-        if self._summarize and not record.asked:
-            record.asked = summaries.asked(request)
-        if record.method == "LeaseRevoke":
-            record.lease = request.ID
-        if not (may_stop and self.breakpoints) or not (keys := dict(_written(request, None))):
+    def on_request(self, caller: str, member: str, method: str) -> None:
+        """Note a request."""
+        self.shown.update(_SHOWN_BY.get(method, ()))
+        self.member = member
+        if (killed_at := self._killed_at.get(caller)) is not None:
+            now = time.monotonic()
+            if now > killed_at + IN_FLIGHT_S:
+                self._recovered_at[caller] = now + min(now - killed_at, MAX_START_S)
+                del self._killed_at[caller]
+
+    def on_release(self) -> None:
+        """Note that a caller gives up a leased key."""
+        self.shown.add(Need.RELEASE)
+
+    def on_kill(self, caller: str) -> None:
+        """Note that a fault kills a caller. Any thread may call this."""
+        self._killed_at[caller] = time.monotonic()
+
+    def has_recovered(self, caller: str) -> bool:
+        """Return whether a killed caller has since worked for as long as it took to come back."""
+        waiting = caller in self._killed_at
+        return not waiting and time.monotonic() >= self._recovered_at.get(caller, 0.0)
+
+    def stops(self, caller: str, method: str, request: Any) -> Breakpoint | None:
+        """Return the breakpoint that stops a request, if any."""
+        if not self.breakpoints or not (keys := dict(_written(request, None))):
             return None
-        claim = self.newest_claim(record.caller) if self._is_work(keys) else None
-        shape, at = self._last_write.get(record.caller, (None, 0.0))
+        claim = self.newest_claim(caller) if self._is_work(keys) else None
+        shape, at = self._last_write.get(caller, (None, 0.0))
         previous = shape if time.monotonic() < at + RELATED_S else None
-        write = Write(record.caller, _shape(record.method, keys), claim, previous)
+        write = Write(caller, _shape(method, keys), claim, previous)
         for point in self.breakpoints:
             if point.hit is None and self._stops(point, write):
-                point.hit, record.fault = write, point.name
+                point.hit = write
                 return point
         return None
 
@@ -145,32 +185,30 @@ class Activity:
         self._tried.add(key)
         return True
 
-    def on_response(self, record: Record, request: Any, response: Any) -> None:
+    def on_response(self, caller: str, call: Call, request: Any, response: Any) -> None:
         """Note the member's answer to a unary call, even if a fault keeps it from the client."""
-        if self._summarize:
-            record.got = summaries.got(response)
-        if record.method == "LeaseGrant":
-            record.lease, self._ttls[response.ID] = response.ID, response.TTL
+        if call.method == "LeaseGrant":
+            self._ttls[response.ID] = response.TTL
             if len(self._ttls) > MAX_REMEMBERED:
                 del self._ttls[next(iter(self._ttls))]
-        elif record.method in ("Lock", "Campaign"):
-            key = response.key if record.method == "Lock" else response.leader.key
-            self._claim(record.caller, key, request.lease, response.header.revision)
-        elif summaries.changed(response):
-            record.revision = response.header.revision
-            self._on_write(record, dict(_written(request, response)))
+        elif call.method in ("Lock", "Campaign"):
+            key = response.key if call.method == "Lock" else response.leader.key
+            self._claim(caller, key, request.lease, response.header.revision)
+        elif call.revision:
+            self._on_write(caller, call, dict(_written(request, response)))
 
-    def _on_write(self, record: Record, keys: dict[bytes, int]) -> None:
-        now, caller = time.monotonic(), record.caller
+    def _on_write(self, caller: str, call: Call, keys: dict[bytes, int]) -> None:
+        now = time.monotonic()
+        self.shown.add(Need.WRITE)
         if self._is_work(keys):
             self._last_work[caller] = now
             self.works_under_claims = self.works_under_claims or bool(self.newest_claim(caller))
         for key, lease in keys.items():
             if lease:
-                self._claim(caller, key, lease, record.revision)
+                self._claim(caller, key, lease, call.revision)
         if keys:
             self.chains |= now < self._last_write.get(caller, (None, -RELATED_S))[1] + RELATED_S
-            self._last_write[caller] = (_shape(record.method, keys), now)
+            self._last_write[caller] = (_shape(call.method, keys), now)
 
     def _claim(self, caller: str, key: bytes, lease: int, revision: int) -> None:
         old = self.claims.get(key)
@@ -180,6 +218,8 @@ class Activity:
             self.claims.pop(key).ended = time.monotonic()
         self.ttl_s = self._ttls.get(lease, self.ttl_s)
         self.claims[key] = Claim(caller, key, lease, self.ttl_s, revision)
+        if self.ttl_s:
+            self.shown.add(Need.LEASED_KEY)
 
     def _is_work(self, keys: dict[bytes, int]) -> bool:
         return any(not lease and key not in self.claims for key, lease in keys.items())
@@ -215,21 +255,6 @@ class Activity:
         others = (at for caller, at in self._last_work.copy().items() if caller != claim.caller)
         return bool(claim.ended) and any(at > claim.ended for at in others)
 
-    def can_feel(self, need: str) -> bool:
-        """Return whether the program has shown what a fault needs, such as "a watch"."""
-        match need:
-            case "a write":
-                return bool(self._last_write) or "LeaseGrant" in self.methods
-            case "a watch":
-                return "Watch" in self.methods
-            case "a lease":
-                return "LeaseGrant" in self.methods
-            case "a leased key":
-                return self.ttl_s > 0
-            case "a login":
-                return "Authenticate" in self.methods
-        return True
-
 
 def _written(request: Any, response: Any) -> Iterator[tuple[bytes, int]]:
     """Yield each key that a request writes, with its lease. Without a response, of all branches."""
@@ -248,4 +273,4 @@ def _written(request: Any, response: Any) -> Iterator[tuple[bytes, int]]:
 
 
 def _shape(method: str, keys: dict[bytes, int]) -> Shape:
-    return method, frozenset(_VARIABLE.sub(b"", key) for key in keys)
+    return method, frozenset(map(key_shape, keys))

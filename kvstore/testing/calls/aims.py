@@ -1,4 +1,4 @@
-"""The moments at which chaos and the simulation stop a program, and how long they wait there."""
+"""The moments at which chaos and the simulation stop a program."""
 
 from __future__ import annotations
 
@@ -6,35 +6,10 @@ import itertools
 from collections.abc import Callable
 from typing import Final
 
-from kvstore.testing.calls.activity import Breakpoint, Claim, Write
-from kvstore.testing.report.words import quoted
+from kvstore.testing.calls.activity import Breakpoint, Write
 
-AIM_S: Final = 2.0
-"""Longest wait for a write to stop."""
-HOLDER_AIM_S: Final = 8.0
-"""The same for a program that has written under a claim. An abandoned claim can hold it up."""
-EXPIRY_S: Final = 3.0
-"""Longest time by which a lease outlives its TTL, as after an election."""
-TAKEOVER_S: Final = 3.0
-"""Longest wait for another copy to act, once the lease has ended."""
-SETTLE_S: Final = 0.3
-"""Time for that copy to finish its work, and then for the stopped write to be applied."""
 MAX_LEASE_S: Final = 15
 """Faults do not last longer in order to outlast a lease."""
-
-PAUSE_HOLDER: Final = "Freeze the holder of a lock or leased key at a write, until it is replaced."
-KILL_COPY: Final = "Kill a copy between two writes, and start it again."
-BETWEEN_WRITES: Final = "between two writes"
-
-
-def lease_s(ttl_s: int) -> float:
-    """Return how much of a lease's time a fault waits for."""
-    return min(ttl_s, MAX_LEASE_S)
-
-
-def holding(claim: Claim) -> str:
-    """Describe the target of pause-holder."""
-    return f"holding {quoted(claim.key)} with a lease of {claim.ttl_s} s"
 
 
 def before_a_write(on_hit: Callable[[Write], bool], *, skip: int = 0) -> Breakpoint:

@@ -9,10 +9,11 @@ from typing import TypeVar
 
 from kvstore.testing.calls.activity import Activity, Breakpoint
 from kvstore.testing.calls.call import Shared
-from kvstore.testing.calls.record import Record
+from kvstore.testing.calls.cuts import WatchCut
 from kvstore.testing.calls.rules import Rule, touches
 from kvstore.testing.calls.watches import Watch
-from kvstore.testing.report.program_run import Change
+from kvstore.testing.recording.recorder import Recorder
+from kvstore.testing.recording.run import Change
 
 T = TypeVar("T")
 
@@ -31,17 +32,21 @@ class Control(ABC):
     def _heal(self, undo: Callable[[], None]) -> None:
         """Like `_call`, but do nothing once the proxy is closed."""
 
-    def observe(self, observer: Callable[[Record], None]) -> None:
-        """Pass each call's record to a function when the call begins. Its end completes it."""
-        self._shared.observe = observer
+    def follow(self, recorder: Recorder, activity: Activity) -> None:
+        """Record all calls from now on, and show them to an activity."""
+        self._shared.recorder, self._shared.activity = recorder, activity
 
-    def follow(self, activity: Activity) -> None:
-        """Show all calls to an activity from now on."""
-        self._shared.activity = activity
+    def recorded(self, read: Callable[[Recorder], T]) -> T:
+        """Use the recorder while no call changes it."""
+        assert self._shared.recorder is not None
+        return self._call(partial(read, self._shared.recorder))
 
     def changed(self, change: Change) -> None:
-        """Show an event of the store to the activity."""
-        if (activity := self._shared.activity) is not None:
+        """Record an event of the store, and show it to the activity."""
+        recorder, activity = self._shared.recorder, self._shared.activity
+        assert recorder is not None and activity is not None
+        recorder.change(change)
+        if change.key in activity.claims:
             self._heal(partial(activity.on_change, change))
 
     def forget(self, caller: str) -> None:
@@ -96,6 +101,11 @@ class Control(ABC):
         return self._call(
             lambda: sum(w.stream in streams and w.stream.compact(w, revision) for w in watches)
         )
+
+    def cut(self, prefix: bytes, delay_s: float, again: int) -> tuple[WatchCut, Callable[[], None]]:
+        """Begin to end the watch streams on a prefix; also return the function that stops it."""
+        cut = self._call(partial(WatchCut, self._shared, prefix, delay_s, again))
+        return cut, partial(self._heal, cut.stop)
 
     def expire_tokens(self) -> int:
         """Expire all tokens that clients have; return how many."""

@@ -5,23 +5,29 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+from collections import defaultdict
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from kvstore.server.http2.frames import PREFACE
 from kvstore.system.limits import OPEN_MAX, raise_open_files
 from kvstore.system.tcp import reset_on_close
 from kvstore.testing.calls import http1, http2
-from kvstore.testing.calls.call import Call
+from kvstore.testing.calls.call import Call, Connection
 from kvstore.testing.calls.control import Control, T
-from kvstore.testing.calls.streams import Head, Socket, Stream
+from kvstore.testing.calls.gate import Gate
+from kvstore.testing.calls.streams import Head, Stream
 from kvstore.testing.calls.tls import Contexts
 from kvstore.testing.listener import Listener
 from kvstore.testing.loop_thread import LoopThread
 from kvstore.testing.owners import Address
 from kvstore.testing.security import Certificates
+
+PROGRAM: Final = "program"
+"""The caller on the ports that the members advertise."""
+Accepted = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +49,7 @@ class CallProxy(Control):
         """Those that the members advertise."""
         self._listeners: list[Listener] = []
         self._clients: set[asyncio.StreamWriter] = set()
+        self._gates: defaultdict[str, Gate] = defaultdict(Gate)
         self._thread = LoopThread("calls")
 
     def listen(self, port: int, name: str, address: Address, accepts: Callable[[], bool]) -> int:
@@ -52,7 +59,9 @@ class CallProxy(Control):
             accepts: tells whether the member listens. Otherwise the proxy refuses connections.
         """
         self._members.append(_Member(name, address, accepts))
-        self._ports.append(self._thread.call(partial(self._listen, port, self._members[-1], "")))
+        self._ports.append(
+            self._thread.call(partial(self._listen, port, self._members[-1], PROGRAM))
+        )
         return self._ports[-1]
 
     def endpoints(self, caller: str) -> list[str]:
@@ -64,6 +73,10 @@ class CallProxy(Control):
             if len(str(listed)) == len(str(own))
         }
         return [f"127.0.0.1:{port}" for port in ports]
+
+    def disconnect(self, caller: str) -> Callable[[], None]:
+        """Hold back all that a caller sends and gets; return the function that delivers it."""
+        return partial(self._heal, self._call(lambda: self._gates[caller].close()))
 
     def refresh(self) -> None:
         """Notice now, instead of within milliseconds, which members listen."""
@@ -119,26 +132,29 @@ class CallProxy(Control):
                 self._clients.discard(writer)
                 writer.transport.abort()
 
-    async def _relay(self, client: Socket, member: _Member, caller: str) -> None:
+    async def _relay(self, client: Accepted, member: _Member, caller: str) -> None:
         reader, writer = client
+        connection = Connection(caller, member.name, partial(_reset, writer))
 
         def start(head: Head, near: Stream, far: Stream) -> Coroutine[Any, Any, None]:
-            reset = partial(_reset, writer)
-            return Call(self._shared, caller, member.name, reset, head, near, far).run()
+            return Call(self._shared, connection, head, near, far).run()
 
         session = writer.get_extra_info("ssl_object")
         context = self._tls.for_dialing(session) if self._tls and session else None
         first = await reader.readexactly(4)
-        far = await asyncio.open_connection(*member.address, ssl=context)
+        gate = self._gates[caller]
+        await gate.passable()
+        near = gate.around(client)
+        far = gate.around(await asyncio.open_connection(*member.address, ssl=context))
         try:
             if not PREFACE.startswith(first):
-                await http1.relay(client, far, start, first)
+                await http1.relay(near, far, start, first)
             elif first + await reader.readexactly(len(PREFACE) - len(first)) == PREFACE:
-                await http2.relay(client, far, start)
+                await http2.relay(near, far, start)
         finally:
             far[1].transport.abort()
 
-    async def _accept(self, sock: socket.socket, member: _Member) -> Socket:
+    async def _accept(self, sock: socket.socket, member: _Member) -> Accepted:
         loop, reader = self._thread.loop, asyncio.StreamReader()
         transport, protocol = await loop.connect_accepted_socket(
             lambda: asyncio.StreamReaderProtocol(reader),

@@ -1,48 +1,114 @@
-"""The proxy's record of a call."""
+"""Fills in the record of one call while the proxy forwards it."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Final
+from collections import deque
+from typing import Any, Final
 
 from kvstore.api.errors import Code, Status
-from kvstore.testing.report.program_run import Call
+from kvstore.pb.rpc_pb2 import WatchCreateRequest
+from kvstore.testing.calls import summaries
+from kvstore.testing.recording.calls import OPEN, Call, Ending, Hit, Renewal, Span, Watch
+from kvstore.testing.recording.recorder import Recorder
 
-_GAVE_UP: Final = Status(Code.CANCELLED, "the client stopped waiting")
+GAVE_UP: Final = Status(Code.CANCELLED, "the client stopped waiting")
+_SAME_HIT_NS: Final = 50_000_000
+"""Hits of one fault on a stream that are closer together count as one."""
 
 
-@dataclass(slots=True)
 class Record:
-    """One call, as its client saw it. Times are those of `time.monotonic_ns`.
+    """A call that is being recorded."""
 
-    Attributes:
-        caller: the name that was given to `CallProxy.endpoints`, or "".
-        method: such as "Put"; for other HTTP requests, the path.
-        key: the first one in the request.
-        fault: the name of a fault that hit the call.
-        asked, got: the request and the response in words. These and the following ones are filled
-            in only while the proxy follows the program's `Activity`.
-        revision: the one that the call made, even if a fault kept the answer from the client.
-        lease: the one that it granted or revoked.
-    """
+    def __init__(self, recorder: Recorder, caller: str, member: str, method: str) -> None:
+        now = recorder.now()
+        self.call = Call(now, now, method, member=member, code=OPEN)
+        self._recorder = recorder
+        self._unanswered: deque[Renewal] | None = None
+        recorder.call(caller, self.call)
 
-    caller: str
-    member: str
-    method: str
-    start: int
-    end: int = 0
-    key: bytes = b""
-    status: Status = _GAVE_UP
-    fault: str = ""
-    asked: str = ""
-    got: str = ""
-    revision: int = 0
-    lease: int = 0
+    def hit(self, fault: str) -> None:
+        """Note that a fault acts on the call now."""
+        call, now = self.call, self._recorder.now()
+        if call.fault != fault or call.hits[-1].time < now - _SAME_HIT_NS:
+            call.hits += (Hit(now, fault),)
 
-    def since(self, began: int) -> Call:
-        """Return the call for a report whose times count from `began`."""
-        return Call(
-            *(self.start - began, max(self.start, self.end) - began, self.method, self.key),
-            *(self.member, self.status.code.name, self.status.message, self.fault),
-            *(self.asked, self.got, self.revision, self.lease),
+    def on_request(self, request: Any, first_key: bytes) -> None:
+        """Note a request of the client, even if a fault keeps it from the member."""
+        call = self.call
+        call.key = first_key
+        if call.method == "LeaseKeepAlive":
+            if self._unanswered is None:
+                self._unanswered = deque()
+            self._unanswered.append(Renewal(self._recorder.now(), request.ID))
+            call.renewals = _with(call.renewals, self._unanswered[-1])
+            self._recorder.grow()
+        elif call.method == "LeaseGrant":
+            call.ttl = request.TTL
+        elif call.method in ("LeaseRevoke", "LeaseTimeToLive"):
+            call.lease = request.ID
+        else:
+            call.request = summaries.of_request(request)
+
+    def on_response(self, response: Any) -> None:
+        """Note the member's answer to a unary call, even if a fault keeps it from the client."""
+        call = self.call
+        if call.method in ("LeaseGrant", "LeaseTimeToLive"):
+            call.lease, call.ttl = response.ID, response.TTL
+        elif call.request is not None:
+            call.read_at = response.header.revision
+            call.revision = call.read_at * summaries.complete(call.request, response)
+
+    def on_sent(self, response: Any, watch: Watch | None) -> None:
+        """Note that the client of a stream is sent a response."""
+        self.call.heard = self._recorder.now()
+        if response is None:
+            return
+        if self._unanswered:
+            self._unanswered.popleft().ttl = response.TTL
+        elif watch is not None and watch.ending is Ending.OPEN:
+            if response.created and not response.canceled:
+                watch.first = watch.start_revision or response.header.revision + 1
+                watch.last = watch.first - 1
+            if response.events:
+                watch.last = response.events[-1].kv.mod_revision
+            if response.compact_revision or response.canceled:
+                self.end(watch, Ending.COMPACTED if response.compact_revision else Ending.CANCELLED)
+
+    def watch(self, create: Any) -> Watch:
+        """Add a watch that the client asks for."""
+        watch = Watch(
+            Span(create.key, create.range_end),
+            self._recorder.now(),
+            max(0, create.start_revision),
+            puts=WatchCreateRequest.NOPUT not in create.filters,
+            deletes=WatchCreateRequest.NODELETE not in create.filters,
         )
+        self.call.watches = _with(self.call.watches, watch)
+        self._recorder.grow()
+        return watch
+
+    def end(self, watch: Watch, ending: Ending) -> None:
+        """End a watch, unless it has ended."""
+        if watch.ending is Ending.OPEN:
+            watch.end, watch.ending = self._recorder.now(), ending
+
+    def finish(self, status: Status) -> None:
+        """End the call and its watches, unless it has ended."""
+        call = self.call
+        if call.code == OPEN:
+            # A member also ends a call when the client's own deadline has passed.
+            call.given_up = status is GAVE_UP or status.code is Code.DEADLINE_EXCEEDED
+            for watch in call.watches:
+                self.end(watch, Ending.CLOSED if call.given_up else Ending.CUT)
+            call.end, call.code, call.message = (
+                self._recorder.now(),
+                status.code.name,
+                status.message,
+            )
+
+
+def _with(items: Any, item: object) -> Any:
+    """Append to a list, or replace the empty tuple that most calls share."""
+    grown = items or []
+    grown.append(item)
+    return grown

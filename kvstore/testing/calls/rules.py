@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from difflib import get_close_matches
 from typing import Any, Final
@@ -116,6 +117,7 @@ class Rule:
         name: the fault's name in the catalogue.
         error: a key of `ERRORS`.
         hits: calls that it has selected.
+        quota: if set, how many more calls of each caller it may select.
     """
 
     def __init__(
@@ -138,6 +140,7 @@ class Rule:
         self._methods, self._prefix, self._count, self._rate = methods, prefix, count, rate
         self._random = random.Random(seed)
         self.hits = self._holding = 0
+        self.quota: Counter[str] | None = None
         self.healed = asyncio.Event()
 
     @property
@@ -145,11 +148,15 @@ class Rule:
         """Whether it holds an answer back, or may hit more calls."""
         return self.hits != self._count or self._holding > 0
 
-    def selects(self, method: str, ranges: Iterable[Range]) -> bool:
+    def selects(self, caller: str, method: str, ranges: Iterable[Range]) -> bool:
         """Decide about the next call, and count a hit."""
+        if self.quota is not None and not self.quota[caller]:
+            return False
         matches = method in self._methods and touches(ranges, self._prefix)
         hit = matches and self.hits != self._count and self._random.random() < self._rate
         self.hits += hit
+        if self.quota is not None:
+            self.quota[caller] -= hit
         return hit
 
     async def hold(self, seconds: float | None) -> None:

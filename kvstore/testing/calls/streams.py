@@ -8,10 +8,15 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, Protocol
+
+
+class Reader(Protocol):
+    async def read(self, size: int, /) -> bytes: ...
+
 
 Fields = Sequence[tuple[bytes, bytes]]
-Socket = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+Socket = tuple[Reader, asyncio.StreamWriter]
 
 READ_BYTES: Final = 64 * 1024
 

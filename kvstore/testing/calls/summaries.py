@@ -1,138 +1,86 @@
-"""Says in a line what a request asked for and what its response held.
+"""Reduces requests and responses to the bounded fields of a recording.
 
-Only the messages that are listed here are read, so a password or a token never gets into a line.
+Only the messages that are listed here are read, so a password or a token never gets into one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from itertools import islice
+from collections.abc import Iterable
 from typing import Any, Final
 
-from kvstore.client import prefix_end
-from kvstore.pb import rpc_pb2
-from kvstore.testing.report.words import count, quoted, value_words
+from kvstore.testing.recording.calls import Action, Compare, Operation, Pair, Span, Txn
+from kvstore.text.words import quoted, value_words
 
-MAX_ITEMS: Final = 4
-"""Compares, operations or keys that are spelled out in one list."""
-_OPERATORS: Final = {"EQUAL": "=", "GREATER": ">", "LESS": "<", "NOT_EQUAL": "!="}
+MAX_PAIRS: Final = 4
+"""Keys that are kept of one answer."""
+_OPERATORS: Final = ("=", ">", "<", "!=")
+_TARGETS: Final = ("version", "create_revision", "mod_revision", "value", "lease")
+"""Both are in the order of their numbers in a Compare."""
 
 
-def asked(request: Any) -> str:
-    """Return what a request compares, reads and writes, or "" for other kinds of request."""
+def of_request(request: Any) -> Operation | Txn | None:
+    """Return what a request compares, reads and writes, or None for other kinds of request."""
     match request.DESCRIPTOR.name:
         case "RangeRequest":
-            return _keys(request) + (f" at revision {request.revision}" if request.revision else "")
+            action = Action.COUNT if request.count_only else Action.GET
+            return Operation(action, request.key, request.range_end, revision=request.revision)
         case "PutRequest":
-            return _pair(request) + _with_lease(request.lease)
+            value = value_words(request.key, request.value)
+            return Operation(Action.PUT, request.key, b"", value, request.lease)
         case "DeleteRangeRequest":
-            return _keys(request)
+            return Operation(Action.DELETE, request.key, request.range_end)
         case "TxnRequest":
-            parts = {
-                "if": _listed(map(_compare, request.compare), len(request.compare), " and "),
-                "then": _listed(map(_operation, request.success), len(request.success)),
-                "else": _listed(map(_operation, request.failure), len(request.failure)),
-            }
-            words = " ".join(f"{word} {part}" for word, part in parts.items() if part)
-            return words.removeprefix("then ")
-        case "WatchRequest" if request.HasField("create_request"):
-            start = request.create_request.start_revision
-            return _keys(request.create_request) + (f" from revision {start}" if start else "")
-        case "LeaseGrantRequest":
-            return f"for {request.TTL} s"
-        case "LeaseRevokeRequest" | "LeaseKeepAliveRequest" | "LeaseTimeToLiveRequest":
-            return f"lease {request.ID:x}"
+            compares = tuple(map(_compare, request.compare))
+            return Txn(compares, _branch(request.success), _branch(request.failure))
         case "LockRequest" | "CampaignRequest":
-            return quoted(request.name) + _with_lease(request.lease)
+            return Operation(Action.ACQUIRE, request.name, lease=request.lease)
         case "UnlockRequest":
-            return quoted(request.key)
+            return Operation(Action.DELETE, request.key)
         case "ProclaimRequest":
-            return f"{quoted(request.leader.key)} = {quoted(request.value)}"
+            leader = request.leader
+            return Operation(Action.PUT, leader.key, b"", quoted(request.value), leader.lease)
         case "ResignRequest":
-            return quoted(request.leader.key)
+            return Operation(Action.DELETE, request.leader.key)
         case "CompactionRequest":
-            return f"to revision {request.revision}"
-    return ""
+            return Operation(Action.COMPACT, b"", revision=request.revision)
+    return None
 
 
-def got(response: Any) -> str:
-    """Return what a response holds, or "" if it says no more than that the call succeeded."""
-    match response.DESCRIPTOR.name:
-        case "RangeResponse":
-            pairs = (f"{_pair(pair)} (revision {pair.mod_revision})" for pair in response.kvs)
-            return _listed(pairs, len(response.kvs)) or count(response.count, "key")
-        case "DeleteRangeResponse":
-            return f"{count(response.deleted, 'key')} deleted"
-        case "TxnResponse":
-            results = [got(getattr(op, op.WhichOneof("response"))) for op in _answered(response)]
-            return _listed(filter(None, results), sum(map(bool, results)))
-        case "LeaseGrantResponse":
-            return f"lease {response.ID:x}"
-        case "LeaseTimeToLiveResponse":
-            return f"{response.TTL} s left" if response.TTL >= 0 else "it has ended"
-        case "LockResponse":
-            return quoted(response.key)
-    return ""
+def complete(asked: Operation | Txn, response: Any) -> bool:
+    """Add a response's results to its request. Return whether the call made a revision."""
+    kind = response.DESCRIPTOR.name
+    if isinstance(asked, Txn):
+        asked.succeeded = response.succeeded
+        ran = asked.then if response.succeeded else asked.otherwise
+        changes = [complete(*each) for each in zip(ran, _inner(response.responses), strict=False)]
+        return any(changes)
+    if kind == "RangeResponse":
+        asked.count = response.count
+        asked.pairs = tuple(
+            Pair(pair.key, value_words(pair.key, pair.value), pair.mod_revision)
+            for pair in response.kvs[:MAX_PAIRS]
+        )
+    elif kind == "DeleteRangeResponse":
+        asked.count = response.deleted
+        return bool(response.deleted)
+    return asked.action in (Action.PUT, Action.DELETE)
 
 
-def changed(response: Any) -> bool:
-    """Return whether the call made the revision that is in its response's header."""
-    match response.DESCRIPTOR.name:
-        case "PutResponse" | "ProclaimResponse" | "UnlockResponse" | "ResignResponse":
-            return True
-        case "DeleteRangeResponse":
-            return bool(response.deleted)
-        case "TxnResponse":
-            return any(
-                changed(getattr(op, op.WhichOneof("response"))) for op in _answered(response)
-            )
-    return False
+def _inner(operations: Iterable[Any]) -> list[Any]:
+    """Return the requests or the responses in a Txn's list."""
+    return [inner for operation in operations for _, inner in operation.ListFields()]
 
 
-def _answered(response: Any) -> Iterator[Any]:
-    return (op for op in response.responses if op.WhichOneof("response"))
+def _branch(operations: Iterable[Any]) -> tuple[Operation | Txn, ...]:
+    return tuple(filter(None, map(of_request, _inner(operations))))
 
 
-def _pair(pair: Any) -> str:
-    return f"{quoted(pair.key)} = {value_words(pair.key, pair.value)}"
-
-
-def _keys(request: Any) -> str:
-    key, end = request.key, request.range_end
-    if not end:
-        return quoted(key)
-    if end == b"\0":
-        return f"from {quoted(key)}"
-    return f"prefix {quoted(key)}" if end == prefix_end(key) else f"{quoted(key)} to {quoted(end)}"
-
-
-def _with_lease(lease: int) -> str:
-    return f" with lease {lease:x}" if lease else ""
-
-
-def _compare(compare: Any) -> str:
-    names = {"version": 0, "create_revision": 1, "mod_revision": 2, "value": 3, "lease": 4}
-    field = next((name for name, target in names.items() if target == compare.target), "version")
+def _compare(compare: Any) -> Compare:
+    field = _TARGETS[compare.target if 0 <= compare.target < len(_TARGETS) else 0]
+    operator = _OPERATORS[compare.result] if 0 <= compare.result < len(_OPERATORS) else "?"
     value = getattr(compare, field)
-    shown = f"{value:x}" if field == "lease" else value
     if field == "value":
-        shown = value_words(compare.key, value)
-    known = compare.result in rpc_pb2.Compare.CompareResult.values()
-    operator = _OPERATORS[rpc_pb2.Compare.CompareResult.Name(compare.result)] if known else "?"
-    return f"{field.removesuffix('_revision')}({_keys(compare)}) {operator} {shown}"
-
-
-def _operation(operation: Any) -> str:
-    match operation.WhichOneof("request"):
-        case "request_range":
-            return f"get {asked(operation.request_range)}"
-        case "request_put":
-            return f"put {asked(operation.request_put)}"
-        case "request_delete_range":
-            return f"delete {asked(operation.request_delete_range)}"
-    return f"({asked(operation.request_txn)})"
-
-
-def _listed(items: Iterable[str], total: int, separator: str = ", ") -> str:
-    more = f" and {total - MAX_ITEMS:,} more" if total > MAX_ITEMS else ""
-    return separator.join(islice(items, MAX_ITEMS)) + more
+        value = value_words(compare.key, value)
+    shown = f"{value:x}" if field == "lease" else str(value)
+    target = field.removesuffix("_revision")
+    return Compare(Span(compare.key, compare.range_end), target, operator, shown)

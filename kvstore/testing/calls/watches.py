@@ -10,15 +10,25 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from kvstore.pb import rpc_pb2
 from kvstore.testing.calls.codecs import Codec
+from kvstore.testing.calls.record import Record
 from kvstore.testing.calls.rules import Range
+from kvstore.testing.recording import calls as recorded
 
 HELD_BYTES: Final = 16 * 1024 * 1024
 """Above this, the proxy stops reading a stream, which silences all its watches."""
 _ALL_WATCHES: Final = -1
+
+
+class Response(NamedTuple):
+    """A response with its framing. Of one in fragments, only the last has the other fields."""
+
+    framed: bytes
+    message: Any = None
+    watch: Watch | None = None
 
 
 @dataclass(slots=True, eq=False)
@@ -32,9 +42,10 @@ class Watch:
 
     stream: WatchStream
     range: Range
+    record: recorded.Watch | None
     created: Any = None
     silenced_by: set[object] = field(default_factory=set)
-    held: list[bytes] = field(default_factory=list)
+    held: list[Response] = field(default_factory=list)
     compacted: bool = False
 
 
@@ -45,13 +56,13 @@ class WatchStream:
         wake: called when a fault has made responses ready, with its name if it is a new one.
     """
 
-    def __init__(self, codec: Codec, wake: Callable[[str], None]) -> None:
-        self._codec, self._wake = codec, wake
+    def __init__(self, codec: Codec, record: Record | None, wake: Callable[[str], None]) -> None:
+        self._codec, self._record, self._wake = codec, record, wake
         self._creating: deque[Watch] = deque()
         self._open: dict[int, Watch] = {}
         self._silent: set[Watch] = set()
-        self._ready: list[bytes] = []
-        self._fragments: list[bytes] = []
+        self._ready: list[Response] = []
+        self._fragments: list[Response] = []
         self._progress = b""
         self._held_bytes = 0
         self._released = asyncio.Event()
@@ -64,42 +75,46 @@ class WatchStream:
         """Note a request that the member will get."""
         if request.HasField("create_request"):
             create = request.create_request
-            self._creating.append(Watch(self, (create.key, create.range_end)))
+            record = self._record.watch(create) if self._record else None
+            self._creating.append(Watch(self, (create.key, create.range_end), record))
         elif request.HasField("cancel_request") and request.cancel_request.watch_id in self._open:
-            self._release(self._open[request.cancel_request.watch_id])
+            watch = self._open[request.cancel_request.watch_id]
+            if self._record and watch.record:
+                self._record.end(watch.record, recorded.Ending.CLOSED)
+            self._release(watch)
 
     def on_response(self, framed: bytes) -> None:
         """Take a response of the member. It becomes ready, is held back, or is dropped."""
         response = self._codec.response(framed)
-        self._fragments.append(framed)
         if response is not None and response.fragment:
+            self._fragments.append(Response(framed))
             return
-        whole, self._fragments = self._fragments, []
+        fragments, self._fragments = self._fragments, []
         if response is None:
-            self._ready += whole
+            self._ready += [*fragments, Response(framed)]
         elif response.created:
-            self._ready += whole
-            if self._creating:
-                created = self._creating.popleft()
+            created = self._creating.popleft() if self._creating else None
+            self._ready += [*fragments, Response(framed, response, created)]
+            if created is not None:
                 created.created = response
                 if not response.canceled:
                     self._open[response.watch_id] = created
         elif response.watch_id == _ALL_WATCHES and self._silent:
             self._progress = framed
         else:
-            self._route(response, whole)
+            watch = self._open.get(response.watch_id)
+            self._route(response, watch, [*fragments, Response(framed, response, watch)])
 
-    def _route(self, response: Any, whole: list[bytes]) -> None:
-        watch = self._open.get(response.watch_id)
+    def _route(self, response: Any, watch: Watch | None, whole: list[Response]) -> None:
         if watch is not None and response.canceled:
             del self._open[response.watch_id]
         if watch is not None and watch in self._silent:
             watch.held += whole
-            self._held_bytes += sum(map(len, whole))
+            self._held_bytes += _size(whole)
         elif watch is None or not watch.compacted or response.canceled:
             self._ready += whole
 
-    async def ready(self) -> list[bytes]:
+    async def ready(self) -> list[Response]:
         """Return the responses to send. Waits while too many are held back."""
         while self._held_bytes > HELD_BYTES and not self._ready:
             self._released.clear()
@@ -116,7 +131,7 @@ class WatchStream:
     def resume(self, watch: Watch, fault: object) -> None:
         """Undo `silence`."""
         watch.silenced_by.discard(fault)
-        if not watch.silenced_by:
+        if not watch.silenced_by and watch in self._silent:
             self._release(watch)
 
     def compact(self, watch: Watch, revision: int) -> bool:
@@ -131,16 +146,27 @@ class WatchStream:
         )
         response.header.revision = 0
         watch.compacted = True
-        self._release(watch, [self._codec.frame(response)])
+        self._release(watch, [Response(self._codec.frame(response), response, watch)])
+        self._wake("compact-watch")
         return True
 
-    def _release(self, watch: Watch, instead: list[bytes] | None = None) -> None:
+    def drop(self) -> None:
+        """Discard all that the client has not got, because its stream ends."""
+        self._ready, self._held_bytes = [], 0
+        self._silent.clear()
+        self._released.set()
+
+    def _release(self, watch: Watch, instead: list[Response] | None = None) -> None:
         self._silent.discard(watch)
         self._ready += instead or watch.held
-        self._held_bytes -= sum(map(len, watch.held))
+        self._held_bytes -= _size(watch.held)
         watch.held = []
         if self._progress and not self._silent:
-            self._ready.append(self._progress)
+            self._ready.append(Response(self._progress))
             self._progress = b""
         self._released.set()
         self._wake("")
+
+
+def _size(responses: list[Response]) -> int:
+    return sum(len(response.framed) for response in responses)

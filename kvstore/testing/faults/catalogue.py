@@ -1,28 +1,36 @@
-"""All faults by name. ``kvstore fault`` and the reference read their signatures and docstrings."""
+"""All kinds of faults by name."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Iterable
+from difflib import get_close_matches
 from typing import Final
 
-from kvstore.testing.faults import calls, links, members, rollback, store
-from kvstore.testing.faults.injection import Injection
+from kvstore.testing.faults import cluster_kinds, program_kinds
+from kvstore.testing.faults.kind import Kind, Mix
 
-_FAULTS: Final[tuple[Callable[..., Injection], ...]] = (
-    members.kill,
-    members.restart,
-    members.pause,
-    links.partition,
-    links.cut,
-    links.slow,
-    calls.lose_answer,
-    calls.fail,
-    calls.delay,
-    calls.silence_watch,
-    calls.compact_watch,
-    calls.expire_tokens,
-    store.expire_lease,
-    store.nospace,
-    rollback.rollback,
-)
-CATALOGUE: Final = {fault.__name__.replace("_", "-"): fault for fault in _FAULTS}
+KINDS: Final = {
+    kind.name: kind
+    for module in (cluster_kinds, program_kinds)
+    for kind in vars(module).values()
+    if isinstance(kind, Kind)
+}
+"""In the order of their definitions, on which the faults of a seed depend."""
+CATALOGUE: Final = {name: kind.method for name, kind in KINDS.items() if kind.method}
+"""The methods of `Cluster`. ``kvstore fault`` and the reference read their signatures."""
+
+
+def defaults(mix: Mix) -> tuple[str, ...]:
+    """Return the names of the kinds that are in any of the mixes."""
+    return tuple(name for name, kind in KINDS.items() if kind.mixes & mix)
+
+
+def known(names: Iterable[str]) -> list[str]:
+    """Return names of kinds from a list, or from text with commas. Raises ValueError."""
+    listed = names.replace(",", " ").split() if isinstance(names, str) else list(names)
+    listed = [name.replace("_", "-") for name in listed]
+    for name in listed:
+        if name not in KINDS:
+            hint = " or ".join(get_close_matches(name, KINDS)) or ", ".join(KINDS)
+            raise ValueError(f"there is no fault {name!r}; try {hint}")
+    return listed

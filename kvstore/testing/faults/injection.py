@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Self
 from kvstore.testing.processes import NotInTime, wait_until
 
 if TYPE_CHECKING:
-    from kvstore.testing.cluster import Cluster
+    from kvstore.testing.faults.backend import Member
 
 Target = int | str
 """A member's number or name, "leader" or "follower"."""
@@ -116,8 +116,8 @@ class Injection:
 class Injections:
     """The faults of one cluster that are not healed yet."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
+    def __init__(self, members: Sequence[Member], log: Callable[[str], object]) -> None:
+        self._members, self._log = members, log
         self._lock = threading.Lock()
         self._unhealed: list[Injection] = []
 
@@ -142,17 +142,25 @@ class Injections:
         def heal() -> None:
             assert undo is not None
             if injection.active:
-                self._cluster._journal.record(f"heal {injection}")
+                self._log(f"heal {injection}")
             undo()
             with self._lock:
                 self._unhealed.remove(injection)
 
-        targets = [self._cluster.members[number].name for number in numbers]
+        targets = [self._members[number].name for number in numbers]
         injection = Injection(name, targets, detail, unit, hits, heal if undo else None, lasts)
-        self._cluster._journal.record(str(injection))
+        self._log(str(injection))
         if undo is not None:
             with self._lock:
                 self._unhealed.append(injection)
+        return injection
+
+    def on_processes(
+        self, name: str, processes: Sequence[str], undo: Callable[[], object], detail: str = ""
+    ) -> Injection:
+        """Register a fault that has hit processes of the program."""
+        injection = self.add(name, [], detail, unit="process", hits=lambda: 1, undo=undo)
+        injection.targets = list(processes)
         return injection
 
     def active(self) -> list[Injection]:

@@ -9,14 +9,15 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice, permutations
 from typing import TYPE_CHECKING, NamedTuple
 
-from kvstore.testing.faults.injection import Injection, Target
+from kvstore.testing.faults.injection import FaultUnavailable, Injection, Target
+from kvstore.testing.faults.targets import resolve
 from kvstore.testing.links import Link
 
 if TYPE_CHECKING:
-    from kvstore.testing.cluster import Cluster
+    from kvstore.testing.faults.backend import Backend
 
 
-def partition(self: Cluster, *groups: Iterable[Target]) -> Injection:
+def partition(self: Backend, *groups: Iterable[Target]) -> Injection:
     """Cut all links between groups of members. Clients still reach every member.
 
     Args:
@@ -25,7 +26,7 @@ def partition(self: Cluster, *groups: Iterable[Target]) -> Injection:
     if any(isinstance(group, int) for group in groups):
         raise TypeError("groups: each is a list of members, as in partition([0], [1, 2])")
     listed = [[group] if isinstance(group, str) else list(group) for group in groups]
-    numbers = iter(self.resolve(*(target for group in listed for target in group)))
+    numbers = iter(resolve(self, *(target for group in listed for target in group)))
     sides = [sorted(set(islice(numbers, len(group)))) for group in listed]
     sides.append(sorted(set(range(len(self.members))).difference(*sides)))
     first, *others = dict.fromkeys(map(tuple, filter(None, sides)))
@@ -34,19 +35,19 @@ def partition(self: Cluster, *groups: Iterable[Target]) -> Injection:
     return self._link_faults.add("partition", first, detail, pairs, _cut)
 
 
-def cut(self: Cluster, from_: Target, to: Target) -> Injection:
+def cut(self: Backend, from_: Target, to: Target) -> Injection:
     """Cut the link from one member to another. The opposite direction still works.
 
     Args:
         from_: the sender.
         to: the receiver.
     """
-    sender, receiver = self.resolve(from_, to)
+    sender, receiver = resolve(self, from_, to)
     detail = f"-> {self.members[receiver].name}"
     return self._link_faults.add("cut", [sender], detail, {(sender, receiver)}, _cut)
 
 
-def slow(self: Cluster, number: Target, delay_s: float, jitter_s: float = 0.0) -> Injection:
+def slow(self: Backend, number: Target, delay_s: float, jitter_s: float = 0.0) -> Injection:
     """Delay all traffic between a member and the other members.
 
     Args:
@@ -62,7 +63,7 @@ def slow(self: Cluster, number: Target, delay_s: float, jitter_s: float = 0.0) -
         raise ValueError("delay and jitter must be numbers of seconds")
     if math.isnan(delay_s + jitter_s) or min(delay_s, jitter_s) < 0:
         raise ValueError(f"delay and jitter must be 0 or more, not {delay_s} and {jitter_s}")
-    [chosen] = self.resolve(number)
+    [chosen] = resolve(self, number)
     pairs = {pair for pair in permutations(range(len(self.members)), 2) if chosen in pair}
     detail = f"by {delay_s:g} s" + (f", jitter {jitter_s:g} s" if jitter_s else "")
     return self._link_faults.add("slow", [chosen], detail, pairs, delay)
@@ -80,7 +81,7 @@ class _Change(NamedTuple):
 class LinkFaults:
     """The link faults in force, so that healing one leaves others on the same link intact."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Backend) -> None:
         self._cluster = cluster
         self._changes: list[_Change] = []
         self._lock = threading.Lock()
@@ -98,7 +99,8 @@ class LinkFaults:
         apply: Callable[[Link], None],
     ) -> Injection:
         """Change directed links. Raises FaultUnavailable."""
-        network = self._cluster._links
+        if (network := self._cluster.links) is None:
+            raise FaultUnavailable("links")
         change = _Change({(a, b) for a, b in pairs if a != b}, apply)
 
         def held() -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -16,10 +17,10 @@ from kvstore.testing.processes import START_S
 from kvstore.testing.rpc_errors import ignoring, retry
 
 if TYPE_CHECKING:
-    from kvstore.testing.cluster import Cluster
+    from kvstore.testing.faults.backend import Backend
 
 
-def expire_lease(self: Cluster, *leases: int, prefix: str | bytes = "") -> Injection:
+def expire_lease(self: Backend, *leases: int, prefix: str | bytes = "") -> Injection:
     """Expire leases now: their keys are deleted, and renewals find them gone.
 
     Args:
@@ -37,19 +38,29 @@ def expire_lease(self: Cluster, *leases: int, prefix: str | bytes = "") -> Injec
         key = prefix.encode(errors="surrogateescape") if isinstance(prefix, str) else prefix
         request = rpc_pb2.RangeRequest(key=key, range_end=prefix_end(key), keys_only=True)
         chosen &= {pair.lease for pair in call("KV/Range", request).kvs}
-    expired = []
+    hits = 0
+    if chosen:  # registered first, so that a report shows it before its effects
+        detail = f"{min(chosen):016x}" + f" and {len(chosen) - 1:,} more" * (len(chosen) > 1)
+        injection = self._injections.add(
+            "expire-lease", [], detail, unit="lease", hits=lambda: hits
+        )
     for lease in sorted(chosen):
-        with ignoring(errors.LEASE_NOT_FOUND):
-            call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease))
-            expired.append(f"{lease:016x}")
-    if not expired:
+        hits += revoke(call, lease)
+    if not hits:
         where = f" on a key with the prefix {prefix!r}" if prefix else ""
         raise FaultMissed(f"there is no lease{where}")
-    detail = expired[0] + (f" and {len(expired) - 1:,} more" if expired[1:] else "")
-    return self._injections.add("expire-lease", [], detail, unit="lease", hits=lambda: len(expired))
+    return injection
 
 
-def nospace(self: Cluster) -> Injection:
+def revoke(call: Callable[[str, Any], Any], lease: int) -> bool:
+    """Revoke a lease through a member, and return whether it still existed."""
+    with ignoring(errors.LEASE_NOT_FOUND):
+        call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease))
+        return True
+    return False
+
+
+def nospace(self: Backend) -> Injection:
     """Raise the NOSPACE alarm: puts and lease grants fail, while reads and deletes work."""
     leader = require_leader(self)
     member_id = self.status(leader, START_S).header.member_id

@@ -9,14 +9,14 @@ from kvstore.testing.faults.injection import FaultMissed, Target
 from kvstore.testing.processes import NotInTime
 
 if TYPE_CHECKING:
-    from kvstore.testing.cluster import Cluster
+    from kvstore.testing.faults.backend import Backend
 
 
 ELECTION_S: Final = 15.0
 """Longest wait for a leader, seconds."""
 
 
-def resolve(self: Cluster, *targets: Target) -> list[int]:
+def resolve(self: Backend, *targets: Target) -> list[int]:
     """Return the number of each target: a number, a name, "leader" or "follower".
 
     Each "follower" is a different one, and none that the other targets name. Raises ValueError for
@@ -28,13 +28,13 @@ def resolve(self: Cluster, *targets: Target) -> list[int]:
     numbers: list[int] = []
     for target in named:
         if not isinstance(target, str):
-            self._require(target)
+            require_members(self, target)
             numbers.append(target)
         elif target == "leader":
             numbers.append(leader())
         elif target == "follower":
             taken = [leader(), *named, *numbers]
-            free = [number for number in self.followers() if number not in taken]
+            free = [number for number in followers(self) if number not in taken]
             if not free:
                 raise FaultMissed("no follower is left that runs and reaches the leader")
             numbers.append(free[0])
@@ -44,9 +44,25 @@ def resolve(self: Cluster, *targets: Target) -> list[int]:
     return numbers
 
 
-def require_leader(cluster: Cluster) -> int:
+def require_leader(cluster: Backend) -> int:
     """Return the leader, waiting for an election if necessary. Raises FaultMissed."""
     try:
         return cluster.leader(ELECTION_S)
     except NotInTime:
         raise FaultMissed("the cluster has no leader that a majority follows") from None
+
+
+def followers(self: Backend) -> list[int]:
+    """See `Cluster.followers`."""
+    leader = self.leader()
+    cuts = self.links.cuts() if self.links is not None else set()
+    peers = [i for i in self.numbers if i != leader and self.members[i].active]
+    return [i for i in peers if cuts.isdisjoint([(i, leader), (leader, i)])]
+
+
+def require_members(self: Backend, *numbers: int) -> None:
+    """Raise ValueError for a number that no member has."""
+    for number in numbers:
+        if number not in range(len(self.members)):
+            last = len(self.members) - 1
+            raise ValueError(f"number: there is no member {number}, only 0 to {last}")

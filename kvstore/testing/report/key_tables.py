@@ -5,39 +5,39 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from kvstore.testing.checks.finding import Finding
+from kvstore.testing.recording.key_history import KeyHistory, Version
+from kvstore.testing.recording.records import NS_PER_S
 from kvstore.testing.report import page
-from kvstore.testing.report.key_history import KeyHistory, Version
 from kvstore.testing.report.page import text
-from kvstore.testing.report.records import NS_PER_S
-from kvstore.testing.report.words import count, quoted
 from kvstore.text.kube.changes import compare
 from kvstore.text.kube.objects import decode
+from kvstore.text.words import count, quoted
 
 MAX_KEYS: Final = 60
 MAX_VERSIONS: Final = 30
-"""For each key: those up to its first late write, or else the last ones."""
+"""For each key: those up to its finding, or else the last ones."""
 MAX_OBJECT: Final = 4000
 """Characters of a Kubernetes object, or of its changes."""
 _COLUMNS: Final = {"Time": "n", "Revision": "n", "Writer": "", "Value": "prose"}
 
 
-def render(history: KeyHistory) -> str:
-    """Return a table for each key: first those of late writes, then the last ones written."""
-    late = [notice for notice in history.notices if notice.late]
-    first_late = {key: notice.time for notice in reversed(late) for key in notice.keys}
+def render(history: KeyHistory, findings: Sequence[Finding] = ()) -> str:
+    """Return a table for each key: first those of findings, then the last ones written."""
+    cited = {key: each.time for each in findings for key in each.keys if key in history.versions}
     recent = sorted(history.versions, key=lambda key: -history.versions[key][-1].change.revision)
-    keys = list(dict.fromkeys([*(key for notice in late for key in notice.keys), *recent]))
-    items = "".join(f"<li>{text(f'{notice.who} {notice.text}')}" for notice in late[:MAX_KEYS])
-    parts = [f"<p>Writes after the writer's lease had ended:</p><ul>{items}</ul>" * bool(late)]
-    parts += [_key(key, history.versions[key], first_late.get(key)) for key in keys[:MAX_KEYS]]
+    keys = list(dict.fromkeys([*cited, *recent]))
+    parts = [_key(key, history.versions[key], cited.get(key)) for key in keys[:MAX_KEYS]]
     if omitted := len(keys[MAX_KEYS:]):
         parts.append(f'<p class="dim">{count(omitted, "earlier key")} not shown.</p>')
     return "".join(parts)
 
 
-def _key(key: bytes, versions: Sequence[Version], late: int | None) -> str:
+def _key(key: bytes, versions: Sequence[Version], incident: int | None) -> str:
     title = f"{text(quoted(key))}: {count(len(versions), 'change')}"
-    end = len(versions) if late is None else sum(v.change.time <= late for v in versions) + 3
+    end = (
+        len(versions) if incident is None else sum(v.change.time <= incident for v in versions) + 3
+    )
     pairs = list(zip([None, *versions], versions[:end], strict=False))
     rows = [
         (
@@ -49,7 +49,7 @@ def _key(key: bytes, versions: Sequence[Version], late: int | None) -> str:
         for earlier, version in pairs[-MAX_VERSIONS:]
     ]
     some = f", {len(rows)} shown" if len(rows) < len(versions) else ""
-    opened = "" if late is None else " open"
+    opened = "" if incident is None else " open"
     return (
         f"<details{opened}><summary>{title}{some}</summary>{page.table(_COLUMNS, rows)}</details>"
     )

@@ -11,8 +11,8 @@ from html import escape
 from importlib.resources import files
 from typing import Final
 
-from kvstore.testing.report.records import Explain, Fault, Validity, aim
-from kvstore.testing.report.words import duration, printable
+from kvstore.testing.recording.records import Explain, Fault, Validity, aim
+from kvstore.text.words import duration, printable
 
 MAX_TEXT: Final = 2000
 """Characters shown of any one text, except commands to copy."""

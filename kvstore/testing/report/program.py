@@ -1,4 +1,4 @@
-"""Render the report of ``kvstore chaos -- COMMAND``."""
+"""Render the report on a program, for chaos and for the simulation."""
 
 from __future__ import annotations
 
@@ -7,14 +7,16 @@ from collections.abc import Iterator
 from itertools import cycle
 from typing import Final
 
+from kvstore.testing.checks.finding import Found, Level
+from kvstore.testing.recording.key_history import KeyHistory
+from kvstore.testing.recording.records import NS_PER_S, Explain
+from kvstore.testing.recording.run import Process, Recording
 from kvstore.testing.report import key_tables, page, svg
-from kvstore.testing.report.key_history import KeyHistory
 from kvstore.testing.report.page import text
 from kvstore.testing.report.program_log import Log, stays_open, style_of
-from kvstore.testing.report.program_run import Process, ProgramRun, Shrunk
-from kvstore.testing.report.records import NS_PER_S
+from kvstore.testing.report.program_run import ProgramRun, Shrunk
 from kvstore.testing.report.timeline import Timeline, caption, lane
-from kvstore.testing.report.words import count
+from kvstore.text.words import count
 
 BARS: Final = 200
 """Intervals on the timeline."""
@@ -34,24 +36,38 @@ _KEY: Final = {
 
 def render(run: ProgramRun) -> str:
     """Return the page. Its size does not grow with the number of calls and lines."""
-    history = KeyHistory(run.processes, run.changes)
-    log = Log(run, history.notices)
+    recording = run.recording
+    history = KeyHistory(recording.processes, recording.changes)
+    log = Log(recording, history.notices, run.found)
+    failure = None if log.failure is None else log.failure.time
     sections = {
-        "Timeline": _timeline(run, None if log.failure is None else log.failure.time),
+        "Findings": "".join(_found(each, log) for each in run.found),
+        "Timeline": _timeline(recording, run.explain, failure),
         "Before the first failure": log.before_failure(),
-        "Keys": key_tables.render(history),
+        "Keys": key_tables.render(history, [each.first for each in run.found]),
         "Log": log.whole(),
         "Fewest faults that fail": _shrunk(run.shrunk) if run.shrunk else "",
         "Repeat this run": page.command(run.repeat),
-        "Faults": page.faults(run.faults, run.left_out, run.explain),
+        "Faults": page.faults(recording.faults, run.left_out, run.explain),
         "Facts": page.facts({"program": run.program, **run.facts}),
     }
     notes = [f"<p>{text(note)}</p>" for note in run.notes]
-    parts = [*notes, f'<p class="dim">{_totals(run)}</p>', *page.sections(sections)]
+    parts = [*notes, f'<p class="dim">{_totals(recording)}</p>', *page.sections(sections)]
     return page.document(f"Chaos: {run.program}", run.validity, run.sentence, parts)
 
 
-def _totals(run: ProgramRun) -> str:
+def _found(found: Found, log: Log) -> str:
+    level = found.first.level
+    style = "invalid" if level is Level.ERROR else "unknown"
+    sentences = str(found).partition(": ")[2]
+    return (
+        f'<div class="finding" id="{found.check}"><p><span class="badge {style}">{level}</span>'
+        f" <b>{found.check}</b> {text(sentences)}</p>{log.links(found.first.calls)}"
+        f'<p class="dim">{text(found.advice)} The manual has this in {found.manual}.</p></div>'
+    )
+
+
+def _totals(run: Recording) -> str:
     hits = [fault.name for fault in run.faults if fault.effect]
     faults = f"{count(len(hits), 'fault')} of {count(len(set(hits)), 'kind')}"
     faults = faults if hits else "No fault took effect"
@@ -69,7 +85,7 @@ def _totals(run: ProgramRun) -> str:
     return f"{faults}. {calls}. {lines} of output."
 
 
-def _timeline(run: ProgramRun, failure: int | None) -> str:
+def _timeline(run: Recording, explain: Explain, failure: int | None) -> str:
     axis = Timeline(0, max(_times(run)))
     processes = list(run.processes)
     if omitted := processes[MAX_LANES:]:
@@ -79,12 +95,10 @@ def _timeline(run: ProgramRun, failure: int | None) -> str:
     lanes += [f'<div class="process">{own}</div>' for own in drawn]
     if omitted:
         lanes.append(caption(f"{count(len(omitted), 'process', 'processes')} not drawn", {}))
-    return axis.draw(
-        lanes, run.faults, run.samples, run.explain, healing=run.healing, wrong=failure
-    )
+    return axis.draw(lanes, run.faults, run.samples, explain, healing=run.healing, wrong=failure)
 
 
-def _times(run: ProgramRun) -> Iterator[int]:
+def _times(run: Recording) -> Iterator[int]:
     yield from (NS_PER_S, run.healing or 0)
     yield from (max(fault.start, fault.end) for fault in run.faults)
     yield from (sample.time for sample in run.samples)

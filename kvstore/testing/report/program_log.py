@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from itertools import groupby
 from typing import Final, TypeVar
 
-from kvstore.testing.report.key_history import Notice
+from kvstore.testing.checks.finding import Found
+from kvstore.testing.recording.calls import OK, OPEN, STREAMS, Call
+from kvstore.testing.recording.key_history import Notice
+from kvstore.testing.recording.records import NS_PER_S, aim, reigns
+from kvstore.testing.recording.run import Line, Process, Recording
 from kvstore.testing.report.page import text
-from kvstore.testing.report.program_run import Call, Line, Process, ProgramRun
-from kvstore.testing.report.records import NS_PER_S, aim, reigns
-from kvstore.testing.report.words import count, duration, printable, without_ansi
+from kvstore.testing.report.sentences import MAX_KEY, MAX_LINE, describe
+from kvstore.text.words import count, without_ansi
 
 MAX_ROWS: Final = 300
 """Rows of each kind outside folds."""
@@ -28,9 +31,6 @@ FEW_ROWS: Final = 40
 """Rows of each kind that are always worth showing."""
 ROWS_PER_PHASE: Final = 4
 """Rows of a more frequent kind between two starts or ends of faults."""
-MAX_LINE: Final = 400
-MAX_KEY: Final = 100
-STREAMS: Final = frozenset({"Watch", "LeaseKeepAlive", "Observe"})
 _T = TypeVar("_T")
 
 
@@ -46,7 +46,7 @@ class Kind(Enum):
     EXIT = "exit"
     FAILURE = "failure"
     LEASE = "lease or lock event"
-    LATE = "late write"
+    FINDING = "finding"
     LEADER = "leader change"
     PHASE = "fault event"
 
@@ -56,12 +56,12 @@ _BEFORE_FAILURE: Final = {
     Kind.FAILED: 2,
     Kind.HIT: 3,
     Kind.LEASE: 2,
-    Kind.LATE: 2,
+    Kind.FINDING: 2,
     Kind.STDOUT: 5,
     Kind.STDERR: 16,  # a traceback should fit
 }
 """How many of a process's last entries of each kind lead up to its failure."""
-_OTHERS_BEFORE_FAILURE: Final = {Kind.PHASE: 3, Kind.HIT: 2, Kind.LATE: 2}
+_OTHERS_BEFORE_FAILURE: Final = {Kind.PHASE: 3, Kind.HIT: 2, Kind.FINDING: 2}
 """The same for the cluster and the other processes, whose faults can be the cause too."""
 _NEAR_FAILURE: Final = 5
 """Entries of any process just before the failure."""
@@ -84,7 +84,7 @@ def style_of(call: Call) -> str:
     """Return "fault", "failed" or "ok". Cancelling is the normal way to end a stream."""
     if call.fault:
         return "fault"
-    ordinary = call.code == "OK" or (call.code == "CANCELLED" and call.method in STREAMS)
+    ordinary = call.code in (OK, OPEN) or (call.code == "CANCELLED" and call.method in STREAMS)
     return "ok" if ordinary else "failed"
 
 
@@ -100,13 +100,28 @@ class Log:
         failure: the first failed exit, if any.
     """
 
-    def __init__(self, run: ProgramRun, notices: Sequence[Notice] = ()) -> None:
+    def __init__(
+        self, run: Recording, notices: Sequence[Notice] = (), found: Sequence[Found] = ()
+    ) -> None:
         entries = [*_of_cluster(run), *(e for p in run.processes for e in _of_process(p))]
-        entries += map(_of_notice, notices)
+        entries += (Entry(n.time, Kind.LEASE, n.who, "leader", n.text) for n in notices)
+        entries += map(_of_finding, found)
         self.entries = sorted(entries, key=lambda entry: entry.time)
         first = next((n for n, e in enumerate(self.entries) if e.kind is Kind.FAILURE), None)
         self.failure = None if first is None else self.entries[first]
         self._lead_up = set() if first is None else self._leading_to(first)
+        cited = {call for each in found for call in each.first.calls}
+        self._cited = {
+            entry.what: number
+            for number, entry in enumerate(self.entries if cited else ())
+            if isinstance(entry.what, Call) and entry.what in cited
+        }
+
+    def links(self, calls: Iterable[Call]) -> str:
+        """Return the calls of a finding as markup. Each leads to its place in `whole`."""
+        numbers = sorted({self._cited[call] for call in calls})
+        rows = (f'<a href="#entry-{n}">{_entry(self.entries[n])}</a>' for n in numbers)
+        return f'<div class="log">{"".join(rows)}</div>'
 
     def whole(self) -> str:
         """Return the log as markup, or "" if it is empty."""
@@ -115,7 +130,8 @@ class Log:
         for number, entry in enumerate(self.entries):
             phase += entry.kind is Kind.PHASE
             groups[entry.kind][phase].append(number)
-        shown = set(self._lead_up)
+        shown = {*self._lead_up, *self._cited.values()}
+        anchors = {id(self.entries[n]): f"entry-{n}" for n in self._cited.values()}
         groups.pop(Kind.CALL, None)
         for phases in groups.values():
             most = max(ROWS_PER_PHASE, _fair_share(list(map(len, phases.values())), FEW_ROWS))
@@ -126,7 +142,9 @@ class Log:
         ]
         each = _fair_share([len(run) for show, run in runs if not show], MAX_FOLDED_ROWS)
         rows = [
-            "".join(map(_entry, run)) if show or len(run) == 1 else _fold(run, each)
+            "".join(_entry(entry, anchors.get(id(entry), "")) for entry in run)
+            if show or len(run) == 1
+            else _fold(run, each)
             for show, run in runs
         ]
         return f'<div class="log">{"".join(rows)}</div>' if rows else ""
@@ -145,15 +163,15 @@ class Log:
 
     def outline(self, most: int) -> list[Entry]:
         """Return few entries for a terminal: the faults, what they hit, and the last steps."""
-        kinds = {Kind.PHASE: most // 4, Kind.HIT: 3, Kind.LATE: 2, Kind.LEASE: 2}
+        kinds = {Kind.PHASE: most // 4, Kind.HIT: 3, Kind.FINDING: 2, Kind.LEASE: 2}
         steps = [n for n in sorted(self._lead_up) if not _is_routine(self.entries[n])]
-        shown = set(steps[-most // 3 :])
+        shown = {*steps[-most // 3 :], *self._cited.values()}
+        found = next((n for n, e in enumerate(self.entries) if e.kind is Kind.FINDING), math.inf)
         for kind, limit in kinds.items():
             numbers = [
                 n for n, e in enumerate(self.entries) if e.kind is kind and e.style != "missed"
             ]
-            late = next((n for n, e in enumerate(self.entries) if e.kind is Kind.LATE), math.inf)
-            shown.update([n for n in numbers if kind is not Kind.LEASE or n < late][-limit:])
+            shown.update([n for n in numbers if kind is not Kind.LEASE or n < found][-limit:])
         return [self.entries[number] for number in sorted(shown)]
 
     def _leading_to(self, failure: int) -> set[int]:
@@ -182,7 +200,7 @@ def _is_routine(entry: Entry) -> bool:
     return routine and entry.kind is Kind.CALL
 
 
-def _of_cluster(run: ProgramRun) -> Iterator[Entry]:
+def _of_cluster(run: Recording) -> Iterator[Entry]:
     for fault in run.faults:
         words = f"{fault.name} {aim(fault)}".strip()
         yield Entry(
@@ -197,9 +215,9 @@ def _of_cluster(run: ProgramRun) -> Iterator[Entry]:
         yield Entry(round(reign.start * NS_PER_S), Kind.LEADER, "cluster", "leader", words)
 
 
-def _of_notice(notice: Notice) -> Entry:
-    kind, style = (Kind.LATE, "wrong") if notice.late else (Kind.LEASE, "leader")
-    return Entry(notice.time, kind, notice.who, style, notice.text)
+def _of_finding(found: Found) -> Entry:
+    first = found.first
+    return Entry(first.time, Kind.FINDING, first.who, "wrong", f"{first.level} {found.check}")
 
 
 def _of_process(process: Process) -> Iterator[Entry]:
@@ -256,34 +274,16 @@ def _fold(entries: Sequence[Entry], most: int) -> str:
     return f'<details><summary class="row fold">{cells}</summary>{"".join(rows)}</details>'
 
 
-def _entry(entry: Entry) -> str:
+def _entry(entry: Entry, anchor: str = "") -> str:
     what = entry.what
     if isinstance(what, Call):
-        markup = _call(what, opened=entry.kind is Kind.OPENED)
+        markup = text(describe(what, opened=entry.kind is Kind.OPENED), None)
     elif isinstance(what, Line):
         markup = f"<code>{text(without_ansi(what.text), MAX_LINE)}</code>"
     else:
         markup = text(what, MAX_LINE)
-    return f'<div class="row {entry.style}">{_cells(entry.time, entry.who, markup)}</div>'
-
-
-def _call(call: Call, *, opened: bool) -> str:
-    return text(describe(call, opened=opened), None)
-
-
-def describe(call: Call, *, opened: bool = False) -> str:
-    """Return a call and its outcome as one line of text."""
-    where = f"on {call.member}" if call.member else ""
-    what = printable(call.asked, MAX_LINE) or printable(call.key, MAX_KEY)
-    request = " ".join(filter(None, (printable(call.method, MAX_KEY), what, printable(where))))
-    if opened:
-        return f"{request} opens"
-    made = f"revision {call.revision}" if call.revision else ""
-    details = [printable(call.message, 200), printable(call.got, MAX_LINE) * (call.code == "OK")]
-    details.append(made if call.code == "OK" or not made else f"but applied as {made}")
-    answer = ": ".join(filter(None, [call.code, ", ".join(filter(None, details))]))
-    hit = f", hit by {call.fault}" if call.fault else ""
-    return f"{request} → {answer}{hit} ({duration(max(0, call.end - call.start))})"
+    named = f'id="{anchor}" ' if anchor else ""
+    return f'<div {named}class="row {entry.style}">{_cells(entry.time, entry.who, markup)}</div>'
 
 
 def _cells(time: int | None, who: str, markup: str) -> str:

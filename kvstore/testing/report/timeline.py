@@ -10,8 +10,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from kvstore.testing.recording.records import NS_PER_S, Explain, Fault, Sample, aim, reigns
 from kvstore.testing.report.page import text
-from kvstore.testing.report.records import NS_PER_S, Explain, Fault, Sample, aim, reigns
 
 MAX_MARKS: Final = 10
 """Steps on the time axis. A narrow page hides every second mark."""

@@ -3,7 +3,7 @@
 search       the decorator: tries seeds, repeats and shrinks a failure
 trial        one run of the test with one seed
 api          `Simulation`, which the test gets
-chaos        the faults that a seed draws
+chaos        the faults that a seed draws from the catalogue
 process      a user's function, which can be paused, killed and cut off
 channel      what grpc.aio is to that function
 relay        carries a call through the proxy of `kvstore.testing.calls` to a member

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import inspect
 import math
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from kvstore.client import AsyncClient
-from kvstore.testing.cluster import Cluster
 from kvstore.testing.faults import calls, links, store
+from kvstore.testing.faults.backend import Backend
 from kvstore.testing.faults.injection import Injection, Target
+from kvstore.testing.faults.targets import require_members
 from kvstore.testing.security import ROOT, User
 from kvstore.testing.simulation import fibers
 from kvstore.testing.simulation.chaos import Chaos
@@ -25,12 +27,12 @@ T = TypeVar("T")
 
 
 def _of_cluster(
-    method: Callable[Concatenate[Cluster, P], T],
+    method: Callable[Concatenate[Backend, P], T],
 ) -> Callable[Concatenate[Simulation, P], T]:
     @functools.wraps(method)
     def call(self: Simulation, /, *args: P.args, **kwargs: P.kwargs) -> T:
         __tracebackhide__ = True
-        return method(cast(Cluster, self._cluster), *args, **kwargs)
+        return method(self._cluster, *args, **kwargs)
 
     return call
 
@@ -91,7 +93,7 @@ class Simulation:
         """Return a new client of members (by default all). With users, it logs in as root."""
         user = options.get("user", ROOT if self._users else "")
         password = self._users[user].password if user in self._users else ""
-        self._cluster._require(*numbers)
+        require_members(self._cluster, *numbers)
         endpoints = [self.endpoints[number] for number in numbers] or self.endpoints
         defaults: dict[str, Any] = {"endpoints": endpoints, "user": user, "password": password}
         return AsyncClient(**defaults | options)
@@ -121,7 +123,6 @@ class Simulation:
         return self._cluster.rollback(snapshot)
 
     partition = _of_cluster(links.partition)
-    partitioned = _of_cluster(Cluster.partitioned)
     cut = _of_cluster(links.cut)
     slow = _of_cluster(links.slow)
     lose_answer = _of_cluster(calls.lose_answer)
@@ -129,9 +130,20 @@ class Simulation:
     delay = _of_cluster(calls.delay)
     silence_watch = _of_cluster(calls.silence_watch)
     compact_watch = _of_cluster(calls.compact_watch)
+    cut_watch = _of_cluster(calls.cut_watch)
+    fail_release = _of_cluster(calls.fail_release)
     expire_tokens = _of_cluster(calls.expire_tokens)
     expire_lease = _of_cluster(store.expire_lease)
     nospace = _of_cluster(store.nospace)
+
+    @contextlib.contextmanager
+    def partitioned(self, *groups: Iterable[Target]) -> Iterator[None]:
+        """Keep groups apart while the context is open, then `heal`; see `partition`."""
+        self.partition(*groups)
+        try:
+            yield
+        finally:
+            self.heal()
 
     def heal(self) -> None:
         """End all faults, and wait until all members serve."""

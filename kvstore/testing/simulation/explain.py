@@ -5,20 +5,26 @@ from __future__ import annotations
 import os
 import shlex
 import tempfile
+from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from itertools import zip_longest
 from pathlib import Path
 from typing import Final
 
 from kvstore.api.version import own_version
-from kvstore.testing.report import causes, program
-from kvstore.testing.report.key_history import KeyHistory
-from kvstore.testing.report.program_log import Entry, Kind, Log, describe
-from kvstore.testing.report.program_run import Call, Line, ProgramRun
-from kvstore.testing.report.records import NS_PER_S, Validity
-from kvstore.testing.report.words import count, printable, without_ansi
+from kvstore.testing.checks.finding import Found
+from kvstore.testing.faults.catalogue import KINDS
+from kvstore.testing.recording import causes, file
+from kvstore.testing.recording.calls import Call
+from kvstore.testing.recording.key_history import KeyHistory
+from kvstore.testing.recording.records import NS_PER_S, Validity
+from kvstore.testing.recording.run import Line
+from kvstore.testing.report import program
+from kvstore.testing.report.program_log import Entry, Kind, Log
+from kvstore.testing.report.program_run import ProgramRun
+from kvstore.testing.report.sentences import describe
 from kvstore.testing.simulation.trial import Outcome
+from kvstore.text.words import count, printable, without_ansi
 
 REPLAY: Final = "KVSTORE_REPLAY"
 MAX_ROWS: Final = 24
@@ -31,31 +37,71 @@ REMEDY: Final = (
 
 def explain(outcome: Outcome, name: str, notes: Sequence[str], *, shrunk_from: int) -> str:
     """Write the report of a failed run, and return the text for the terminal."""
-    command, run = replay_command(outcome), outcome.run
-    faults = [fault for fault in run.faults if fault.effect]
+    faults = [fault for fault in outcome.recording.faults if fault.effect]
     how = f"with {count(len(faults), 'fault')}: {causes.listed(faults)}"
     sentence = f"Seed {outcome.plan.seed} fails {how if faults else 'without any fault'}."
     if shrunk_from > len(outcome.steps):
         sentence += f" Shrinking has left out {count(shrunk_from - len(outcome.steps), 'other')}."
-    facts = {"seed": str(outcome.plan.seed), "kvstore": own_version(), "time": "virtual"}
-    run = replace(run, validity=Validity.INVALID, sentence=sentence, notes=notes, facts=facts)
-    run = replace(run, program=name, repeat=command)
-    lines = ["", *notes, sentence, *_timeline(run), _write(run), f"replay: {command}"]
-    return "\n".join(lines)
+    report = _write(outcome, name, Validity.INVALID, sentence, notes)
+    findings = [line for found in outcome.verdict.found for line in _finding(found, report)]
+    lines = ["", *notes, sentence, *_timeline(outcome), *findings, f"report: {report}"]
+    return "\n".join([*lines, f"replay: {replay_command(outcome)}"])
 
 
-def _write(run: ProgramRun) -> str:
+class Findings:
+    """What the checks have found in the seeds that passed. It keeps one seed for each check."""
+
+    def __init__(self) -> None:
+        self._examples: dict[str, tuple[Found, Outcome]] = {}
+        self._seeds: Counter[str] = Counter()
+
+    def add(self, outcome: Outcome) -> None:
+        for found in outcome.verdict.found:
+            self._seeds[found.check] += 1
+            kept = self._examples.get(found.check)
+            if kept is None or found.first.level < kept[0].first.level:
+                self._examples[found.check] = found, outcome
+
+    def lines(self, name: str) -> Iterator[str]:
+        """Write a report for each check, and yield the text for the terminal."""
+        for found, outcome in sorted(self._examples.values(), key=lambda e: e[0].first.level):
+            sentence = f"Seed {outcome.plan.seed} passes, but the checks have findings."
+            yield from _finding(found, _write(outcome, name, Validity.VALID, sentence, ()))
+            seeds = count(self._seeds[found.check], "seed")
+            yield f"  in {seeds}, such as: {replay_command(outcome)}"
+
+
+def _finding(found: Found, report: str) -> list[str]:
+    return [printable(str(found)), f"  calls: {report}#{found.check}", f"  fix: {found.manual}"]
+
+
+def _write(
+    outcome: Outcome, name: str, validity: Validity, sentence: str, notes: Sequence[str]
+) -> str:
+    """Return the path of the report, or why there is none."""
+    run = ProgramRun(
+        recording=outcome.recording,
+        validity=validity,
+        sentence=sentence,
+        program=name,
+        repeat=replay_command(outcome),
+        found=outcome.verdict.found,
+        notes=notes,
+        facts={"seed": str(outcome.plan.seed), "kvstore": own_version(), "time": "virtual"},
+        explain=lambda kind: KINDS[kind].meaning,
+    )
     try:
         path = Path(tempfile.mkdtemp(prefix="simulate-"), "report.html")
         path.write_text(program.render(run), encoding="utf-8")
+        file.save(outcome.recording, path.parent)
     except OSError as error:
-        return f"report: not written ({error})"
-    return f"report: {path}"
+        return f"not written ({error})"
+    return str(path)
 
 
 def replay_command(outcome: Outcome) -> str:
     """Return the command that runs the present test with this plan alone."""
-    variables = f"{REPLAY}={outcome.plan}:{outcome.digest}"
+    variables = f"{REPLAY}={outcome.drawn}:{outcome.digest}"
     if (hash_seed := os.environ.get("PYTHONHASHSEED", "")).isdecimal():
         variables += f" PYTHONHASHSEED={hash_seed}"
     test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" (")[0]
@@ -64,8 +110,9 @@ def replay_command(outcome: Outcome) -> str:
     )
 
 
-def _timeline(run: ProgramRun) -> Iterator[str]:
-    log = Log(run, KeyHistory(run.processes, run.changes).notices)
+def _timeline(outcome: Outcome) -> Iterator[str]:
+    run = outcome.recording
+    log = Log(run, KeyHistory(run.processes, run.changes).notices, outcome.verdict.found)
     rows = log.outline(MAX_ROWS)
     width = max((len(entry.who) for entry in rows), default=0)
     for entry in rows:
@@ -85,7 +132,7 @@ def difference(first: Outcome, second: Outcome) -> str:
     """Return the first call or exit in which two runs of one plan differ."""
 
     def rows(outcome: Outcome) -> list[str]:
-        entries = (e for e in Log(outcome.run).entries if not isinstance(e.what, Line))
+        entries = (e for e in Log(outcome.recording).entries if not isinstance(e.what, Line))
         return [f"{e.time / NS_PER_S:.6f} s {e.who} {_words(e)}" for e in entries]
 
     for one, other in zip_longest(rows(first), rows(second), fillvalue="nothing"):

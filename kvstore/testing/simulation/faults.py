@@ -1,4 +1,4 @@
-"""Stands in for `Cluster`, so that the catalogue's faults on links, calls and the store work here.
+"""The simulation's `Backend`, on which the catalogue's faults on links, calls and the store work.
 
 Faults on members and processes are written anew, since there are no signals. A method that waits
 blocks its caller, while everything else goes on in virtual time.
@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import grpc
 
@@ -20,16 +20,16 @@ from kvstore.api.rpcs import find_rpc
 from kvstore.pb import rpc_pb2
 from kvstore.server.node.member import load_applied
 from kvstore.server.snapshot.export import export
-from kvstore.testing.admin import CALL_S, Admin
-from kvstore.testing.cluster import Cluster
+from kvstore.testing.admin import Admin, Metadata
 from kvstore.testing.faults.injection import FaultMissed, Injection, Injections, Target
-from kvstore.testing.faults.links import LinkFaults, partition
+from kvstore.testing.faults.links import LinkFaults
 from kvstore.testing.faults.targets import resolve
 from kvstore.testing.processes import START_S, NotInTime
-from kvstore.testing.report.records import Fault
+from kvstore.testing.recording.records import Fault
 from kvstore.testing.security import ROOT, User
 from kvstore.testing.simulation.channel import rpc_error
 from kvstore.testing.simulation.event_loop import SimulationError, running
+from kvstore.testing.simulation.members import Member
 from kvstore.testing.simulation.process import Process
 from kvstore.testing.simulation.world import World
 from kvstore.testing.world.node import Node
@@ -44,31 +44,37 @@ def _block(seconds: float, done: Callable[[], bool]) -> bool:
     return loop.block(seconds, done)
 
 
-class _Admin(Admin):
-    def _send(self, number: int, rpc: str, request: Any, timeout_s: float = CALL_S) -> Any:
-        method, node = find_rpc(rpc), cast(SimulatedCluster, self._cluster).members[number].node
-        answers: list[bytes] = []
-        ends: list[Status] = []
-        exchange = Exchange(
-            *(node.loop, node, method.path, "faults"),
-            metadata=dict(self._metadata),
-            on_message=answers.append,
-            on_end=ends.append,
-        )
-        exchange.send(request.SerializeToString(), last=True)
-        if not _block(timeout_s, lambda: bool(ends)):
-            exchange.cancel()
-            ends.append(Status(Code.DEADLINE_EXCEEDED, "Deadline Exceeded"))
-        if ends[0].code is not Code.OK:
-            raise rpc_error(ends[0])
-        return method.response.FromString(answers[0])
+def _send(
+    members: Sequence[Member],
+    number: int,
+    rpc: str,
+    request: Any,
+    timeout_s: float,
+    metadata: Metadata,
+) -> Any:
+    method, node = find_rpc(rpc), members[number].node
+    answers: list[bytes] = []
+    ends: list[Status] = []
+    exchange = Exchange(
+        *(node.loop, node, method.path, "faults"),
+        metadata=dict(metadata),
+        on_message=answers.append,
+        on_end=ends.append,
+    )
+    exchange.send(request.SerializeToString(), last=True)
+    if not _block(timeout_s, lambda: bool(ends)):
+        exchange.cancel()
+        ends.append(Status(Code.DEADLINE_EXCEEDED, "Deadline Exceeded"))
+    if ends[0].code is not Code.OK:
+        raise rpc_error(ends[0])
+    return method.response.FromString(answers[0])
 
 
 class _Recorded(Injections):
     """Also keeps each fault for the report."""
 
-    def __init__(self, cluster: Cluster, world: World) -> None:
-        super().__init__(cluster)
+    def __init__(self, world: World) -> None:
+        super().__init__(world.members.all, log=lambda _: None)
         self._world = world
         self._all: list[tuple[Injection, Fault]] = []
 
@@ -93,23 +99,18 @@ class _Recorded(Injections):
         return [fault for _, fault in self._all]
 
 
-class _NoJournal:
-    def record(self, text: str) -> None:
-        pass
-
-
 class SimulatedCluster:
-    """The attributes and methods of `Cluster` that its faults use."""
+    """See the module docstring."""
 
     def __init__(self, world: World, users: Mapping[str, User]) -> None:
-        self._world, self._as_cluster = world, cast(Cluster, self)
+        self._world = world
         self.members, self.calls = world.members.all, world.proxy
-        self.links = self._links = world.members.links
+        self.links = world.members.links
         self.numbers = list(range(len(self.members)))
         self.root_password = users[ROOT].password if users else ""
-        self._admin, self._journal = _Admin(self._as_cluster, users), _NoJournal()
-        self._injections = _Recorded(self._as_cluster, world)
-        self._link_faults = LinkFaults(self._as_cluster)
+        self._admin = Admin(self, users, partial(_send, self.members))
+        self._injections = _Recorded(world)
+        self._link_faults = LinkFaults(self)
 
     def records(self) -> list[Fault]:
         """Return all faults so far."""
@@ -119,19 +120,11 @@ class SimulatedCluster:
     def faults(self) -> list[Injection]:
         return self._injections.active()
 
-    def _require(self, *numbers: int) -> None:
-        Cluster._require(self._as_cluster, *numbers)
-
     def resolve(self, *targets: Target) -> list[int]:
         try:
-            return resolve(self._as_cluster, *targets)
+            return resolve(self, *targets)
         except ValueError as error:
             raise ValueError(f"{error}; the processes are {list(self._world.processes)}") from None
-
-    partition = partition
-
-    def followers(self) -> list[int]:
-        return Cluster.followers(self._as_cluster)
 
     def status(self, number: int, timeout_s: float) -> Any:
         return self._admin.call(number, "Maintenance/Status", rpc_pb2.StatusRequest(), timeout_s)
@@ -141,6 +134,9 @@ class SimulatedCluster:
         if (leader := self._world.members.leader()) is None:
             raise NotInTime(f"not within {timeout_s:g} s: a leader is elected")
         return leader
+
+    def leader_now(self) -> int | None:
+        return self._world.members.leader()
 
     def add_users(self) -> None:
         """Add the users, if any, and enable authentication."""
@@ -184,19 +180,16 @@ class SimulatedCluster:
             raise ValueError("a process cannot inject a fault into itself")
         return found
 
-    def on_processes(
-        self, name: str, processes: Sequence[Process], undo: Callable[[], object] | None
+    def _hit(
+        self, name: str, processes: Sequence[Process], undo: Callable[[], object]
     ) -> Injection:
-        """Register a fault that has hit processes."""
-        injection = self._injections.add(name, [], unit="process", hits=lambda: 1, undo=undo)
-        injection.targets = [process.name for process in processes]
-        return injection
+        return self._injections.on_processes(name, [each.name for each in processes], undo)
 
     def kill(self, *targets: Target) -> Injection:
         if processes := self._processes(targets):
             for process in processes:
                 process.kill()
-            return self.on_processes("kill-copy", processes, partial(_start_processes, processes))
+            return self._hit("kill-copy", processes, partial(_start_processes, processes))
         chosen = list(dict.fromkeys(self.resolve(*targets) or self.numbers))
         nodes = [self.members[number].node for number in chosen if self.members[number].running]
         for node in nodes:
@@ -227,7 +220,7 @@ class SimulatedCluster:
 
     def pause(self, target: Target) -> Injection:
         if processes := self._processes([target]):
-            return self.on_processes("pause-copy", processes, processes[0].pause())
+            return self._hit("pause-copy", processes, processes[0].pause())
         [number] = self.resolve(target)
         node = self.members[number].node
         if not self.members[number].active:
@@ -264,7 +257,7 @@ class SimulatedCluster:
         if not (processes := self._processes([name])):
             known = ", ".join(self._world.processes)
             raise ValueError(f"there is no process {name!r}, only {known}")
-        return self.on_processes("cut-copy", processes, processes[0].cut())
+        return self._hit("cut-copy", processes, processes[0].cut())
 
 
 def _has_committed(node: Node, index: int) -> bool:

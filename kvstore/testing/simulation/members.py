@@ -21,8 +21,8 @@ from kvstore.server.snapshot.errors import SnapshotError
 from kvstore.server.snapshot.load import load
 from kvstore.server.storage.backend.memory import MemoryBackend
 from kvstore.testing.links import Link
-from kvstore.testing.report.program_run import Change
-from kvstore.testing.report.records import Sample
+from kvstore.testing.recording.records import Sample
+from kvstore.testing.recording.run import Change
 from kvstore.testing.world.disk import Disk
 from kvstore.testing.world.loop import Loop
 from kvstore.testing.world.network import Network
@@ -111,9 +111,12 @@ class Member:
 
 
 class Members(Observer):
-    """The cluster. Times in its records are nanoseconds of the loop's clock."""
+    """The cluster. `now` dates its records."""
 
-    def __init__(self, loop: Loop, on_change: Callable[[Change], None]) -> None:
+    def __init__(
+        self, loop: Loop, now: Callable[[], int], on_change: Callable[[Change], None]
+    ) -> None:
+        self._now = now
         self.links = Links(loop)
         self.all: list[Member] = []
         self.samples: list[Sample] = []
@@ -144,7 +147,7 @@ class Members(Observer):
             60.0, lambda: all(m.node.serves and m.node.cluster.version for m in self.all)
         )
         assert ready, "the simulated cluster did not start"
-        self._sample()
+        self._loop.after(0.0, "sample", self._sample)
 
     def restore(self, snapshot: bytes) -> None:
         """Kill all members, and give them the data of a snapshot. Raises ValueError."""
@@ -186,11 +189,11 @@ class Members(Observer):
         if (number := self.leader()) is not None:
             node = self.all[number].node
             fields = {"term": node.member.raft.term, "leader": node.id, "id": node.id}
-            self.samples.append(Sample(round(self._loop.now * 1e9), {node.name: fields}))
+            self.samples.append(Sample(self._now(), {node.name: fields}))
 
     def published(self, node: Node, revision: int, events: list[Event]) -> None:
         if revision > self._revision:  # the first member to apply it
-            self._revision, now = revision, round(self._loop.now * 1e9)
+            self._revision, now = revision, self._now()
             for kind, _, stored, *_ in events:
                 pair = KeyValue.FromString(stored)
                 self._on_change(Change.of(now, pair, deleted=kind != EventMessage.PUT))

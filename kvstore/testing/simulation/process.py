@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.testing.report.program_run import Exit, Line
+from kvstore.testing.recording.run import Exit, Line
 from kvstore.testing.simulation import fibers
 from kvstore.testing.simulation.event_loop import ProgramLoop, running
 from kvstore.testing.simulation.relay import Link, Sender
@@ -115,6 +115,11 @@ class Process:
         for call in list(self._calls):
             self._world.proxy.loop.deliver(call.abandon)
         self._world.proxy.forget(self.name)
+
+    def crash(self) -> Callable[[], None]:
+        """Kill it; return the function that starts it again."""
+        self.kill()
+        return self.start
 
     def pause(self) -> Callable[[], None]:
         """Freeze the present life; return the function that undoes this pause."""

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 from urllib.parse import quote, unquote
 
 from kvstore.api.errors import Code, Status
-from kvstore.testing.calls.call import Call
+from kvstore.testing.calls.call import Call, Connection
 from kvstore.testing.calls.control import Control, T
 from kvstore.testing.calls.record import Record
 from kvstore.testing.calls.streams import End, Head, Part, Reset, Stream
@@ -50,14 +50,15 @@ class Proxy(Control):
     def _heal(self, undo: Callable[[], None]) -> None:
         self.loop.enter(undo)
 
-    def record(self, record: Record) -> None:
+    def refuse(self, connection: Connection, method: str) -> None:
         """Record a call that did not get as far as the proxy."""
-        self._shared.observe(record)
+        assert self._shared.recorder is not None
+        record = Record(self._shared.recorder, connection.caller, connection.member, method)
+        record.finish(Status(Code.UNAVAILABLE, "connection refused"))
 
     def start(self, link: Link, head: Head, near: Stream, far: Stream) -> asyncio.Task[None]:
         """Begin to forward a call."""
-        call = Call(self._shared, link.loop.name, link.node.name, link.reset, head, near, far)
-        return self.loop.create_task(call.run())
+        return self.loop.create_task(Call(self._shared, link.connection, head, near, far).run())
 
 
 class Wire(Protocol):
@@ -75,6 +76,7 @@ class Link:
     ) -> None:
         """Args: calls: the open ones of all links of the process."""
         self.proxy, self.loop, self.node, self.wire, self.calls = proxy, loop, node, wire, calls
+        self.connection = Connection(loop.name, node.name, self.reset)
 
     def accepts(self) -> bool:
         """Return whether the member's port is open."""
@@ -138,10 +140,7 @@ class Sender(Stream):
         elif self._wait:
             proxy.loop.call_later(RETRY_S, self._connect)
         else:
-            now, method = round(proxy.loop.time() * 1e9), self._far.path.rpartition("/")[2]
-            record = Record(link.loop.name, link.node.name, method, now, now)
-            record.status = Status(Code.UNAVAILABLE, "connection refused")
-            proxy.record(record)
+            proxy.refuse(link.connection, self._far.path.rpartition("/")[2])
             proxy.loop.call_later(DELAY_S, self.to_client, partial(self.on_end, _NOT_CONNECTED))
 
     # The client.

@@ -12,17 +12,21 @@ import os
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Concatenate, Final, NoReturn, ParamSpec
 
-from kvstore.testing.report.words import count
+from kvstore.testing import summary
+from kvstore.testing.checks import rules
+from kvstore.testing.faults.catalogue import KINDS
+from kvstore.testing.faults.steps import unnamed_note
+from kvstore.testing.recording.records import Validity
 from kvstore.testing.security import User, parse_users
 from kvstore.testing.simulation import explain
-from kvstore.testing.simulation.chaos import KINDS
 from kvstore.testing.simulation.escapes import refuse_real_times
 from kvstore.testing.simulation.event_loop import Escape, SimulationError, current
 from kvstore.testing.simulation.frames import is_users
 from kvstore.testing.simulation.sandbox import Sandbox
 from kvstore.testing.simulation.shrink import shrink
-from kvstore.testing.simulation.trial import Outcome, Plan, Test
+from kvstore.testing.simulation.trial import CheckFailed, Outcome, Plan, Test
 from kvstore.testing.simulation.watchdog import Watchdog
+from kvstore.text.words import count
 
 P = ParamSpec("P")
 __tracebackhide__ = True
@@ -38,6 +42,8 @@ def simulate(
     *,
     timeout_s: float = 300,
     users: Mapping[str, str | User] | None = None,
+    strict: bool = False,
+    allow: Iterable[str] = (),
 ) -> Callable[[Callable[Concatenate[Any, P], Awaitable[object]]], Callable[..., None]]:
     """Run an async test on a simulated cluster, once for each seed. It gets `sim` and its fixtures.
 
@@ -45,6 +51,8 @@ def simulate(
         seeds: how many must pass, or which ones.
         timeout_s: virtual seconds, besides those of `chaos`, after which the test counts as hung.
         users: enable authentication with these users, as on `Cluster`.
+        strict: an error that a check finds in the calls fails the seed.
+        allow: the names of checks to turn off.
     """
     if callable(seeds):
         raise TypeError("write @simulate(), with parentheses")
@@ -54,6 +62,10 @@ def simulate(
     if isinstance(timeout_s, str) or not 0 < timeout_s < math.inf:
         raise ValueError(f"timeout_s: expected a number above 0, not {timeout_s!r}")
     parsed = parse_users(users or {})
+    try:
+        allowed = rules.known(allow)
+    except ValueError as error:
+        raise ValueError(f"allow: {error}") from None
 
     def decorate(function: Callable[Concatenate[Any, P], Awaitable[object]]) -> Callable[..., None]:
         signature = inspect.signature(function)
@@ -68,8 +80,16 @@ def simulate(
             call: Callable[..., Awaitable[object]] = function
             refuse_real_times(given)
             with _prepared() as (sandbox, watchdog):
-                body = functools.partial(_call, call, given)
-                runs = Test(body, timeout_s, parsed, sandbox, watchdog, given.get("caplog"))
+                runs = Test(
+                    body=functools.partial(_call, call, given),
+                    timeout_s=timeout_s,
+                    users=parsed,
+                    strict=strict,
+                    allowed=allowed,
+                    sandbox=sandbox,
+                    watchdog=watchdog,
+                    caplog=given.get("caplog"),
+                )
                 if replay := os.environ.get(explain.REPLAY):
                     _replay(runs, function.__name__, replay)
                 else:
@@ -109,27 +129,32 @@ def _prepared() -> Iterator[tuple[Sandbox, Watchdog]]:
 
 def _search(test: Test, name: str, seeds: int | list[int]) -> None:
     passed, untouched, unfelt = 0, list[int](), frozenset(KINDS)
+    findings = explain.Findings()
     for seed in itertools.count(1) if isinstance(seeds, int) else seeds:
         outcome = test.run(Plan(seed))
         if outcome.error is not None:
             _fail(test, name, outcome)
-        passed += bool(outcome.touching)
-        untouched = [] if outcome.touching else [*untouched, seed]
+        if outcome.verdict.touching and outcome.verdict.validity is Validity.UNKNOWN:
+            raise SimulationError(f"seed {seed} proves too little: {outcome.verdict.reason}")
+        findings.add(outcome)
+        passed += bool(outcome.verdict.touching)
+        untouched = [] if outcome.verdict.touching else [*untouched, seed]
         unfelt &= outcome.unfelt
         if passed == seeds:
             break
         if untouched and (not isinstance(seeds, int) or len(untouched) == MAX_UNTOUCHED):
             raise _proves_nothing(outcome, untouched)
     for kind in sorted(unfelt):
-        raise SimulationError(
-            f"{kind} had nothing to hit in any seed: it needs {KINDS[kind].needs}"
-        )
+        need = KINDS[kind].felt_with or KINDS[kind].needs
+        raise SimulationError(f"{kind} had nothing to hit in any seed: it needs {need}")
+    if text := "\n".join(findings.lines(name)):
+        summary.publish(text)
 
 
 def _proves_nothing(last: Outcome, seeds: list[int]) -> SimulationError:
-    if not last.run.faults and not last.steps:
+    if not last.recording.faults and not last.steps:
         why = "none was injected while it ran; call await sim.chaos() or a fault such as sim.kill()"
-    elif not any(process.calls for process in last.run.processes):
+    elif not any(process.calls for process in last.recording.processes):
         why = "no process called the cluster"
     else:
         why = "keep it calling the cluster while they last, with the keys that they select"
@@ -142,13 +167,13 @@ def _fail(test: Test, name: str, found: Outcome) -> NoReturn:
     assert found.error is not None
     if type(found.error).__name__ in _NO_FAILURES:
         raise found.error
-    again = test.run(found.plan, detailed=True)
+    again = test.run(found.drawn)
     smallest = found
     if _same(found, again) and not isinstance(found.error, Escape | SimulationError):
         smallest = shrink(found, test.run)
-        again = again if smallest is found else test.run(smallest.plan, detailed=True)
+        again = again if smallest is found else test.run(smallest.drawn)
     if not _same(smallest, again):
-        _not_repeatable(test, name, smallest, again)
+        _not_repeatable(name, smallest, again)
     _raise(again, explain.explain(again, name, [], shrunk_from=len(found.steps)))
 
 
@@ -156,9 +181,9 @@ def _same(one: Outcome, other: Outcome) -> bool:
     return (one.digest, one.failure) == (other.digest, other.failure)
 
 
-def _not_repeatable(test: Test, name: str, found: Outcome, again: Outcome) -> NoReturn:
+def _not_repeatable(name: str, found: Outcome, again: Outcome) -> NoReturn:
     how = "failed in another way" if again.error else "passed"
-    where = explain.difference(again, test.run(found.plan, detailed=True))
+    where = explain.difference(found, again)
     note = f"This failure does not repeat: the same seed {how} the second time. {explain.REMEDY}"
     _raise(found, explain.explain(found, name, [note + where], shrunk_from=0))
 
@@ -168,9 +193,12 @@ def _replay(test: Test, name: str, text: str) -> None:
         plan, digest = Plan.parse(text)
     except ValueError as error:
         raise SimulationError(f"{explain.REPLAY}: {error}") from None
-    outcome = test.run(plan, detailed=True, echo=True)
+    outcome = test.run(plan, echo=True)
     notes = []
-    if digest and digest != outcome.digest:
+    unnamed = plan.steps is None or not all(step.name for step in plan.steps)
+    if unnamed and outcome.steps and digest != outcome.digest:
+        notes.append(unnamed_note(outcome.steps))
+    elif digest and digest != outcome.digest:
         notes.append(
             "This run differs from the recorded one. If the code is unchanged, it iterates over a"
             " set, or depends on something else outside the simulation."
@@ -179,7 +207,10 @@ def _replay(test: Test, name: str, text: str) -> None:
         if type(outcome.error).__name__ in _NO_FAILURES:
             raise outcome.error
         _raise(outcome, explain.explain(outcome, name, notes, shrunk_from=0))
-    print(*notes, f"The replay has passed. Unset {explain.REPLAY} to run all seeds.")
+    findings = explain.Findings()
+    findings.add(outcome)
+    passed = f"The replay has passed. Unset {explain.REPLAY} to run all seeds."
+    summary.publish("\n".join([*notes, *findings.lines(name), passed]))
 
 
 def _raise(outcome: Outcome, note: str) -> NoReturn:
@@ -189,5 +220,5 @@ def _raise(outcome: Outcome, note: str) -> NoReturn:
     while trace is not None and not is_users(trace.tb_frame.f_code.co_filename):
         trace = trace.tb_next
     outcome.error.add_note(note)
-    ours = isinstance(outcome.error, SimulationError)
+    ours = isinstance(outcome.error, SimulationError | CheckFailed)
     raise outcome.error.with_traceback(trace or (None if ours else first))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import gc
 import os
@@ -9,18 +10,24 @@ import re
 import sys
 import traceback
 import warnings
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 from unittest import mock
 
-from kvstore.testing.report import causes, program_run
-from kvstore.testing.report.program_run import Call, ProgramRun
-from kvstore.testing.report.records import Fault, Validity
+from kvstore.testing.checks import calm
+from kvstore.testing.checks.verdict import CALM_S, Verdict, judge
+from kvstore.testing.faults import steps
+from kvstore.testing.faults.catalogue import KINDS, known
+from kvstore.testing.faults.steps import Step
+from kvstore.testing.processes import START_S
+from kvstore.testing.recording.records import NS_PER_S
+from kvstore.testing.recording.run import Exit, Recording
+from kvstore.testing.recording.run import Process as RecordedProcess
 from kvstore.testing.security import ROOT, User
 from kvstore.testing.simulation import output
 from kvstore.testing.simulation.api import Simulation
-from kvstore.testing.simulation.chaos import KINDS, Chaos
+from kvstore.testing.simulation.chaos import Chaos
 from kvstore.testing.simulation.event_loop import SimulationError
 from kvstore.testing.simulation.faults import SimulatedCluster
 from kvstore.testing.simulation.members import ENDPOINTS
@@ -33,8 +40,11 @@ from kvstore.testing.variables import OF_A_CLUSTER
 COLLECT_S: Final = 60.0
 """Virtual time between two garbage collections. At any other moment, one would change the run."""
 DIGEST_CHARACTERS: Final = 8
-_ROLLBACK: Final = "Restart all members from an older snapshot."
-_PLAN: Final = re.compile(r"(\d+)(?:\.(\d+))?(?::(all|none|\d+(?:,\d+)*))?(?::([0-9a-f]+))?")
+_PLAN: Final = re.compile(r"(\d+)(?:\.(\d+))?(?::([\w@,-]+))?(?::([0-9a-f]+))?")
+
+
+class CheckFailed(AssertionError):
+    """In a strict test, a check has found an error."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,25 +52,27 @@ class Plan:
     """What decides a run.
 
     Attributes:
-        steps: the numbers of the only steps of chaos to run; None for all.
+        steps: the only steps of chaos to run; None for all.
         variant: draws other delays and chance for the same faults.
     """
 
     seed: int
-    steps: frozenset[int] | None = None
+    steps: frozenset[Step] | None = None
     variant: int = 0
 
     def __str__(self) -> str:
-        steps = "all" if self.steps is None else ",".join(map(str, sorted(self.steps))) or "none"
-        return f"{self.seed}{f'.{self.variant}' if self.variant else ''}:{steps}"
+        spelled = "all" if self.steps is None else steps.spell(self.steps)
+        return f"{self.seed}{f'.{self.variant}' if self.variant else ''}:{spelled}"
 
     @staticmethod
     def parse(text: str) -> tuple[Plan, str]:
         """Return the plan in "SEED[:STEPS[:DIGEST]]", and the digest. Raises ValueError."""
         if not (found := _PLAN.fullmatch(text.strip())):
             raise ValueError(f"expected a seed, or what a failed test has printed, not {text!r}")
-        seed, variant, steps, digest = found.groups("")
-        chosen = None if steps in ("", "all") else frozenset(map(int, re.findall(r"\d+", steps)))
+        seed, variant, spelled, digest = found.groups("")
+        chosen = None if spelled in ("", "all") else frozenset(steps.parse(spelled))
+        if chosen:
+            chosen = frozenset(Step(number, "".join(known(name))) for number, name in chosen)
         return Plan(int(seed), chosen, int(variant or 0)), digest
 
 
@@ -69,47 +81,54 @@ class Outcome:
     """What a run came to.
 
     Attributes:
-        steps: the numbers of the steps of chaos that began.
-        touching: the faults that any process felt.
+        steps: the steps of chaos that began.
         unfelt: see `Chaos.unfelt`.
-        run: for the report, without its verdict.
     """
 
     plan: Plan
     error: BaseException | None
     digest: str
-    steps: list[int]
-    touching: list[Fault]
+    steps: list[Step]
     unfelt: frozenset[str]
-    run: ProgramRun
+    recording: Recording
+    verdict: Verdict
+
+    @property
+    def drawn(self) -> Plan:
+        """The plan that names the faults, so that it means the same in a later release."""
+        return Plan(self.plan.seed, frozenset(self.steps), self.plan.variant)
 
     @property
     def failure(self) -> tuple[object, ...]:
         """What two failures have in common if they are the same: the type, and where it arose."""
         if self.error is None:
             return ()
+        if isinstance(self.error, CheckFailed):
+            return CheckFailed, self.verdict.failed_check
         frames = list(traceback.walk_tb(self.error.__traceback__))[-1:]
         return type(self.error), *((frame.f_code.co_filename, line) for frame, line in frames)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Test:
     """A test with its options, and what all its runs share."""
 
     body: Callable[[Simulation], Awaitable[object]]
     timeout_s: float
     users: Mapping[str, User]
+    strict: bool
+    allowed: Collection[str]
     sandbox: Sandbox
     watchdog: Watchdog
     caplog: Any = None
 
-    def run(self, plan: Plan, *, detailed: bool = False, echo: bool = False) -> Outcome:
-        """Run it once. Args: detailed: record what the calls held, and the store's events."""
+    def run(self, plan: Plan, *, echo: bool = False) -> Outcome:
+        """Run it once."""
         seed = plan.seed + (plan.variant << 64)
         with self._variables(), self.sandbox.seeded(seed), output.recorded(self.caplog, echo=echo):
-            world = self.watchdog.world = World(seed, summarize=detailed)
+            world = self.watchdog.world = World(seed)
             try:
-                return self._run(world, plan)
+                return _Trial(self, world, plan).run()
             finally:
                 with _unheard():
                     world.close()
@@ -127,44 +146,97 @@ class Test:
                 os.environ["ETCDCTL_USER"] = f"{ROOT}:{self.users[ROOT].password}"
             yield
 
-    def _run(self, world: World, plan: Plan) -> Outcome:
-        world.members.start()
-        began, loop = world.now_ns, world.loop
-        cluster = SimulatedCluster(world, self.users)
-        chaos = Chaos(world, cluster, plan.seed, plan.steps)
 
-        async def main() -> None:
-            __tracebackhide__ = True
-            cluster.add_users()
-            await self.body(Simulation(world, cluster, chaos, self.users))
-            for process in world.processes.values():
-                if process.running and (error := process.loop.unheard()) is not None:
-                    process.fail(error)
+class _Trial:
+    def __init__(self, test: Test, world: World, plan: Plan) -> None:
+        world.start()
+        self._test, self._world, self._plan = test, world, plan
+        self._cluster = SimulatedCluster(world, test.users)
+        self._chaos = Chaos(world, self._cluster, plan.seed, plan.steps)
+        self._passed = False
+        self._returned: list[Exit] = []
+        """The end of the test's own life for the checks, although it waits through the calm."""
+        self._healing: int | None = None
+        self._judged: tuple[Recording, Verdict] | None = None
 
-        test = world.processes["test"] = Process(world, "test", main, is_test=True)
+    def run(self) -> Outcome:
+        world, loop = self._world, self._world.loop
+        test = world.processes["test"] = Process(world, "test", self._main, is_test=True)
         test.start()
+        began = loop.now
 
         def end() -> float:
-            return began / 1e9 + self.timeout_s + chaos.seconds
+            calm_s = calm.MAX_CALM_S + START_S if self._passed else 0
+            return began + self._test.timeout_s + self._chaos.seconds + calm_s
 
         try:
             while not loop.run_until(min(loop.now + COLLECT_S, end()), lambda: test.finished):
                 gc.collect()
                 if loop.now >= end():
-                    what = f"the test still runs after {loop.now - began / 1e9:.0f} virtual seconds"
+                    what = f"the test still runs after {loop.now - began:.0f} virtual seconds"
                     advice = "if it needs more, raise timeout_s"
                     world.fail(SimulationError(f"{what}; {advice}\n{stacks(world)}"), test)
                     break
-        except BaseException as error:
-            if error is not loop.failure:
+        except BaseException as raised:
+            if raised is not loop.failure:
                 raise
-        if loop.failure is not None:
-            (world.culprit or test).blame(loop.failure)
-        run = _report(world, cluster.records(), began)
-        callers = [process for process in run.processes if process.calls]
-        touching = causes.touching(run.faults, callers, world.now_ns)
-        digest = loop.trace_hash()[:DIGEST_CHARACTERS]
-        return Outcome(plan, loop.failure, digest, chaos.struck, touching, chaos.unfelt(), run)
+        # Once a test that is not strict has passed, its processes run on only for the checks.
+        error = None if self._passed and not self._test.strict else loop.failure
+        if error is not None:
+            (world.culprit or test).blame(error)
+        if loop.failure is not None or self._judged is None:
+            self._judge()
+        assert self._judged is not None
+        recording, verdict = self._judged
+        if error is None and verdict.errors:
+            error = CheckFailed(verdict.reason)
+        digest, chaos = loop.trace_hash()[:DIGEST_CHARACTERS], self._chaos
+        return Outcome(self._plan, error, digest, chaos.struck, chaos.unfelt(), recording, verdict)
+
+    async def _main(self) -> None:
+        __tracebackhide__ = True
+        world, cluster, test = self._world, self._cluster, self._test
+        cluster.add_users()
+        await test.body(Simulation(world, cluster, self._chaos, test.users))
+        for process in world.processes.values():
+            if process.running and (error := process.loop.unheard()) is not None:
+                return process.fail(error)
+        self._passed = world.loop.failure is None
+        self._returned.append(Exit(world.now_ns, "returned"))
+        return await self._calm()
+
+    async def _calm(self) -> None:
+        """Let the processes run on without faults, for the checks that say "never"."""
+        world, cluster, strict = self._world, self._cluster, self._test.strict
+        if cluster.faults and not strict:
+            return
+        if cluster.faults:
+            cluster.heal()
+        healing = self._healing = max([self._chaos.healed, *(f.end for f in cluster.records())])
+        least_s = CALM_S if strict else 0
+        for wait_s in calm.waits(lambda: (world.now_ns - healing) / NS_PER_S, self._judge, least_s):
+            await asyncio.sleep(wait_s)
+
+    def _recorded(self, process: Process) -> RecordedProcess:
+        exits = list(process.exits)
+        if process.is_test:
+            exits = [*self._returned, *(end for end in exits if end.failed)]
+        return RecordedProcess(process.name, output=list(process.output), exits=exits)
+
+    def _judge(self) -> Verdict:
+        world = self._world
+        recording = world.recorder.recording(
+            world.recorder.calls(),
+            map(self._recorded, world.processes.values()),
+            self._cluster.records(),
+            lambda name: KINDS[name].reach,
+            world.members.samples,
+            self._healing,
+        )
+        recording = replace(recording, has_refusals=True)
+        verdict = judge(recording, strict=self._test.strict, allowed=self._test.allowed)
+        self._judged = recording, verdict
+        return verdict
 
 
 @contextlib.contextmanager
@@ -173,30 +245,3 @@ def _unheard() -> Iterator[None]:
     with warnings.catch_warnings(), mock.patch.object(sys, "unraisablehook", id):
         warnings.simplefilter("ignore")
         yield
-
-
-def _report(world: World, faults: list[Fault], began: int) -> ProgramRun:
-    calls: dict[str, list[Call]] = {name: [] for name in world.processes}
-    for record in world.calls:
-        record.end = record.end or world.now_ns
-        calls[record.caller].append(record.since(began))
-    processes = [
-        program_run.Process(
-            name,
-            calls[name],
-            [replace(line, time=line.time - began) for line in process.output],
-            [replace(end, time=end.time - began) for end in process.exits],
-        )
-        for name, process in world.processes.items()
-    ]
-    return ProgramRun(
-        validity=Validity.UNKNOWN,
-        sentence="",
-        program="",
-        repeat="",
-        processes=processes,
-        faults=[replace(f, start=f.start - began, end=f.end - began) for f in faults],
-        samples=[replace(sample, time=sample.time - began) for sample in world.members.samples],
-        changes=[replace(change, time=change.time - began) for change in world.changes],
-        explain=lambda name: KINDS[name].meaning if name in KINDS else _ROLLBACK,
-    )

@@ -1,6 +1,7 @@
 """A failure is found, shrunk, explained and replayed, and a run that proves nothing fails."""
 
 import asyncio
+import contextlib
 import gc
 import itertools
 import logging
@@ -15,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.client import Compacted
+from kvstore.client import AsyncClient, ClientError, Compacted
 from kvstore.testing import simulate
 from kvstore.testing.simulation import watchdog
 from tests.testing.simulation import programs
@@ -38,12 +39,12 @@ def test_an_unfenced_write_is_shrunk_to_its_fault_and_shown():
     text = fails(programs.billing, "unfenced", 5)
     assert re.search(r"fails with 1 fault: pause-holder w\d at", text)
     late = (
-        r'wrote "orders" at revision \d+, .* after its lease on "billing/\w+" had ended and w\d had'
+        r'lost the lock "billing", but .* it wrote "orders" at revision \d+\. By then w\d held it'
     )
     assert re.search(late, text)
     assert len(text.splitlines()) < 30
     report = Path(re.search("report: (.*)", text)[1]).read_text()
-    assert "Writes after the writer's lease had ended" in report
+    assert "<b>write-without-lock</b>" in report
     assert "Put &quot;orders&quot; = " in report
 
 
@@ -91,8 +92,59 @@ def test_a_replay_says_when_it_is_not_the_recorded_run(monkeypatch):
     assert "differs" not in failure(body)[1]
     monkeypatch.setenv("KVSTORE_REPLAY", "1:all:00000000")
     assert "differs from the recorded one" in failure(body)[1]
+    monkeypatch.setenv("KVSTORE_REPLAY", "1:lose-anser@1")
+    assert "there is no fault 'lose-anser'" in failure(body)[1]
     monkeypatch.setenv("KVSTORE_REPLAY", "one")
     assert failure(body)[1].startswith("KVSTORE_REPLAY: expected a seed")
+
+
+def test_a_replay_of_an_earlier_release_says_which_faults_it_now_means(monkeypatch):
+    async def body(sim):
+        await sim.chaos(seconds=3, faults=["slow"])
+        raise AssertionError("wrong")
+
+    monkeypatch.setenv("KVSTORE_REPLAY", "1:1:9c1e44a0")
+    _, text = failure(body)
+    assert "These steps are now slow@1. If an earlier release printed" in text
+    monkeypatch.setenv("KVSTORE_REPLAY", "1:pause@1")
+    assert "fails with 2 faults: fail at 0.0 s, pause m" in failure(body)[1]
+
+
+def test_a_holder_that_writes_nothing_is_frozen_too():
+    async def worker(inside):
+        async with AsyncClient(timeout_s=2) as etcd:
+            while True:
+                with contextlib.suppress(ClientError):
+                    async with etcd.lock("job", ttl=3):
+                        assert not inside, "two workers are inside"
+                        inside.append(1)
+                        await asyncio.sleep(0.5)
+                        inside.pop()
+
+    async def scenario(sim):
+        inside = []
+        for name in "ab":
+            sim.spawn(name, worker, inside)
+        await sim.chaos(seconds=5, faults=["pause-holder"])
+
+    assert re.search(r"two workers are inside(.|\n)*but not at a write", fails(scenario))
+
+
+def test_chaos_rolls_back_if_it_is_asked_to():
+    async def scenario(sim):
+        async def count():
+            async with AsyncClient(timeout_s=2) as etcd:
+                for number in itertools.count():
+                    with contextlib.suppress(ClientError):
+                        await etcd.put("count", str(number))
+                    await asyncio.sleep(0.1)
+
+        sim.spawn("w", count)
+        await sim.chaos(seconds=3, faults=["rollback"])
+        values = [int(event.value) for event in await sim.async_client().history("count")]
+        assert values[-1] - len(values) < 15, "writes were lost"
+
+    assert "fails with 1 fault: rollback" in fails(scenario)
 
 
 def test_a_failure_that_does_not_repeat_says_where_the_runs_differ():
@@ -104,7 +156,7 @@ def test_a_failure_that_does_not_repeat_says_where_the_runs_differ():
 
     _, text = failure(body)
     assert "This failure does not repeat" in text
-    assert re.search(r'First difference:\n.*"run" = "1".*\n.*"run" = "2"', text)
+    assert re.search(r'First difference:\n.*"run" = "0".*\n.*"run" = "1"', text)
 
 
 @pytest.mark.parametrize("kind", [AssertionError, KeyError])

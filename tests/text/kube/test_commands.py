@@ -10,9 +10,9 @@ import yaml
 
 from kvstore.pb import kv_pb2, rpc_pb2
 from kvstore.testing.calls import summaries
+from kvstore.testing.recording.key_history import KeyHistory
+from kvstore.testing.recording.run import Change
 from kvstore.testing.report import key_tables
-from kvstore.testing.report.key_history import KeyHistory
-from kvstore.testing.report.program_run import Change
 from tests.cli.here import kvstore, output
 from tests.text.kube.values import DB, WEB, deployment, field, secret
 
@@ -93,5 +93,5 @@ def test_the_report_shows_objects_and_their_changes_as_text_and_no_secret():
     for expected in ("  replicas: 5\n", "by kubectl<pre>.spec.replicas: 5 → 7", "<script>"):
         assert expected in text
     assert ENCODED not in text and "hunter2" not in text
-    asked = summaries.asked(rpc_pb2.PutRequest(key=DB, value=secret("hunter2")))
-    assert asked == f'"{DB.decode()}" = (Secret shop/db)'
+    asked = summaries.of_request(rpc_pb2.PutRequest(key=DB, value=secret("hunter2"))).value
+    assert asked == "(Secret shop/db)"

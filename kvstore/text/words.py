@@ -65,3 +65,15 @@ def value_words(key: bytes, value: bytes) -> str:
     """Return a value quoted, or the kind and name of a Kubernetes object, which shows no data."""
     stored = decode(key, value)
     return quoted(value) if stored is None else f"({quoted(stored.title.encode(), 120)[1:-1]})"
+
+
+def keys_words(key: bytes, range_end: bytes) -> str:
+    """Return a key, a prefix or a range."""
+    if not range_end:
+        return quoted(key)
+    if range_end == b"\0":
+        return "all keys" if key in (b"", b"\0") else f"the keys from {quoted(key)}"
+    stem = key.rstrip(b"\xff")
+    if stem and range_end == stem[:-1] + bytes([stem[-1] + 1]):
+        return f"prefix {quoted(key)}"
+    return f"{quoted(key)} to {quoted(range_end)}"

@@ -1,9 +1,10 @@
-"""Events and calls together say who wrote a key, who held a lock, and who wrote too late."""
+"""Events and calls together say who wrote a key and who held a lock."""
 
 import pytest
 
-from kvstore.testing.report.key_history import UNKNOWN, KeyHistory
-from kvstore.testing.report.program_run import Call, Change, Exit, Process
+from kvstore.testing.recording.calls import Action, Call, Hit, Operation
+from kvstore.testing.recording.key_history import UNKNOWN, KeyHistory
+from kvstore.testing.recording.run import Change, Process
 
 
 class Run:
@@ -11,7 +12,7 @@ class Run:
 
     def __init__(self):
         self.calls = {who: [Call(0, 0, "LeaseGrant", lease=int(who, 16))] for who in "ab"}
-        self.exits, self.changes = [], []
+        self.changes = []
 
     @property
     def now(self):
@@ -28,14 +29,11 @@ class Run:
         self.change(b"job/b", '""', 0xB, "b")
 
     def history(self):
-        processes = [Process(who, self.calls[who], exits=self.exits) for who in "ab"]
+        processes = [Process(who, self.calls[who]) for who in "ab"]
         return KeyHistory(processes, self.changes)
 
-    def late(self):
-        return [f"{n.who} {n.text}" for n in self.history().notices if n.late]
 
-
-def test_a_write_after_an_expiry_names_the_successor():
+def test_an_expiry_hands_the_lock_to_the_next_in_the_queue():
     run = Run()
     run.queue_up()
     run.change(b"job/a", None)
@@ -45,40 +43,31 @@ def test_a_write_after_an_expiry_names_the_successor():
         ("a", 'its lease a has expired, which deletes "job/a" at revision 4'),
         ("b", 'holds "job" from revision 4, after a'),
     ]
-    assert run.late() == [
-        'a wrote "total" at revision 6, 2.0 s after its lease on "job/a" had ended'
-        " and b had taken over"
-    ]
     assert [version.writer for version in run.history().versions[b"total"]] == ["b", "a"]
 
 
-def test_a_write_after_releasing_a_lock_is_not_late():
+def test_a_revocation_is_not_an_expiry():
     run = Run()
     run.queue_up()
     run.calls["a"].append(Call(run.now, run.now, "LeaseRevoke", lease=0xA))
     run.change(b"job/a", None)
     run.change(b"total", '"1"', who="a")
-    assert run.late() == []
+    assert not run.history().versions[b"job/a"][-1].expired
     assert run.history().versions[b"job/a"][-1].writer == "a, by revoking lease a"
-
-
-def test_neither_a_waiter_nor_a_new_claim_nor_a_new_life_writes_late():
-    waiter, claims_again, restarted = runs = Run(), Run(), Run()
-    for run in runs:
-        run.queue_up()
-        run.change(b"job/b" if run is waiter else b"job/a", None)
-    waiter.change(b"total", '"1"', who="b")
-    claims_again.change(b"job/c", '""', 0xC, "a")
-    claims_again.change(b"total", '"1"', who="a")
-    restarted.exits.append(Exit(restarted.now, "was killed"))
-    restarted.change(b"total", '"1"', who="a")
-    assert [run.late() for run in runs] == [[], [], []]
 
 
 def test_a_deletion_without_an_answer_is_not_called_an_expiry():
     run = Run()
     run.queue_up()
-    run.calls["a"].append(Call(run.now, run.now, "DeleteRange", b"job/a", code="UNAVAILABLE"))
+    run.calls["a"].append(
+        Call(
+            run.now,
+            run.now,
+            "DeleteRange",
+            code="UNAVAILABLE",
+            request=Operation(Action.DELETE, b"job/a"),
+        )
+    )
     run.change(b"job/a", None)
     assert run.history().versions[b"job/a"][-1].writer == UNKNOWN
     assert not any("expired" in notice.text for notice in run.history().notices)
@@ -88,7 +77,9 @@ def test_refused_calls_explain_no_event():
     run = Run()
     run.queue_up()
     run.calls["b"].append(Call(0, 0, "LeaseGrant", code="RESOURCE_EXHAUSTED"))
-    run.calls["a"].append(Call(0, 0, "LeaseRevoke", code="UNAVAILABLE", fault="fail", lease=0xA))
+    run.calls["a"].append(
+        Call(0, 0, "LeaseRevoke", code="UNAVAILABLE", hits=(Hit(0, "fail"),), lease=0xA)
+    )
     run.change(b"job/a", None)
     assert run.history().versions[b"job/a"][-1].writer == "the expiry of lease a"
 
@@ -99,7 +90,14 @@ def test_a_put_without_an_answer_has_a_writer_if_only_one_process_sent_it(sender
     run.queue_up()
     run.change(b"job/a", None)
     for who in senders:
-        run.calls[who].append(Call(run.now, run.now, "Put", code="CANCELLED", asked='"n" = "1"'))
+        run.calls[who].append(
+            Call(
+                run.now,
+                run.now,
+                "Put",
+                code="CANCELLED",
+                request=Operation(Action.PUT, b"n", value='"1"'),
+            )
+        )
     run.change(b"n", '"1"')
     assert run.history().versions[b"n"][-1].writer == writer
-    assert len(run.late()) == (writer == "a")

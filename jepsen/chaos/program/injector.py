@@ -1,0 +1,110 @@
+"""Injects the steps of one trial, as far as the program can feel them and time allows."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Callable, Iterator, Sequence
+from random import Random
+from typing import Final
+
+from jepsen.chaos.faults import FOR_PROGRAMS, Fault
+from jepsen.chaos.faults.apiserver import RestartApiserver
+from jepsen.chaos.faults.catalogue import Scripted
+from jepsen.chaos.nemesis import Nemesis
+from jepsen.chaos.program import schedule
+from jepsen.chaos.program.outcome import Outcome
+from jepsen.chaos.program.plan import Plan
+from jepsen.chaos.program.schedule import Timed
+from jepsen.chaos.progress import Progress
+from kvstore.testing import Cluster
+from kvstore.testing.calls.activity import Activity
+from kvstore.testing.faults import steps
+from kvstore.testing.faults.backend import Copy
+from kvstore.testing.faults.catalogue import KINDS
+from kvstore.testing.kube.control_plane import ControlPlane
+
+CLOSING_SHARE: Final = 0.25
+"""Most of the time that is kept for the closing faults."""
+
+
+class Injector:
+    """Fills in the outcome's `steps` and `unfelt`. It stops when the nemesis does."""
+
+    def __init__(
+        self,
+        plan: Plan,
+        cluster: Cluster,
+        plane: ControlPlane | None,
+        nemesis: Nemesis,
+        activity: Activity,
+        copies: Callable[[], Sequence[Copy]],
+        outcome: Outcome,
+    ) -> None:
+        self._plan, self._cluster, self._plane, self._nemesis = plan, cluster, plane, nemesis
+        self._activity, self._copies, self._outcome = activity, copies, outcome
+
+    async def run(self, end: float, progress: Progress) -> None:
+        """Inject faults until a time on the monotonic clock, or the steps that the plan names."""
+        plan, over = self._plan, self._nemesis.stop
+        progress.phase("injecting faults", None if plan.steps else plan.seconds)
+        names = [k.name for k in self._nemesis.available(FOR_PROGRAMS[n] for n in plan.faults)]
+        endless = schedule.steps(plan.seed, names, plan.fault_s, plan.pause_s)
+        if plan.steps is None:
+            timed: Iterator[Timed] = self._until(end, endless, names)
+        else:
+            chosen = schedule.chosen(endless, plan.steps)
+            if not all(step.name for step in plan.steps):
+                progress.say(steps.unnamed_note(each.step for each in chosen))
+            timed = iter(chosen)
+        paused = False
+        for each in timed:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(over.wait(), 0 if paused else each.pause_s)
+            if over.is_set():
+                return
+            if not (paused := self._skips(each.name)):
+                record = await self._nemesis.inject(self._fault(each), self._seconds(each, end))
+                if record.effect or not over.is_set():  # or it had no time to hit anything
+                    self._outcome.steps.append((each.step, record))
+
+    def _until(self, end: float, endless: Iterator[Timed], names: Sequence[str]) -> Iterator[Timed]:
+        plan, closing = self._plan, [] if self._plan.loop else schedule.closing(names)
+        owed = set(plan.named_faults).intersection(names)
+        while names:
+            felt = [kind for kind in closing if not kind.lacking(self._activity)]
+            kept_s = min(len(felt) * (plan.pause_s + plan.fault_s), CLOSING_SHARE * plan.seconds)
+            if time.monotonic() >= end - (0 if owed else kept_s):
+                break
+            owed.discard((each := next(endless)).name)
+            yield each
+        for kind in () if owed else closing:
+            if not kind.lacking(self._activity):
+                yield next(endless)._replace(name=kind.name)
+
+    def _skips(self, name: str) -> bool:
+        """Spend no time on a default fault that the program has shown no way to feel."""
+        plan = self._plan
+        # kube-apiserver has opened its watches before the trial began.
+        if name in plan.named_faults or plan.steps or plan.kubernetes or name not in KINDS:
+            return False
+        if need := KINDS[name].lacking(self._activity):
+            self._outcome.unfelt[name] = need
+        return bool(need)
+
+    def _seconds(self, each: Timed, end: float) -> float:
+        if (kind := KINDS.get(each.name)) is None:
+            return each.usual_s * FOR_PROGRAMS[each.name].length
+        left_s = end - time.monotonic() if self._plan.steps is None else float("inf")
+        return kind.seconds(each.usual_s, left_s, self._activity)
+
+    def _fault(self, each: Timed) -> Fault:
+        fault = FOR_PROGRAMS[each.name](self._cluster, Random(f"{self._plan.seed}/{each.number}"))
+        fault.used, fault.stopped = self._activity.member, self._nemesis.stop.is_set
+        if isinstance(fault, RestartApiserver) and self._plane:
+            fault.plane = self._plane
+        if isinstance(fault, Scripted):
+            fault.scene.activity, fault.scene.copies = self._activity, self._copies
+            fault.scene.may_revoke = "expire-lease" in self._plan.faults
+        return fault

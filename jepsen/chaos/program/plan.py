@@ -1,0 +1,75 @@
+"""The settings of one trial, and the variables and arguments that they give the program."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from kvstore.testing import Cluster
+from kvstore.testing.calls.proxy import PROGRAM
+from kvstore.testing.faults.steps import Step
+from kvstore.testing.variables import OF_A_CLUSTER
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """``kvstore chaos --help`` explains the settings.
+
+    Attributes:
+        steps: the only ones to run; None for all that fit into `seconds`.
+        may_take_s: with `strict`, how long after healing the program may still exit by itself.
+        cluster: arguments for `Cluster`.
+    """
+
+    command: Sequence[str]
+    check: str
+    copies: int
+    loop: bool
+    kubernetes: bool = False
+    strict: bool = False
+    allowed: Collection[str] = ()
+    seed: int
+    faults: Sequence[str]
+    named_faults: Sequence[str] = ()
+    steps: Sequence[Step] | None
+    seconds: float
+    fault_s: float
+    pause_s: float
+    timeout_s: float
+    may_take_s: float = 0.0
+    size: int
+    user: str
+    cluster: dict[str, Any]
+    directory: Path
+
+    @property
+    def names(self) -> list[str]:
+        """Those of the copies."""
+        return [f"copy {n}" for n in range(1, self.copies + 1)] if self.copies > 1 else [PROGRAM]
+
+    def connect(
+        self, cluster: Cluster, name: str, command: Sequence[str], number: int
+    ) -> tuple[Sequence[str], dict[str, str]]:
+        """Return a process's command with its placeholders filled in, and its environment."""
+        assert cluster.calls is not None
+        # Its own ports tell whose call it is. A single program gets the advertised ones.
+        endpoints = cluster.endpoints if name == PROGRAM else cluster.calls.endpoints(name)
+        urls = [f"{'https' if cluster.tls else 'http'}://{endpoint}" for endpoint in endpoints]
+        values = {"endpoints": ",".join(endpoints), "urls": ",".join(urls), "copy": str(number)}
+        for placeholder, value in values.items():
+            command = [word.replace(f"{{{placeholder}}}", value) for word in command]
+        variables = {"ENDPOINTS": values["urls" if cluster.tls else "endpoints"], "USER": self.user}
+        if cluster.tls is not None:
+            variables["CACERT"] = os.path.abspath(cluster.tls.cacert)
+        if re.search(r"\betcdctl\b.*--endpoints", " ".join(command)):
+            del variables["ENDPOINTS"]  # etcdctl refuses a flag together with its variable
+        return command, {
+            "PYTHONUNBUFFERED": "1",  # or output would reach the timeline late
+            **{key: value for key, value in os.environ.items() if key not in OF_A_CLUSTER},
+            **{f"ETCDCTL_{key}": value for key, value in variables.items() if value},
+            "KVSTORE_COPY": values["copy"],
+        }

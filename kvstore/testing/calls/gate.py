@@ -1,0 +1,48 @@
+"""Cuts one caller off from all members. As with TCP, what was sent arrives afterwards."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from kvstore.testing.calls.streams import Reader, Socket
+
+
+class Gate:
+    """Stands in all connections of one caller. It belongs to the proxy's event loop."""
+
+    def __init__(self) -> None:
+        self._open = asyncio.Event()
+        self._open.set()
+        self._closed_by = 0
+
+    def close(self) -> Callable[[], None]:
+        """Let nothing pass; return the function that undoes this."""
+        self._closed_by += 1
+        self._open.clear()
+        return self._reopen
+
+    def _reopen(self) -> None:
+        self._closed_by -= 1
+        if not self._closed_by:
+            self._open.set()
+
+    async def passable(self) -> None:
+        """Wait until it is open."""
+        await self._open.wait()
+
+    def around(self, socket: Socket) -> Socket:
+        """Return a socket that reads only while the gate is open."""
+        return _Behind(self, socket[0]), socket[1]
+
+
+@dataclass(frozen=True, slots=True)
+class _Behind:
+    gate: Gate
+    reader: Reader
+
+    async def read(self, size: int, /) -> bytes:
+        data = await self.reader.read(size)
+        await self.gate.passable()
+        return data

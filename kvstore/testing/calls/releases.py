@@ -1,0 +1,53 @@
+"""Recognises a request with which a caller gives up a lock or another leased key of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+MAX_REMEMBERED: Final = 20_000
+"""Keys and leases. The ones that were written last stay."""
+
+
+class Releases:
+    """The keys that callers have asked to write under a lease, and those leases."""
+
+    def __init__(self) -> None:
+        self._own: dict[tuple[str, bytes | int], None] = {}
+
+    def is_release(self, caller: str, method: str, request: Any) -> bool:
+        """Take note of a request, and return whether it is one."""
+        if method in ("Put", "Txn", "DeleteRange"):
+            deletes = [self._on_write(caller, write) for write in _writes(request)]
+            return any(deletes)
+        if method in ("Lock", "Campaign"):
+            self._remember(caller, request.lease)
+        if method == "LeaseRevoke":
+            return (caller, request.ID) in self._own
+        return method in ("Unlock", "Resign")
+
+    def _on_write(self, caller: str, write: Any) -> bool:
+        if write.DESCRIPTOR.name == "DeleteRangeRequest":
+            return (caller, write.key) in self._own
+        if write.lease:
+            self._remember(caller, write.key)
+            self._remember(caller, write.lease)
+        elif not write.ignore_lease:
+            self._own.pop((caller, write.key), None)
+        return False
+
+    def _remember(self, caller: str, what: bytes | int) -> None:
+        self._own.pop((caller, what), None)
+        self._own[caller, what] = None
+        if len(self._own) > MAX_REMEMBERED:
+            self._own = dict.fromkeys(list(self._own)[MAX_REMEMBERED // 2 :])
+
+
+def _writes(request: Any) -> Iterator[Any]:
+    """Yield the puts and deletes of a request, in all its branches."""
+    if request.DESCRIPTOR.name == "TxnRequest":
+        for operation in (*request.success, *request.failure):
+            if (kind := operation.WhichOneof("request")) and kind != "request_range":
+                yield from _writes(getattr(operation, kind))
+    else:
+        yield request

@@ -1,0 +1,64 @@
+"""What a check reports."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum, auto
+from typing import Final
+
+from kvstore.testing.recording.calls import Call
+from kvstore.testing.recording.records import Fault
+from kvstore.text.words import count
+
+MANUAL: Final = "docs/reference/checks.md"
+
+
+class Level(StrEnum):
+    """An error fails a strict run, and a warning never does."""
+
+    ERROR = auto()
+    WARNING = auto()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Finding:
+    """One incident. It states facts, because a check cannot know the program's intent.
+
+    Attributes:
+        time: when the incident began.
+        certain_at: the process must live until then, or it might still have mended it.
+        text: one or two sentences.
+        calls, keys: those that show it.
+        fault: the one that led to it, if one did.
+        telling: it makes a better example than others of its check and level.
+    """
+
+    level: Level
+    who: str
+    time: int
+    certain_at: int
+    text: str
+    calls: Sequence[Call] = ()
+    keys: Sequence[bytes] = ()
+    fault: Fault | None = None
+    telling: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """The findings of one check: the first of the gravest, and how many there are in all."""
+
+    check: str
+    advice: str
+    first: Finding
+    count: int
+
+    def __str__(self) -> str:
+        more = f" {count(self.count - 1, 'more is', 'more are')} like it." * (self.count > 1)
+        return f"{self.first.level} {self.check}: {self.first.text}{more}"
+
+    @property
+    def manual(self) -> str:
+        """Where the manual has its advice."""
+        return f"{MANUAL}#{self.check}"

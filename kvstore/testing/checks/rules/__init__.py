@@ -1,0 +1,54 @@
+"""The checks. Each file here is one, and gives it its name.
+
+It has `LEVEL`, the gravest of its findings, and `find(run)`, which yields them. Its docstring is
+its section of the manual: what it reports, and in a last paragraph the usual fix.
+"""
+
+from __future__ import annotations
+
+import pkgutil
+from collections.abc import Callable, Iterable
+from difflib import get_close_matches
+from importlib import import_module
+from typing import Final, NamedTuple
+
+from kvstore.testing.checks.finding import Finding, Level
+from kvstore.testing.checks.run import Run
+
+
+class Check(NamedTuple):
+    name: str
+    level: Level
+    description: str
+    find: Callable[[Run], Iterable[Finding]]
+
+    @property
+    def advice(self) -> str:
+        """The usual fix."""
+        return " ".join(self.description.rpartition("\n\n")[2].split())
+
+
+def _load(file: str) -> Check:
+    module = import_module(f"{__name__}.{file}")
+    return Check(file.replace("_", "-"), module.LEVEL, (module.__doc__ or "").strip(), module.find)
+
+
+CHECKS: Final = {
+    check.name: check
+    for check in sorted(
+        (_load(module.name) for module in pkgutil.iter_modules(__path__)),
+        key=lambda check: (check.level, check.name),
+    )
+}
+"""Errors come first."""
+
+
+def known(names: Iterable[str]) -> frozenset[str]:
+    """Return names of checks from a list, or from text with commas. Raises ValueError."""
+    listed = names.replace(",", " ").split() if isinstance(names, str) else list(names)
+    listed = [str(name).replace("_", "-") for name in listed]
+    for name in listed:
+        if name not in CHECKS:
+            hint = " or ".join(get_close_matches(name, CHECKS, n=2)) or ", ".join(CHECKS)
+            raise ValueError(f"there is no check {name!r}; try {hint}")
+    return frozenset(listed)

@@ -1,0 +1,74 @@
+"""A process read a range and then watched it from "now", or from a later revision. Any event
+between the two is lost, although it takes a delay for one to fall there. The check leaves out
+watches that last less than 3 s, and those during which the process reads the range again.
+
+Start the watch at the revision in the header of the read, plus one.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Final
+
+from kvstore.testing.checks.finding import Finding, Level
+from kvstore.testing.checks.run import Life, Read, Run, when
+from kvstore.testing.recording.calls import Action, Call, Span, Watch
+from kvstore.testing.recording.records import NS_PER_S
+from kvstore.text.words import keys_words, quoted
+
+LEVEL: Final = Level.WARNING
+_RELATED_NS: Final = 2 * NS_PER_S
+_LASTING_NS: Final = 3 * NS_PER_S
+
+
+def find(run: Run) -> Iterator[Finding]:
+    for life in run.lives:
+        if life.watches:
+            yield from _in_life(run, life)
+
+
+def _in_life(run: Run, life: Life) -> Iterator[Finding]:
+    lists: dict[Span, list[Read]] = {watch.span: [] for watch, _ in life.watches}
+    for read in life.reads():
+        if read.action is Action.GET and read.span in lists:
+            lists[read.span].append(read)
+    for reads in lists.values():
+        reads.sort(key=lambda read: read.call.end)
+    watched_until: dict[Span, int] = defaultdict(int)
+    for watch, stream in life.watches:
+        if not watch.first:
+            continue
+        reads, earlier_end = lists[watch.span], watched_until[watch.span]
+        watched_until[watch.span] = max(earlier_end, watch.end)
+        before = bisect_right(reads, watch.start, key=lambda read: read.call.end)
+        if not before or watch.end - watch.start < _LASTING_NS:
+            continue
+        read, again = reads[before - 1], reads[before : before + 1]
+        related = max(earlier_end, watch.start - _RELATED_NS) < read.call.end
+        continues = 0 < watch.start_revision <= read.revision + 1
+        if related and not continues and not (again and again[0].call.end < watch.end):
+            yield _finding(run, life, read, watch, stream)
+
+
+def _finding(run: Run, life: Life, read: Read, watch: Watch, stream: Call) -> Finding:
+    lost = next(run.events(watch, read.revision, watch.first), None)
+    start = f"revision {watch.start_revision}" if watch.start_revision else '"now"'
+    fault = run.causes.of_call(read.call, read.call.end) if lost else None
+    between = "No event fell between them this time"
+    if lost is not None:
+        between = f"It lost {quoted(lost.key)} at revision {lost.revision}"
+    return Finding(
+        level=LEVEL,
+        who=life.process.name,
+        time=read.call.end,
+        certain_at=watch.start + _LASTING_NS,
+        text=f"The watch of {life.who} on {keys_words(*watch.span)} began at {start}"
+        f" {when(watch.start, fault)}, but it had read there at revision {read.revision}."
+        f" {between}.",
+        calls=[read.call, stream],
+        keys=[lost.key] if lost else [],
+        fault=fault,
+        telling=lost is not None,
+    )

@@ -1,0 +1,64 @@
+"""A watch was cut, compacted or cancelled by the server, and the process never watched or read
+there again. It is only a warning if no event followed. The check is wrong about a program that no
+longer cares, and one unrelated read of the range hides the bug.
+
+Treat the end of a watch as an error, and check that your library reports it. Watch again from the
+last event's revision plus one. After a compaction, list the keys and watch from the list's revision
+plus one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+from typing import Final
+
+from kvstore.testing.checks.finding import Finding, Level
+from kvstore.testing.checks.run import NEVER, Life, Run, when
+from kvstore.testing.checks.spans import Highest
+from kvstore.testing.recording.calls import Action, Ending, Span, Watch
+from kvstore.text.words import duration, keys_words, quoted
+
+LEVEL: Final = Level.ERROR
+
+
+def find(run: Run) -> Iterator[Finding]:
+    for life in run.lives:
+        if any(watch.broken for watch, _ in life.watches):
+            yield from _in_life(run, life)
+
+
+def _in_life(run: Run, life: Life) -> Iterator[Finding]:
+    # Clients count the first key of a watched range to learn the revision.
+    prefixes = {Span(watch.span.key) for watch, _ in life.watches if watch.span.end}
+    reads = (r for r in life.reads() if r.action is not Action.COUNT or r.span not in prefixes)
+    watching = ((watch.span, _last_use(watch)) for watch, _ in life.watches)
+    last_use = Highest(chain(watching, ((read.span, read.call.start) for read in reads)))
+    for watch, stream in life.watches:
+        if not watch.broken or last_use.overlapping(watch.span) > watch.end:
+            continue
+        unsent = run.events(watch, watch.last or watch.start_revision - 1)
+        missed = next((each for each in unsent if watch.first or each.time > watch.end), None)
+        fault = run.causes.of_call(stream, watch.end)
+        what = "missed no event so far"
+        if missed is not None:
+            what = f"missed the events from {quoted(missed.key)} at revision {missed.revision} on"
+        yield Finding(
+            level=Level.ERROR if missed else Level.WARNING,
+            who=life.process.name,
+            time=watch.end,
+            certain_at=run.calm_after(watch.end),
+            text=f"The watch of {life.who} on {keys_words(*watch.span)} was {watch.ending}"
+            f" {when(watch.end, fault)}. In the next {duration(life.end - watch.end)} it neither"
+            f" watched nor read there, and {what}.",
+            calls=[stream],
+            keys=[missed.key] if missed else [],
+            fault=fault,
+        )
+
+
+def _last_use(watch: Watch) -> int:
+    """Watches that break together must not excuse each other, so a broken one counts its start."""
+    if watch.broken:
+        return watch.start
+    return NEVER if watch.ending is Ending.OPEN else watch.end

@@ -1,0 +1,152 @@
+"""A process wrote a key after its lease on a lock or election had ended. The check learns what a
+lock guards from the run: keys whose names differ only in numbers, which its holders write, and
+never a process that is merely without it. A write that compares the lock, or a key's value or
+revision, is safe. The check is wrong about a late write that is harmless.
+
+No process can know that it still holds a lock when its write arrives. Send the write in a Txn that
+compares the create revision of the lock's key. With our client, use `lock.put` or `lock.txn`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter, defaultdict, deque
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from kvstore.testing.checks.finding import Finding, Level
+from kvstore.testing.checks.run import Life, Run, when
+from kvstore.testing.recording.calls import Call
+from kvstore.testing.recording.key_history import UNKNOWN, Claim, Version, key_shape
+from kvstore.text.words import duration, quoted
+
+LEVEL: Final = Level.WARNING
+_GUARDED_WRITES: Final = 3
+_MAX_LOCKS: Final = 8
+"""The last kinds of lock of each process that are matched with its writes."""
+
+
+class _Loss(NamedTuple):
+    claim: Claim
+    version: Version
+
+
+@dataclass(slots=True)
+class _Locks:
+    """One life's locks, by their shapes: a program may take one lock for each job."""
+
+    held: Counter[bytes] = field(default_factory=Counter)
+    lost: dict[bytes, _Loss] = field(default_factory=dict)
+    """Until it holds such a lock again."""
+
+
+def find(run: Run) -> Iterator[Finding]:
+    history = run.history
+    contended = [lock for lock, users in history.users.items() if len(users - {UNKNOWN}) > 1]
+    if contended:
+        yield from _Writes(run, set(map(key_shape, contended))).unguarded()
+
+
+class _Writes:
+    def __init__(self, run: Run, shapes: set[bytes]) -> None:
+        self._run, history = run, run.history
+        self._shapes = {lock: s for lock in history.users if (s := key_shape(lock)) in shapes}
+        self._users = {user for lock in self._shapes for user in history.users[lock]}
+        handovers = ((*each, lock) for lock in self._shapes for each in history.handovers[lock])
+        self._handovers = deque(sorted(handovers, key=lambda each: each[0]))
+        self._holders: dict[bytes, Claim | None] = {}
+        self._locks: dict[Life | None, _Locks] = defaultdict(_Locks)
+        self._all: Counter[bytes] = Counter()
+        """Writes by the shapes of their keys."""
+        self._inside: Counter[tuple[bytes, bytes]] = Counter()
+        self._explained: Counter[tuple[bytes, bytes]] = Counter()
+        """Writes by a holder, or by a process that had lost the lock."""
+        self._late: list[tuple[tuple[bytes, bytes], Life, Version, _Loss]] = []
+
+    def unguarded(self) -> Iterator[Finding]:
+        for version in self._run.history.in_order:
+            if not self._run.has_all_events(0, version.change.time - 1):
+                break  # a missed release would leave a wrong holder for good
+            self._pass_locks(version.change.revision)
+            if (claim := version.ended) and version.expired and claim.lock in self._shapes:
+                lost = self._locks[self._life_of(claim)].lost
+                lost[self._shapes[claim.lock]] = _Loss(claim, version)
+                if len(lost) > _MAX_LOCKS:
+                    del lost[next(iter(lost))]
+            elif version.call and version.writer in self._users and not claim:
+                self._on_write(version, version.call)
+        for pair, life, version, loss in self._late:
+            always = self._explained[pair] == self._all[pair[0]]
+            enough = 1 if self._overwrites_successor(version, loss) else _GUARDED_WRITES
+            if always and self._inside[pair] >= enough:
+                yield _finding(self._run, life, version, loss)
+
+    def _overwrites_successor(self, version: Version, loss: _Loss) -> bool:
+        versions, late = self._run.history.versions[version.change.key], version.change.revision
+        at = bisect_left(versions, late, key=lambda each: each.change.revision)
+        return any(
+            each.writer != version.writer and each.change.revision > loss.version.change.revision
+            for each in versions[max(0, at - 1) : at]
+        )
+
+    def _life_of(self, claim: Claim) -> Life | None:
+        return self._run.life(claim.owner, claim.since.time)
+
+    def _pass_locks(self, revision: int) -> None:
+        """Apply the handovers before a revision. A write may release the lock in the same one."""
+        while self._handovers and self._handovers[0][0] < revision:
+            _, holder, lock = self._handovers.popleft()
+            shape = self._shapes[lock]
+            if before := self._holders.get(lock):
+                self._locks[self._life_of(before)].held -= Counter([shape])
+            self._holders[lock] = holder
+            if holder is not None:
+                locks = self._locks[self._life_of(holder)]
+                locks.held[shape] += 1
+                locks.lost.pop(shape, None)
+
+    def _on_write(self, version: Version, call: Call) -> None:
+        if version.change.lease or (life := self._run.life(version.writer, call.start)) is None:
+            return
+        shape, locks = key_shape(version.change.key), self._locks[life]
+        if not locks.held and not self._all[shape] and call.compares():
+            return  # it creates the key at its start
+        self._all[shape] += 1
+        for lock in {*list(locks.held)[-_MAX_LOCKS:], *locks.lost}:
+            self._inside[shape, lock] += lock in locks.held
+            self._explained[shape, lock] += 1
+            loss = None if lock in locks.held else locks.lost[lock]
+            if loss is not None and not _is_fenced(call, loss.claim):
+                self._late.append(((shape, lock), life, version, loss))
+
+
+def _is_fenced(call: Call, claim: Claim) -> bool:
+    return any(
+        each.span.key.startswith(claim.lock) or each.target == "mod" or each.value != "0"
+        for each in call.compares()
+    )
+
+
+def _finding(run: Run, life: Life, version: Version, loss: _Loss) -> Finding:
+    change, lock, ended = version.change, loss.claim.lock, loss.version.change
+    held = run.history.holder(lock, ended.revision - 1) is loss.claim
+    lost = "the lock" if held else "its place in the queue for"
+    holder = run.history.holder(lock, change.revision)
+    successor = f" By then {holder.owner} held it." if holder else ""
+    verb = "deleted" if change.value is None else "wrote"
+    fault = run.causes.of_expiry(life.process, ended.time)
+    later = duration(max(0, change.time - ended.time))
+    return Finding(
+        level=LEVEL,
+        who=life.process.name,
+        time=change.time,
+        certain_at=0,
+        text=f"The lease of {life.who} ended {when(ended.time, fault)}, so it lost {lost}"
+        f" {quoted(lock)}, but {later} later it {verb} {quoted(change.key)} at revision"
+        f" {change.revision}.{successor}",
+        calls=[version.call] if version.call else [],
+        keys=[change.key, loss.claim.key],
+        fault=fault,
+        telling=not held,
+    )

@@ -1,0 +1,172 @@
+"""The part of a recording that checks can judge, with the indexes that they share."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from kvstore.testing.recording import causes
+from kvstore.testing.recording.calls import OK, Action, Call, Renewal, Span, Watch
+from kvstore.testing.recording.key_history import KeyHistory
+from kvstore.testing.recording.records import NS_PER_S, Fault
+from kvstore.testing.recording.run import Change, Process, Reach, Recording, Role
+
+CALM_NS: Final = 10 * NS_PER_S
+"""Time without faults that a process gets before a check says "never" of it."""
+NEVER: Final = 1 << 62
+_EVENT_LAG_NS: Final = 2 * NS_PER_S
+"""Time that the store's last events may take to reach the recording."""
+
+
+class Read(NamedTuple):
+    """A range, or the key of a compare, whose answer the client got. `action` is None for these."""
+
+    span: Span
+    revision: int
+    action: Action | None
+    call: Call
+
+
+@dataclass(eq=False)
+class Life:
+    """A process from one start to the next exit, or to the end of the recording."""
+
+    process: Process
+    end: int
+    running: bool = False
+    failed: bool = False
+    calls: list[Call] = field(default_factory=list)
+
+    @property
+    def who(self) -> str:
+        """Its name in a sentence."""
+        return "the program" if self.process.name == "program" else self.process.name
+
+    @cached_property
+    def watches(self) -> list[tuple[Watch, Call]]:
+        """Each with its stream, oldest first."""
+        all_ = [(watch, call) for call in self.calls for watch in call.watches]
+        return sorted(all_, key=lambda each: each[0].start)
+
+    @cached_property
+    def renewals(self) -> dict[int, list[tuple[Renewal, Call]]]:
+        """Those of each lease with their streams, oldest first."""
+        by_lease = defaultdict(list)
+        for call in self.calls:
+            for renewal in call.renewals:
+                by_lease[renewal.lease].append((renewal, call))
+        return {lease: sorted(own, key=lambda r: r[0].time) for lease, own in by_lease.items()}
+
+    def reads(self) -> Iterator[Read]:
+        """Yield all that it has read."""
+        for call in self.calls:
+            if call.code == OK and call.read_at:
+                for each in call.operations():
+                    if each.action in (Action.GET, Action.COUNT):
+                        yield Read(each.span, each.revision or call.read_at, each.action, call)
+                yield from (Read(each.span, call.read_at, None, call) for each in call.compares())
+
+
+class Run:
+    """See the module docstring.
+
+    Attributes:
+        since: nothing before this time is judged, since calls or revisions there are not reliable.
+        blind_spot: why `since` is not 0, as a clause. A rollback has none: the user chose it.
+    """
+
+    def __init__(self, recording: Recording) -> None:
+        self.recording, self.causes = recording, causes.Causes(recording)
+        shared = [p for p in recording.processes if p.role is Role.SHARED and p.calls]
+        last_shared = max((call.end + 1 for p in shared for call in p.calls), default=0)
+        rollbacks = [f.end for f in recording.faults if recording.reach[f.name] is Reach.DATA]
+        self.since = max(recording.whole_from, last_shared, *rollbacks)
+        self.blind_spot = "the recording had no room for earlier calls" * bool(recording.whole_from)
+        if shared:
+            self.blind_spot = f"the calls of {shared[0].name} belong to no single copy"
+        self._processes = [
+            replace(process, calls=[call for call in process.calls if call.end >= self.since])
+            for process in recording.processes
+        ]
+        self._changes = [change for change in recording.changes if change.time >= self.since]
+        self._lives = {
+            p.name: _lives(p, recording.end) for p in self._processes if p.role is Role.PROGRAM
+        }
+        self.lives = [life for own in self._lives.values() for life in own if life.calls]
+        self._in_span: dict[Span, list[Change]] = {}
+
+    @cached_property
+    def history(self) -> KeyHistory:
+        return KeyHistory(self._processes, self._changes)
+
+    def life(self, name: str, time: int) -> Life | None:
+        """Return the life that a copy of the program had at a moment."""
+        lives = self._lives.get(name, [])
+        ended = bisect_left(lives, time, key=lambda life: life.end)
+        return lives[ended] if ended < len(lives) else None
+
+    def calm_after(self, time: int) -> int:
+        """Return when a process has had enough time without faults to mend an incident."""
+        healing = self.recording.healing
+        return NEVER if healing is None else max(time, healing) + CALM_NS
+
+    def events(self, watch: Watch, after: int, before: int = NEVER) -> Iterator[Change]:
+        """Yield the events for a watch between two revisions."""
+        if (changes := self._in_span.get(watch.span)) is None:
+            low, high = (bisect_left(self._keys, k) for k in (watch.span.key, watch.span.limit))
+            versions = (v for key in self._keys[low:high] for v in self.history.versions[key])
+            changes = self._in_span[watch.span] = sorted(
+                (v.change for v in versions), key=_revision
+            )
+        first = bisect_right(changes, after, key=_revision)
+        for number in range(first, bisect_left(changes, before, key=_revision)):
+            if wants(watch, changes[number]):
+                yield changes[number]
+
+    @cached_property
+    def _keys(self) -> list[bytes]:
+        return sorted(self.history.versions)
+
+    def has_all_events(self, start: int, end: int) -> bool:
+        """Return whether no revision of a period is missing, as after a compaction."""
+        following = bisect_left(self._holes, start, key=lambda hole: hole[1])
+        return following == len(self._holes) or self._holes[following][0] > end
+
+    @cached_property
+    def _holes(self) -> list[tuple[int, int]]:
+        changes, settled = self._changes, self.recording.end - _EVENT_LAG_NS
+        holes = [(a.time, b.time) for a, b in pairwise(changes) if b.revision > a.revision + 1]
+        made = (c.revision for p in self._processes for c in p.calls if c.end < settled)
+        if changes and max(made, default=0) > changes[-1].revision:
+            holes.append((changes[-1].time, NEVER))
+        return holes
+
+
+def wants(watch: Watch, change: Change) -> bool:
+    """Return whether an event passes a watch's filters."""
+    return watch.deletes if change.value is None else watch.puts
+
+
+def when(time: int, fault: Fault | None) -> str:
+    """Return "at 3.2 s, after kill m1 at 3.1 s"."""
+    return f"at {time / NS_PER_S:.1f} s" + (f", after {causes.name(fault)}" if fault else "")
+
+
+def _revision(change: Change) -> int:
+    return change.revision
+
+
+def _lives(process: Process, end: int) -> Sequence[Life]:
+    lives = [Life(process, min(each.time, end), failed=each.failed) for each in process.exits]
+    lives.append(Life(process, end, running=True))
+    number = 0
+    for call in process.calls:
+        while number < len(lives) - 1 and lives[number].end < call.start:
+            number += 1
+        lives[number].calls.append(call)
+    return lives

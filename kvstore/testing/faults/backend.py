@@ -1,0 +1,82 @@
+"""What faults need of a cluster and of a program. Chaos and the simulation both provide it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Protocol
+
+if TYPE_CHECKING:
+    from kvstore.testing.admin import Admin
+    from kvstore.testing.calls.control import Control
+    from kvstore.testing.faults.injection import Injection, Injections, Target
+    from kvstore.testing.faults.links import LinkFaults
+    from kvstore.testing.links import Link
+
+
+class Member(Protocol):
+    """A member. It is `active` if it runs and is not paused."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def learner(self) -> bool: ...
+    @property
+    def running(self) -> bool: ...
+    @property
+    def active(self) -> bool: ...
+
+
+class Links(Protocol):
+    """The part of a `Network` that the catalogue's faults use."""
+
+    def change(self, pairs: Iterable[tuple[int, int]], change: Callable[[Link], None]) -> None: ...
+    def held(self) -> Mapping[tuple[int, int], int]: ...
+    def cuts(self) -> set[tuple[int, int]]: ...
+
+
+class Backend(Protocol):
+    """A cluster. `Cluster` explains each part."""
+
+    root_password: str
+
+    @property
+    def members(self) -> Sequence[Member]: ...
+    @property
+    def numbers(self) -> list[int]: ...
+    @property
+    def faults(self) -> list[Injection]: ...
+    @property
+    def calls(self) -> Control | None: ...
+    @property
+    def links(self) -> Links | None: ...
+    @property
+    def _admin(self) -> Admin: ...
+    @property
+    def _injections(self) -> Injections: ...
+    @property
+    def _link_faults(self) -> LinkFaults: ...
+
+    def leader(self, timeout_s: float = ...) -> int: ...
+    def leader_now(self) -> int | None: ...
+    def status(self, number: int, timeout_s: float) -> Any: ...
+    def kill(self, *targets: Target) -> Injection: ...
+    def restart(self, *targets: Target) -> Injection: ...
+    def pause(self, target: Target, /) -> Injection: ...
+    def snapshot(self) -> Any: ...
+    def rollback(self, snapshot: Any) -> Injection: ...
+
+
+class Copy(Protocol):
+    """A process of the program. Each method returns the function that undoes it."""
+
+    @property
+    def name(self) -> str: ...
+
+    def pause(self) -> Callable[[], None]:
+        """Freeze it."""
+
+    def crash(self) -> Callable[[], None]:
+        """Kill it. It starts again afterwards."""
+
+    def cut(self) -> Callable[[], None]:
+        """Hold back all that it sends and gets."""

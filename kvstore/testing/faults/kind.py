@@ -1,0 +1,142 @@
+"""A kind of fault, with all that the tools know about it.
+
+Its *script* injects it with drawn arguments. A script is a generator, so that a thread can run it
+in chaos and a coroutine in the simulation. It yields a `Wait` whenever it waits, and once its
+`Injection`, which is then left in force for the step's time. When the script ends, its driver heals
+that injection. A script raises FaultMissed if there is nothing to hit.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Generator, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, Flag, auto
+from random import Random
+from typing import Any, Final, NamedTuple
+
+from kvstore.testing.calls.activity import Activity, Need
+from kvstore.testing.calls.aims import MAX_LEASE_S
+from kvstore.testing.faults.backend import Backend, Copy
+from kvstore.testing.faults.injection import Injection
+from kvstore.testing.recording.run import Reach
+
+LEASE_MARGIN_S: Final = 1.0
+
+
+class Wait(NamedTuple):
+    """Wait for some time, or less if a condition comes true."""
+
+    seconds: float
+    until: Callable[[], object] = bool
+
+
+Script = Generator[Wait | Injection, None, None]
+
+
+@dataclass(slots=True)
+class Scene:
+    """What one script acts on.
+
+    Attributes:
+        random: draws the fault's arguments, which repeat with its step.
+        chance: chooses among moments that are equally good. A shrinker may vary it.
+        copies: returns the processes of the program that run.
+        may_revoke: whether the run's faults include expire-lease.
+        targets: the names of the members that the script has chosen so far.
+    """
+
+    cluster: Backend
+    random: Random
+    chance: Random
+    activity: Activity = field(default_factory=Activity)
+    copies: Callable[[], Sequence[Copy]] = list
+    may_revoke: bool = False
+    targets: list[str] = field(default_factory=list)
+
+
+class Requires(Enum):
+    """What a run must have for a kind."""
+
+    NOTHING = auto()
+    LINKS = auto()
+    DELAYS = auto()
+    """Links that can be slowed down."""
+    PROXY = auto()
+    PROGRAM = auto()
+
+
+class Mix(Flag):
+    """The sets of faults that come by default."""
+
+    NONE = 0
+    PROGRAM = auto()
+    COPIES = auto()
+    RESTARTABLE = auto()
+    KUBERNETES = auto()
+    SIMULATION = auto()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Kind:
+    """One kind of fault.
+
+    Attributes:
+        meaning: what chaos does with it, in one sentence.
+        method: the one of `Cluster` that injects it with chosen arguments, if there is one.
+        instant: that method leaves nothing to heal.
+        as_root: that method calls the cluster as root.
+        needs: without this it has nothing to hit.
+        felt_with: without this it takes effect, but the program cannot notice.
+        weight: how often the simulation draws it.
+        length: how long it stays in force, as a multiple of the usual time.
+        aimed: it tries one place in the program, so it has to come more often.
+        after: the kind that must come before it in a round, as it may end what that one needs.
+        outlasts_leases: it stays in force until the program's leases have expired.
+        repairs: it makes a program start afresh, which can hide what another fault has broken.
+        closing: its place among the faults that come once more at the end of chaos; 0 for none.
+    """
+
+    name: str
+    meaning: str
+    script: Callable[[Scene], Script]
+    reach: Reach
+    mixes: Mix = Mix.PROGRAM | Mix.SIMULATION
+    requires: Requires = Requires.NOTHING
+    method: Callable[..., Injection] | None = None
+    instant: bool = False
+    as_root: bool = False
+    ends_members: bool = False
+    misleads: tuple[str, ...] = ()
+    """The workloads whose checks would blame the server for it."""
+    needs: Need = Need.NOTHING
+    felt_with: Need = Need.NOTHING
+    weight: float = 1.0
+    length: float = 1.0
+    aimed: bool = False
+    after: str = ""
+    outlasts_leases: bool = False
+    repairs: bool = False
+    closing: int = 0
+
+    def lacking(self, activity: Activity) -> Need:
+        """Return what the program has yet to show before it can feel the fault, if anything."""
+        need = self.felt_with or self.needs
+        return Need.NOTHING if need in activity.shown else need
+
+    def seconds(self, usual_s: float, left_s: float, activity: Activity) -> float:
+        """Return how long it stays in force. A long kind is cut to the time that is left."""
+        seconds = min(self.length * usual_s, max(usual_s, left_s))
+        if self.outlasts_leases and 0 < activity.ttl_s <= MAX_LEASE_S:
+            return max(seconds, activity.ttl_s + LEASE_MARGIN_S)
+        return seconds
+
+
+def kind(reach: Reach, **facts: Any) -> Callable[[Callable[[Scene], Script]], Kind]:
+    """Make a kind of a script, which gives it its name and its meaning."""
+
+    def make(script: Callable[[Scene], Script]) -> Kind:
+        name, meaning = script.__name__.replace("_", "-"), inspect.getdoc(script) or ""
+        return Kind(name=name, meaning=meaning, script=script, reach=reach, **facts)
+
+    return make

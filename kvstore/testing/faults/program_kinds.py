@@ -1,0 +1,136 @@
+"""The kinds of faults on the program's own processes. Two of them are aimed at its writes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from kvstore.testing.calls import aims
+from kvstore.testing.calls.activity import MAX_START_S, Claim, Need, Write
+from kvstore.testing.faults import calls, store
+from kvstore.testing.faults.backend import Copy
+from kvstore.testing.faults.injection import FaultMissed, Injection
+from kvstore.testing.faults.kind import Mix, Requires, Scene, Script, Wait, kind
+from kvstore.testing.faults.targets import require_leader
+from kvstore.testing.recording.run import Reach
+from kvstore.text.words import quoted
+
+AIM_S: Final = 2.0
+"""Longest wait for a write to stop."""
+HOLDER_AIM_S: Final = 8.0
+"""The same for a program that has written under a claim. An abandoned claim can hold it up."""
+EXPIRY_S: Final = 3.0
+"""Longest time by which a lease outlives its TTL, as after an election."""
+TAKEOVER_S: Final = 3.0
+"""Longest wait for another copy to act, once the lease has ended."""
+SETTLE_S: Final = 0.3
+"""Time for that copy to finish its work, and then for the stopped write to be applied."""
+PLACES: Final = 3
+"""An aimed fault stops one of so many next writes."""
+AIMED_KILLS: Final = 0.8
+"""Share of the kills that wait for a write. The others can hit any place."""
+_on_copies = partial(
+    kind, Reach.PROCESSES, requires=Requires.PROGRAM, needs=Need.COPY, repairs=True
+)
+
+
+def _any(scene: Scene, copies: list[Copy]) -> Copy:
+    draw = scene.random.random()
+    if not copies:
+        raise FaultMissed("no process of the program runs")
+    return copies[int(draw * len(copies))]
+
+
+def _named(copies: list[Copy], name: str) -> Copy | None:
+    return next((copy for copy in copies if copy.name == name), None)
+
+
+def _hit(
+    scene: Scene, name: str, copy: Copy, undo: Callable[[], None], detail: str = ""
+) -> Injection:
+    return scene.cluster._injections.on_processes(name, [copy.name], undo, detail)
+
+
+@_on_copies(mixes=Mix.COPIES | Mix.SIMULATION, length=3, outlasts_leases=True)
+def pause_copy(scene: Scene) -> Script:
+    """Freeze one copy of the program, for three times as long as other faults last."""
+    copy = _any(scene, list(scene.copies()))
+    yield _hit(scene, "pause-copy", copy, copy.pause())
+
+
+@_on_copies(mixes=Mix.SIMULATION, outlasts_leases=True)
+def cut_copy(scene: Scene) -> Script:
+    """Cut one copy of the program off from all members."""
+    copy = _any(scene, list(scene.copies()))
+    yield _hit(scene, "cut-copy", copy, copy.cut())
+
+
+@_on_copies(
+    mixes=Mix.COPIES | Mix.SIMULATION, needs=Need.LEASED_KEY, aimed=True, length=0, weight=4
+)
+def pause_holder(scene: Scene) -> Script:
+    """Freeze the holder of a lock or leased key at its next write, until it is replaced."""
+    activity, paused = scene.activity, list[tuple[Injection, Claim]]()
+
+    def pause(claim: Claim | None, remark: str = "") -> bool:
+        if claim is None or (copy := _named(list(scene.copies()), claim.caller)) is None:
+            return False
+        detail = f"holding {quoted(claim.key)} with a lease of {claim.ttl_s} s{remark}"
+        paused.append((_hit(scene, "pause-holder", copy, copy.pause(), detail), claim))
+        return True
+
+    point = aims.before_a_write(lambda w: pause(w.claim), skip=scene.chance.randrange(PLACES))
+    release = calls.proxy(scene.cluster).stop_at(point, forward=True)
+    try:
+        yield Wait(HOLDER_AIM_S if activity.works_under_claims else AIM_S, lambda: point.hit)
+        if point.hit is None:
+            release()
+        # A lock may protect something outside the cluster.
+        without_a_write = (pause(c, ", but not at a write") for c in activity.exclusive_first())
+        if not paused and not any(without_a_write):
+            raise FaultMissed("no process that runs holds a leased key")
+        [(injection, claim)] = paused
+        yield injection
+        if claim.ttl_s > aims.MAX_LEASE_S and scene.may_revoke:
+            with contextlib.suppress(FaultMissed):
+                call = partial(scene.cluster._admin.call, require_leader(scene.cluster))
+                injection.detail += ", which is expired early" * store.revoke(call, claim.lease)
+        yield Wait(claim.ttl_s + EXPIRY_S, lambda: claim.ended)
+        yield Wait(TAKEOVER_S, lambda: activity.taken_over(claim))
+        yield Wait(SETTLE_S)
+    finally:
+        release()
+    yield Wait(SETTLE_S)
+
+
+@_on_copies(mixes=Mix.RESTARTABLE | Mix.SIMULATION, aimed=True, length=0.25, weight=3)
+def kill_copy(scene: Scene) -> Script:
+    """Kill a copy, mostly between two writes if it makes any, and start it again."""
+    activity, killed = scene.activity, list[Injection]()
+
+    def recovered() -> list[Copy]:
+        """A program that starts slowly would otherwise never get to work."""
+        return [copy for copy in scene.copies() if activity.has_recovered(copy.name)]
+
+    def kill(copy: Copy, detail: str = "") -> None:
+        activity.on_kill(copy.name)
+        killed.append(_hit(scene, "kill-copy", copy, copy.crash(), detail))
+
+    def at_write(write: Write) -> bool:
+        if copy := _named(recovered(), write.caller):
+            kill(copy, "between two writes")
+        return copy is not None
+
+    yield Wait(MAX_START_S, lambda: recovered() or not scene.copies())
+    if scene.random.random() < AIMED_KILLS and activity.chains:
+        point = aims.between_writes(at_write, skip=scene.chance.randrange(PLACES))
+        drop = calls.proxy(scene.cluster).stop_at(point, forward=False)
+        try:
+            yield Wait(AIM_S, lambda: point.hit)
+        finally:
+            drop()
+    if not killed:
+        kill(_any(scene, recovered()))
+    yield killed[0]

@@ -1,0 +1,72 @@
+"""The steps of a run: how a replay names them, and how a failure is shrunk to the fewest."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Hashable, Iterable
+from typing import Final, NamedTuple, TypeVar
+
+Failed = TypeVar("Failed")
+Candidate = TypeVar("Candidate", bound=Hashable)
+
+MAX_STEP: Final = 1_000_000
+_STEP: Final = re.compile(r"(?:([a-z][\w-]*)@)?([0-9]{1,7})")
+
+
+class Step(NamedTuple):
+    """One fault. The seed and its number decide its arguments.
+
+    Without a name, they decide its kind too, which changes whenever a release adds one.
+    """
+
+    number: int
+    name: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.name} (step {self.number})"
+
+
+def spell(steps: Iterable[Step]) -> str:
+    """Return steps as a replay takes them: "fail@3,kill@7" or "none"."""
+    return ",".join(f"{name}{'@' * bool(name)}{n}" for n, name in sorted(steps)) or "none"
+
+
+def parse(text: str) -> tuple[Step, ...]:
+    """Return the steps in `spell`'s form, in order. Raises ValueError."""
+    steps = {}
+    for word in () if text == "none" else text.split(","):
+        if not (found := _STEP.fullmatch(word.strip())) or not 0 < int(found[2]) <= MAX_STEP:
+            raise ValueError(f"expected steps such as fail@3,kill@7 or none, not {word!r}")
+        steps[int(found[2])] = found[1] or ""
+    return tuple(Step(*each) for each in sorted(steps.items()))
+
+
+def unnamed_note(steps: Iterable[Step]) -> str:
+    """Tell what steps mean that were given only by their numbers."""
+    return (
+        f"These steps are now {spell(steps)}. If an earlier release printed this command, they"
+        " may have been other faults."
+    )
+
+
+def shrink(
+    failed: Failed,
+    smaller: Callable[[Failed], Iterable[Candidate]],
+    attempt: Callable[[Candidate], Failed | None],
+    max_runs: int,
+) -> Failed:
+    """Return the smallest failure that was found.
+
+    Args:
+        smaller: yields the candidates for a failure, likely ones first.
+        attempt: runs one, and returns its failure if that is the same.
+    """
+    tried: set[Candidate] = set()
+    while len(tried) < max_runs:
+        candidate = next((each for each in smaller(failed) if each not in tried), None)
+        if candidate is None:
+            break
+        tried.add(candidate)
+        if (again := attempt(candidate)) is not None:
+            failed = again
+    return failed

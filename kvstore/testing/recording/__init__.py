@@ -1,0 +1,10 @@
+"""What a run of a program under faults has recorded, in chaos and in the simulation alike.
+
+records       faults and samples, which runs that test the server have too
+calls         one call, with its operations, watches and renewals
+run           the `Recording`: processes, the store's events and the faults
+recorder      collects it, within a bound
+file          saves it
+key_history   who wrote each version of a key, and who held each lock
+causes        which faults a process has felt
+"""

@@ -1,0 +1,224 @@
+"""One call, as its client saw it. Times are nanoseconds since the run began.
+
+Keys are whole. Values are shortened, and of a long answer only the first keys are kept. No field
+can hold a password or a token.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from enum import StrEnum, auto
+from typing import Final, NamedTuple
+
+OK: Final = "OK"
+OPEN: Final = "OPEN"
+"""The code of a call that has not ended."""
+STREAMS: Final = frozenset({"Watch", "LeaseKeepAlive", "Observe"})
+WAITING: Final = STREAMS | {"Lock", "Campaign", "Snapshot"}
+"""Methods that take long without any fault, and that clients cancel in ordinary use."""
+_AFTER_ALL_KEYS: Final = b"\xff" * 4096
+
+
+class Span(NamedTuple):
+    """A key and a range_end, as in etcd's requests."""
+
+    key: bytes
+    end: bytes = b""
+
+    @property
+    def limit(self) -> bytes:
+        """The first key after it."""
+        return _AFTER_ALL_KEYS if self.end == b"\0" else self.end or self.key + b"\0"
+
+    def covers(self, key: bytes) -> bool:
+        return self.key <= key < self.limit
+
+
+class Pair(NamedTuple):
+    """A key that a read has returned. `value` is shortened and quoted."""
+
+    key: bytes
+    value: str
+    revision: int
+
+
+class Compare(NamedTuple):
+    """A condition of a Txn: `target` is version, create, mod, value or lease."""
+
+    span: Span
+    target: str
+    operator: str
+    value: str
+
+
+class Action(StrEnum):
+    GET = auto()
+    COUNT = auto()
+    PUT = auto()
+    DELETE = auto()
+    ACQUIRE = auto()
+    """Wait for a lock, or campaign, through the server's service."""
+    COMPACT = auto()
+
+
+@dataclass(slots=True)
+class Operation:
+    """A request on keys, alone or in a Txn, with its result.
+
+    Attributes:
+        revision: the earlier one that a read asks for, or that of a compaction.
+        count: the keys that it found or deleted; None without an answer.
+    """
+
+    action: Action
+    key: bytes
+    end: bytes = b""
+    value: str = ""
+    lease: int = 0
+    revision: int = 0
+    count: int | None = None
+    pairs: Sequence[Pair] = ()
+
+    @property
+    def span(self) -> Span:
+        return Span(self.key, self.end)
+
+
+@dataclass(slots=True)
+class Txn:
+    """A transaction. `succeeded` is None without an answer."""
+
+    compares: Sequence[Compare] = ()
+    then: Sequence[Operation | Txn] = ()
+    otherwise: Sequence[Operation | Txn] = ()
+    succeeded: bool | None = None
+
+    def parts(self, *, all_branches: bool) -> Iterator[Operation | Txn]:
+        """Yield itself and all that is in the branch that ran. Without an answer, both count."""
+        yield self
+        for branch, taken in ((self.then, True), (self.otherwise, False)):
+            for part in branch if all_branches or self.succeeded in (taken, None) else ():
+                if isinstance(part, Txn):
+                    yield from part.parts(all_branches=all_branches)
+                else:
+                    yield part
+
+
+class Ending(StrEnum):
+    """How a watch has ended."""
+
+    OPEN = auto()
+    CLOSED = auto()
+    """By its client."""
+    CUT = auto()
+    """With its stream."""
+    COMPACTED = auto()
+    CANCELLED = auto()
+    """By the server."""
+
+
+@dataclass(slots=True, eq=False)
+class Watch:
+    """One watch of a stream. Its client was sent all its events from `first` to `last`.
+
+    Attributes:
+        start_revision: the one that it asked for; 0 for "from now".
+        first: 0 until the client is sent `created`.
+    """
+
+    span: Span
+    start: int
+    start_revision: int = 0
+    puts: bool = True
+    deletes: bool = True
+    first: int = 0
+    last: int = 0
+    end: int = 0
+    ending: Ending = Ending.OPEN
+
+    @property
+    def broken(self) -> bool:
+        """Whether it has ended against its client's will."""
+        return self.ending not in (Ending.OPEN, Ending.CLOSED)
+
+
+@dataclass(slots=True)
+class Renewal:
+    """A keep-alive. `ttl` is 0 if the lease had ended, and None without an answer."""
+
+    time: int
+    lease: int
+    ttl: int | None = None
+
+
+class Hit(NamedTuple):
+    """A moment at which a fault in the proxy has acted on a call."""
+
+    time: int
+    fault: str
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    """One call to the cluster.
+
+    Attributes:
+        method: such as "Put"; for other HTTP requests, the path.
+        key: the first one in the request.
+        given_up: its client has ended it, and not the member or a fault.
+        revision: the one that it made, even if a fault kept the answer from the client.
+        read_at: the revision in the header of the member's answer.
+        lease, ttl: of a call on one lease.
+        heard: when the client of a stream was last sent a response.
+    """
+
+    start: int
+    end: int
+    method: str
+    key: bytes = b""
+    member: str = ""
+    code: str = OK
+    message: str = ""
+    hits: tuple[Hit, ...] = ()
+    given_up: bool = False
+    request: Operation | Txn | None = None
+    revision: int = 0
+    read_at: int = 0
+    lease: int = 0
+    ttl: int | None = None
+    heard: int = 0
+    watches: Sequence[Watch] = ()
+    renewals: Sequence[Renewal] = ()
+
+    @property
+    def fault(self) -> str:
+        """The name of the last fault that has hit it, if any."""
+        return self.hits[-1].fault if self.hits else ""
+
+    @property
+    def failed(self) -> bool:
+        """Whether it has ended badly for its client. No watch stream ends well by itself."""
+        if self.code == OPEN or (self.given_up and self.method in WAITING):
+            return False
+        return self.code != OK or self.method == "Watch"
+
+    @property
+    def refused(self) -> bool:
+        """Whether the member has certainly not applied it."""
+        never_sent = self.fault in ("fail", "fail-release")
+        return never_sent or self.code in ("NOT_FOUND", "RESOURCE_EXHAUSTED", "UNAUTHENTICATED")
+
+    def operations(self, *, all_branches: bool = False) -> Sequence[Operation]:
+        """Return what it ran, or may have run if it has no answer."""
+        if not isinstance(self.request, Txn):
+            return () if self.request is None else (self.request,)
+        parts = self.request.parts(all_branches=all_branches)
+        return [part for part in parts if isinstance(part, Operation)]
+
+    def compares(self) -> Sequence[Compare]:
+        """Return the conditions of a Txn, at any depth."""
+        if not isinstance(self.request, Txn):
+            return ()
+        parts = self.request.parts(all_branches=False)
+        return [each for part in parts if isinstance(part, Txn) for each in part.compares]

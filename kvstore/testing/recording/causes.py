@@ -1,0 +1,177 @@
+"""Finds the faults that touched a process. Which of them made it fail, only shrinking can tell."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import accumulate, pairwise
+from statistics import median_low
+from typing import Final
+
+from kvstore.testing.recording.calls import WAITING, Call, Hit
+from kvstore.testing.recording.records import NS_PER_S, Fault
+from kvstore.testing.recording.run import Process, Reach, Recording
+
+SLOW_NS: Final = NS_PER_S // 10
+"""A call that takes longer while the members have a fault was held up by it."""
+AFTERMATH_NS: Final = NS_PER_S
+"""Time after a fault in which a failed call is still put down to it."""
+MAX_TIMES: Final = 3
+"""Faults of one kind that are listed one by one."""
+_LATE_NS: Final = 3 * NS_PER_S
+"""Longest time that a hit or a reconnection may take to show on a busy machine."""
+_ROUNDING_NS: Final = 1000
+_SHOW_ALARMS: Final = ("Alarm", "Status")
+
+
+class Causes:
+    """The faults of a recording that had an effect. Raises KeyError for one of an unknown kind."""
+
+    def __init__(self, recording: Recording) -> None:
+        self._faults = sorted((f for f in recording.faults if f.effect), key=_start)
+        self._reach = {fault.name: recording.reach[fault.name] for fault in self._faults}
+        self._has_refusals = recording.has_refusals
+        self._by_name: dict[str, list[Fault]] = defaultdict(list)
+        for fault in self._faults:
+            self._by_name[fault.name].append(fault)
+
+    def touching(self, processes: Iterable[Process], until: int) -> list[Fault]:
+        """Return the faults that any of the processes felt up to a moment, oldest first."""
+        felt = {id(fault) for process in processes for fault in self._felt(process, until)}
+        return [fault for fault in self._faults if id(fault) in felt and fault.start <= until]
+
+    def _felt(self, process: Process, until: int) -> Iterable[Fault | None]:
+        calls = [call for call in process.calls if call.start <= until]
+        yield from (self._of_hit(hit) for call in calls for hit in call.hits if hit.time <= until)
+        disturbed = _Periods(filter(None, map(_disturbance, calls)))
+        alarms = _Periods((c.start, c.end) for c in calls if c.method in _SHOW_ALARMS)
+        outages = _Outages(() if self._has_refusals else calls)
+        first_lease = next((call.start for call in calls if call.lease or call.renewals), None)
+        for fault in self._faults:
+            reach, during = self._reach[fault.name], (fault.start, fault.end + AFTERMATH_NS)
+            if reach is Reach.PROCESSES:
+                felt = process.name in fault.targets
+            elif reach is Reach.LEASES:
+                felt = first_lease is not None and first_lease <= fault.end
+            elif reach is Reach.DATA:
+                felt = bool(calls) and calls[0].start <= fault.end
+            elif reach is Reach.ALARM:
+                felt = disturbed.meet(*during) or alarms.meet(fault.start, fault.end)
+            else:
+                felt = reach is Reach.MEMBERS and (disturbed.meet(*during) or outages.show(fault))
+            yield fault if felt else None
+
+    def _of_hit(self, hit: Hit) -> Fault | None:
+        """Return the last fault of that name. A client notices an expired token however late."""
+        named = self._by_name.get(hit.fault, [])
+        begun = bisect_right(named, hit.time + _ROUNDING_NS, key=_start)
+        last = named[max(0, begun - MAX_TIMES) : begun][::-1]  # in a simulation, they overlap
+        return next((fault for fault in last if fault.end >= hit.time), last[0] if last else None)
+
+    def of_call(self, call: Call, time: int) -> Fault | None:
+        """Return the fault that explains what happened to a call at a moment, if one does."""
+        if hit := _last_hit(call, time):
+            return self._of_hit(hit)
+        since = time if call.method in WAITING else call.start
+        near = [
+            fault
+            for fault in self._before(time)
+            if self._reach[fault.name] in (Reach.MEMBERS, Reach.ALARM, Reach.DATA)
+            and fault.end + AFTERMATH_NS >= since
+        ]
+        if not near and call.hits and time - _LATE_NS < call.hits[-1].time <= time:
+            return self._of_hit(call.hits[-1])
+        return max(near, key=lambda fault: call.member in fault.targets, default=None)
+
+    def of_expiry(self, process: Process, time: int) -> Fault | None:
+        """Return the fault that explains why a lease of a process ended at a moment."""
+
+        def suspicion(fault: Fault) -> int:
+            reach, in_force = self._reach[fault.name], fault.end + AFTERMATH_NS >= time
+            if reach is Reach.PROCESSES:
+                return 2 * in_force if process.name in fault.targets else -1
+            return in_force * (3 if reach is Reach.LEASES else 1)
+
+        likeliest = max(self._before(time), key=suspicion, default=None)
+        return likeliest if likeliest and suspicion(likeliest) > 0 else None
+
+    def _before(self, time: int) -> Sequence[Fault]:
+        """Return the last faults that began before a moment, newest first."""
+        begun = bisect_right(self._faults, time, key=_start)
+        return self._faults[max(0, begun - 20) : begun][::-1]
+
+
+class _Periods:
+    def __init__(self, periods: Iterable[tuple[int, int]]) -> None:
+        ordered = sorted(periods)
+        self._starts = [start for start, _ in ordered]
+        self._latest_ends = list(accumulate((end for _, end in ordered), max))
+
+    def meet(self, start: int, end: int) -> bool:
+        """Return whether any of them overlaps a period."""
+        begun = bisect_right(self._starts, end)
+        return begun > 0 and self._latest_ends[begun - 1] >= start
+
+
+class _Outages:
+    """A client that cannot connect makes no call. It moves to another member, or falls silent."""
+
+    def __init__(self, calls: Sequence[Call]) -> None:
+        moves: dict[str, list[tuple[int, int]]] = defaultdict(list)
+        for one, following in pairwise(calls):
+            if one.member != following.member:
+                moves[one.member].append((following.start, following.start))
+        self._moves = {member: _Periods(times) for member, times in moves.items()}
+        gaps = list(pairwise(call.start for call in calls))
+        long_ns = max(SLOW_NS, 3 * median_low([end - start for start, end in gaps] or [0]))
+        self._silences = [(start, end) for start, end in gaps if end - start > long_ns]
+
+    def show(self, fault: Fault) -> bool:
+        """Return whether it left a target during a fault, or was silent for just that time."""
+        moves = (self._moves[member] for member in fault.targets if member in self._moves)
+        begun = bisect_right(self._silences, (fault.end, fault.end))
+        return any(each.meet(fault.start, fault.end) for each in moves) or any(
+            start >= fault.start - AFTERMATH_NS
+            and fault.end - SLOW_NS <= end <= fault.end + _LATE_NS
+            for start, end in self._silences[max(0, begun - 1) : begun]
+        )
+
+
+def _start(fault: Fault) -> int:
+    return fault.start
+
+
+def _last_hit(call: Call, time: int) -> Hit | None:
+    """Return the hit that explains a moment. An earlier one on a stream has passed by then."""
+    hit = next((hit for hit in reversed(call.hits) if hit.time <= time), None)
+    stale = hit is not None and call.method in WAITING and hit.time < time - SLOW_NS
+    return None if stale else hit
+
+
+def _disturbance(call: Call) -> tuple[int, int] | None:
+    """Return when a call failed or was slow, unless a fault in the proxy explains that."""
+    if call.method in WAITING:
+        return (call.end, call.end) if call.failed and not _last_hit(call, call.end) else None
+    unusual = call.failed or call.end - call.start > SLOW_NS
+    return (call.start, call.end) if unusual and not call.hits else None
+
+
+def name(fault: Fault) -> str:
+    """Return a fault with its targets and time: "kill m1 at 3.2 s"."""
+    return f"{' '.join([fault.name, *fault.targets])} at {fault.start / NS_PER_S:.1f} s"
+
+
+def listed(faults: Sequence[Fault]) -> str:
+    """Return faults in words. Every kind is named, and a frequent one is counted."""
+    kinds: dict[str, list[Fault]] = defaultdict(list)
+    for fault in faults:
+        kinds[fault.name].append(fault)
+    words = []
+    for fault in faults:
+        if len(same := kinds[fault.name]) <= MAX_TIMES:
+            words.append(name(fault))
+        elif fault is same[0]:
+            when = f"from {fault.start / NS_PER_S:.1f} to {same[-1].start / NS_PER_S:.1f} s"
+            words.append(f"{fault.name} {len(same):,} times {when}")
+    return ", ".join(words)

@@ -1,0 +1,48 @@
+"""Saves a recording as JSON Lines.
+
+The first line is the `Recording` without its processes and changes. Each `Process` follows without
+its calls and output, and then its calls; the changes come last. Every object names its class in
+"is", and omits the fields that have their defaults. Bytes are text in which invalid UTF-8 appears
+as surrogates. The format may change between releases.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+from collections.abc import Iterator
+from dataclasses import fields, replace
+from pathlib import Path
+from typing import Any, Final
+
+from kvstore.testing.recording.run import Recording
+
+FILE_NAME: Final = "recording.jsonl"
+
+
+def save(recording: Recording, directory: Path) -> None:
+    """Write the file into a directory. Raises OSError."""
+    encode = json.JSONEncoder(default=_plain, separators=(",", ":")).encode
+    with (directory / FILE_NAME).open("w", encoding="ascii") as file:
+        file.writelines(f"{encode(each)}\n" for each in _objects(recording))
+
+
+def _objects(recording: Recording) -> Iterator[object]:
+    yield replace(recording, processes=(), changes=())
+    for process in recording.processes:
+        yield replace(process, calls=(), output=())
+        yield from process.calls
+    yield from recording.changes
+
+
+def _plain(value: Any) -> object:
+    if isinstance(value, bytes):
+        return value.decode(errors="surrogateescape")
+    kind: Any = type(value)
+    own = ((name, getattr(value, name), default) for name, default in _defaults(kind))
+    return {"is": kind.__name__} | {name: v for name, v, default in own if v != default}
+
+
+@functools.cache
+def _defaults(kind: Any) -> list[tuple[str, object]]:
+    return [(each.name, each.default) for each in fields(kind) if each.repr]

@@ -1,0 +1,108 @@
+"""Collects the calls and the store's events of a run, and drops the oldest if they are too many."""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from kvstore.testing.recording.calls import OPEN, Call, Ending
+from kvstore.testing.recording.records import Fault, Sample
+from kvstore.testing.recording.run import Change, Process, Reach, Recording, Role
+
+MAX_ENTRIES: Final = 500_000
+"""Calls, watches and renewals together. The store's events have a bound of the same size."""
+ANY_COPY: Final = "any copy"
+
+
+class Recorder:
+    """`call` and `grow` belong to the proxy's thread, `change` to one other.
+
+    Attributes:
+        now: returns the nanoseconds since the run began.
+        counts: all calls of each caller, including those that were dropped.
+    """
+
+    def __init__(self, now: Callable[[], int], limit: int = MAX_ENTRIES) -> None:
+        self.now = now
+        self.counts: defaultdict[str, int] = defaultdict(int)
+        self._calls: defaultdict[str, list[Call]] = defaultdict(list)
+        self._changes: deque[Change] = deque(maxlen=limit)
+        self._limit, self._room, self._whole_from = limit, limit, 0
+
+    def call(self, caller: str, call: Call) -> None:
+        """Add a call that begins. It is completed in place."""
+        self.counts[caller] += 1
+        self._calls[caller].append(call)
+        self.grow()
+
+    def grow(self) -> None:
+        """Count a watch or a renewal that a call has gained."""
+        self._room -= 1
+        if self._room < 0:
+            self._drop_oldest()
+
+    def change(self, change: Change) -> None:
+        """Add an event of the store."""
+        self._changes.append(change)
+
+    def _drop_oldest(self) -> None:
+        """Drop about a quarter. What is still open stays, however old it is."""
+        everything = [call for calls in self._calls.values() for call in calls]
+        times = [call.start for call in everything]
+        times += (watch.start for call in everything for watch in call.watches)
+        times += (renewal.time for call in everything for renewal in call.renewals)
+        self._whole_from = since = max(self._whole_from, sorted(times)[len(times) // 4] + 1)
+        size = 0
+        for calls in self._calls.values():
+            calls[:] = [call for call in calls if call.code == OPEN or call.end >= since]
+            for call in calls:
+                if call.watches:
+                    call.watches = [
+                        w for w in call.watches if w.ending is Ending.OPEN or w.end >= since
+                    ]
+                if call.renewals:
+                    call.renewals = [each for each in call.renewals if each.time >= since]
+                size += 1 + len(call.watches) + len(call.renewals)
+        self._room = max(self._limit - size, self._limit // 4)
+
+    def calls(self) -> dict[str, list[Call]]:
+        """Return each caller's calls as they are now. Those that are open end now."""
+        now = self.now()
+        return {
+            caller: [_frozen(call, now) if call.code == OPEN else call for call in calls]
+            for caller, calls in self._calls.items()
+        }
+
+    def recording(
+        self,
+        calls: Mapping[str, Sequence[Call]],
+        processes: Iterable[Process],
+        faults: Sequence[Fault],
+        reach: Callable[[str], Reach],
+        samples: Sequence[Sample],
+        healing: int | None,
+    ) -> Recording:
+        """Return the run so far. Each process gets those of `calls` that are under its name."""
+        left = dict(calls)
+        known = [replace(each, calls=left.pop(each.name, ())) for each in processes]
+        # A copy may find the shared ports in another way than by the member list.
+        known += [Process(ANY_COPY, rest, role=Role.SHARED) for rest in left.values()]
+        changes = list(self._changes)
+        first_change = changes[0].time + 1 if len(changes) == self._limit else 0
+        return Recording(
+            processes=known,
+            changes=changes,
+            faults=faults,
+            reach={fault.name: reach(fault.name) for fault in faults},
+            samples=samples,
+            healing=healing,
+            end=self.now(),
+            whole_from=max(self._whole_from, first_change),
+        )
+
+
+def _frozen(call: Call, now: int) -> Call:
+    watches = [replace(w, end=now) if w.ending is Ending.OPEN else w for w in call.watches]
+    return replace(call, end=now, watches=watches, renewals=list(call.renewals))

@@ -1,0 +1,109 @@
+"""One run of a program under faults. Times are nanoseconds since it began."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum, auto
+
+from kvstore.pb.kv_pb2 import KeyValue
+from kvstore.testing.recording.calls import Call
+from kvstore.testing.recording.records import Fault, Sample
+from kvstore.text.words import value_words
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """An event of the store. `value` is shortened and quoted, or None for a deletion."""
+
+    time: int
+    revision: int
+    key: bytes
+    value: str | None
+    lease: int = 0
+    stored: bytes = field(default=b"", repr=False)
+    """The whole value, if it is a Kubernetes object. It may be a Secret, so it is never saved."""
+
+    @classmethod
+    def of(cls, time: int, pair: KeyValue, *, deleted: bool) -> Change:
+        value = None if deleted else value_words(pair.key, pair.value)
+        stored = pair.value if value and not value.startswith('"') else b""
+        return cls(time, pair.mod_revision, pair.key, value, pair.lease, stored)
+
+
+@dataclass(frozen=True, slots=True)
+class Line:
+    """One line of output, as the process wrote it."""
+
+    time: int
+    text: bytes | str
+    stderr: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Exit:
+    """The end of a process. ``text`` continues its name: "exited with code 1"."""
+
+    time: int
+    text: str
+    failed: bool = False
+
+
+class Role(StrEnum):
+    """What a process is to the run."""
+
+    PROGRAM = auto()
+    CHECK = auto()
+    """It judges the program, so its calls prove nothing about faults."""
+    SHARED = auto()
+    """It makes calls for copies of the program that cannot be told apart."""
+
+
+@dataclass(frozen=True, slots=True)
+class Process:
+    """A copy of the program, or another caller, over all its starts. Calls are oldest first."""
+
+    name: str
+    calls: Sequence[Call] = ()
+    output: Sequence[Line] = ()
+    exits: Sequence[Exit] = ()
+    role: Role = Role.PROGRAM
+
+
+class Reach(StrEnum):
+    """How a kind of fault gets to a process."""
+
+    CALLS = auto()
+    """The proxy marks each call that it hits."""
+    PROCESSES = auto()
+    """It hits the processes that it names."""
+    MEMBERS = auto()
+    """Calls fail, slow down, or move to another member."""
+    ALARM = auto()
+    """The same, and some answers show it."""
+    LEASES = auto()
+    DATA = auto()
+    """It takes the store back to an earlier revision."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Recording:
+    """All that checks and reports know of a run.
+
+    Attributes:
+        reach: that of each kind among `faults`.
+        healing: when the faults were over and all members served; None if the run ended before.
+        end: when it stopped recording.
+        has_refusals: a call is recorded even if its client cannot connect.
+        whole_from: calls and events before this time have made room for later ones.
+    """
+
+    processes: Sequence[Process] = ()
+    changes: Sequence[Change] = ()
+    faults: Sequence[Fault] = ()
+    reach: Mapping[str, Reach] = field(default_factory=dict)
+    samples: Sequence[Sample] = ()
+    healing: int | None = None
+    end: int = 0
+    has_refusals: bool = False
+    whole_from: int = 0

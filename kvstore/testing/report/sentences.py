@@ -1,0 +1,108 @@
+"""Says in a line what a call asked for and what came of it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import islice
+from typing import Final
+
+from kvstore.testing.recording.calls import OK, OPEN, Action, Call, Operation, Txn, Watch
+from kvstore.text.words import count, duration, keys_words, printable, quoted
+
+MAX_LINE: Final = 400
+MAX_KEY: Final = 100
+MAX_ITEMS: Final = 4
+"""Compares, operations or keys that are spelled out in one list."""
+
+
+def describe(call: Call, *, opened: bool = False) -> str:
+    """Return a call and its outcome as one line of text."""
+    where = f"on {call.member}" if call.member else ""
+    what = printable(asked(call), MAX_LINE) or printable(call.key, MAX_KEY)
+    request = " ".join(filter(None, (printable(call.method, MAX_KEY), what, printable(where))))
+    if opened:
+        return f"{request} opens"
+    made = f"revision {call.revision}" if call.revision else ""
+    answered = call.code in (OK, OPEN) or bool(call.watches)
+    details = [printable(call.message, 200), printable(got(call), MAX_LINE) * answered]
+    details.append(made if call.code == OK or not made else f"but applied as {made}")
+    answer = ": ".join(filter(None, [call.code, ", ".join(filter(None, details))]))
+    faults = ", ".join(dict.fromkeys(hit.fault for hit in call.hits))
+    hit = f", hit by {faults}" if faults else ""
+    return f"{request} → {answer}{hit} ({duration(max(0, call.end - call.start))})"
+
+
+def asked(call: Call) -> str:
+    """Return what a call compares, reads and writes, or "" for other kinds of call."""
+    if call.request is not None:
+        return _request(call.request)
+    if call.watches:
+        return _listed(map(_watch, call.watches), len(call.watches))
+    if call.method == "LeaseGrant" and call.ttl is not None:
+        return f"for {call.ttl} s"
+    leases = dict.fromkeys([each.lease for each in call.renewals] or filter(None, [call.lease]))
+    return _listed((f"lease {lease:x}" for lease in leases), len(leases))
+
+
+def got(call: Call) -> str:
+    """Return what an answer holds, or "" if it says no more than that the call succeeded."""
+    if call.method == "LeaseGrant":
+        return f"lease {call.lease:x}" * bool(call.lease)
+    if call.method == "LeaseTimeToLive" and call.ttl is not None:
+        return f"{call.ttl} s left" if call.ttl >= 0 else "it has ended"
+    if call.renewals:
+        ended = ", and the lease had ended" * (call.renewals[-1].ttl == 0)
+        return count(len(call.renewals), "renewal") + ended
+    results = [*map(_result, call.operations()), *map(_sent, call.watches)]
+    return _listed(filter(None, results), sum(map(bool, results)))
+
+
+def _request(request: Operation | Txn) -> str:
+    if isinstance(request, Txn):
+        compares = (
+            f"{each.target}({keys_words(*each.span)}) {each.operator} {each.value}"
+            for each in request.compares
+        )
+        parts = {
+            "if": _listed(compares, len(request.compares), " and "),
+            "then": _listed(map(_in_txn, request.then), len(request.then)),
+            "else": _listed(map(_in_txn, request.otherwise), len(request.otherwise)),
+        }
+        return " ".join(f"{word} {part}" for word, part in parts.items() if part).removeprefix(
+            "then "
+        )
+    if request.action is Action.COMPACT:
+        return f"to revision {request.revision}"
+    value = f" = {request.value}" if request.value else ""
+    lease = f" with lease {request.lease:x}" if request.lease else ""
+    revision = f" at revision {request.revision}" if request.revision else ""
+    return f"{keys_words(*request.span)}{value}{lease}{revision}"
+
+
+def _in_txn(part: Operation | Txn) -> str:
+    return f"({_request(part)})" if isinstance(part, Txn) else f"{part.action} {_request(part)}"
+
+
+def _result(operation: Operation) -> str:
+    if operation.count is None:
+        return ""
+    if operation.action is Action.DELETE:
+        return f"{count(operation.count, 'key')} deleted"
+    pairs = [f"{quoted(key)} = {value} (revision {at})" for key, value, at in operation.pairs]
+    more = f" of {count(operation.count, 'key')}" * (operation.count > len(pairs))
+    return ", ".join(pairs) + more if pairs else count(operation.count, "key")
+
+
+def _watch(watch: Watch) -> str:
+    start = f" from revision {watch.start_revision}" if watch.start_revision else ""
+    return keys_words(*watch.span) + start
+
+
+def _sent(watch: Watch) -> str:
+    sent = f"events up to revision {watch.last}" if watch.last >= watch.first > 0 else "no event"
+    return f"{sent}, then {watch.ending}" if watch.broken else sent
+
+
+def _listed(items: Iterable[str], total: int, separator: str = ", ") -> str:
+    more = f" and {total - MAX_ITEMS:,} more" if total > MAX_ITEMS else ""
+    return separator.join(islice(items, MAX_ITEMS)) + more

@@ -1,0 +1,213 @@
+"""Each check finds its mistake in the calls of a program, and says only what it can support."""
+
+import asyncio
+import html
+import re
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from kvstore.testing import simulate, summary
+from kvstore.testing.checks.rules import CHECKS
+from kvstore.testing.checks.verdict import judge
+from kvstore.testing.recording import recorder
+from kvstore.testing.recording.records import Validity
+from kvstore.testing.recording.run import Exit, Process, Role
+from tests.harness.recordings import load
+from tests.testing.simulation import misuse
+
+S = 10**9
+FACTS = {
+    "watch-abandoned": r'The watch of cache on prefix "jobs/" was compacted at [\d.]+ s, after'
+    r' compact-watch at .* missed the events from "jobs/\d+" at revision \d+ on\.',
+    "watch-gap": r"cache .* after compact-watch at .* the next one began at revision \d+\. It never"
+    r' got or read "jobs/\d+" at revision \d+',
+    "list-watch-gap": r'cache .* had read there at revision \d+\. It lost "jobs/\d+" at revision',
+    "lock-kept": r'The release of "job", which w\d had taken at revision \d+, failed at .* after'
+    r" fail-release at .* asked for it\.",
+    "key-not-restored": r'"services/web" of web went .* revision 3, at .* after expire-lease at',
+    "no-recovery": r'A Put of "status" by web failed .* after expire-lease .* lease not found',
+    "write-without-lock": r'w\d ended .* after pause-holder w\d .* the lock "billing", but .* wrote'
+    r' "invoices/\d+" at revision \d+\.',
+}
+NEVER = ("watch-abandoned", "watch-gap", "lock-kept", "key-not-restored", "no-recovery")
+
+
+def run(name, *, wrong=True, **options):
+    """Return what a passing test says."""
+
+    @simulate(seeds=[1], **options)
+    async def test(sim):
+        await misuse.SCENARIOS[name](sim, wrong)
+        await asyncio.sleep(1)
+
+    with summary.collecting() as said:
+        test()
+    return "\n".join(said)
+
+
+def findings(text):
+    return dict(re.findall(r"(?m)^\s*((?:error|warning) [a-z-]+): (.*)", text))
+
+
+def recording_of(name):
+    report = Path(re.search(rf"calls: (.*)#{name}", run(name))[1])
+    return load(report.with_name("recording.jsonl"))
+
+
+def names(recording):
+    return [found.check for found in judge(recording).found]
+
+
+def test_every_check_has_a_scenario():
+    assert set(misuse.SCENARIOS) == set(FACTS) == set(CHECKS)
+
+
+@pytest.mark.parametrize("name", CHECKS)
+def test_a_mistake_is_named_with_its_facts_and_does_not_fail_the_test(name):
+    text = run(name)
+    sentence = findings(text)[f"{CHECKS[name].level} {name}"]
+    assert re.search(FACTS[name], sentence)
+    report = Path(re.search(rf"calls: (.*)#{name}", text)[1])
+    section = report.read_text().partition(f'id="{name}"')[2].partition("<h2")[0]
+    assert CHECKS[name].advice in html.unescape(section)
+    targets = re.findall(r'href="#(entry-\d+)"', section)
+    assert targets
+    assert all(f'id="{target}"' in report.read_text() for target in targets)
+    again = judge(load(report.with_name("recording.jsonl")))
+    assert f"{CHECKS[name].level} {name}: {sentence}" in map(str, again.found)
+
+
+@pytest.mark.parametrize("name", CHECKS)
+def test_the_corrected_program_has_no_finding(name):
+    assert findings(run(name, wrong=False, strict=True)) == {}
+
+
+@pytest.mark.parametrize("name", CHECKS)
+def test_only_an_error_fails_a_strict_test_and_only_if_it_is_not_allowed(name):
+    assert name not in " ".join(findings(run(name, strict=True, allow=[name])))
+    if CHECKS[name].level == "warning":
+        assert f"warning {name}" in findings(run(name, strict=True))
+    else:
+        with pytest.raises(AssertionError, match=f"the checks found {name} after") as raised:
+            run(name, strict=True)
+        assert f"error {name}" in findings("\n".join(raised.value.__notes__))
+
+
+def test_a_strict_failure_is_shrunk_to_its_fault():
+    @simulate(seeds=20, strict=True)
+    async def test(sim):
+        sim.spawn("producer", misuse.producer)
+        sim.spawn("cache", misuse.follower, after_compaction="give up")
+        await asyncio.sleep(1)
+        await sim.chaos(seconds=10, faults=["compact-watch", "slow", "cut-watch", "delay"])
+
+    with pytest.raises(AssertionError, match="watch-abandoned") as raised:
+        test()
+    assert "fails with 1 fault: compact-watch at" in raised.value.__notes__[0]
+    assert re.search(r"KVSTORE_REPLAY=\d+:compact-watch@\d+:", raised.value.__notes__[0])
+
+
+def test_repeats_are_counted():
+    @simulate(seeds=[1, 2])
+    async def test(sim):
+        sim.spawn("producer", misuse.producer)
+        for number in range(3):
+            sim.spawn(f"cache {number}", misuse.follower, after_compaction="give up")
+        await asyncio.sleep(1)
+        sim.compact_watch()
+
+    with summary.collecting() as said:
+        test()
+    assert findings(said[0])["error watch-abandoned"].endswith(" 2 more are like it.")
+    assert (said[0].count("error "), "in 2 seeds" in said[0]) == (1, True)
+
+
+def test_a_process_that_fails_after_a_test_has_passed_does_not_fail_it():
+    async def late():
+        await asyncio.sleep(9)
+        raise KeyError("late")
+
+    def test(**options):
+        @simulate(seeds=[1], **options)
+        async def simulated(sim):
+            sim.spawn("late", late)
+            await misuse.SCENARIOS["watch-abandoned"](sim, True)
+
+        simulated()
+
+    test()
+    with pytest.raises(KeyError):
+        test(strict=True)
+
+
+def test_an_unknown_check_is_named():
+    with pytest.raises(ValueError, match="allow: there is no check 'watch-gab'; try watch-gap"):
+        simulate(allow=["watch-gab"])
+
+
+@pytest.mark.parametrize("name", NEVER)
+def test_never_is_not_said_of_a_run_that_was_cut_short(name):
+    whole = recording_of(name)
+    [incident] = (found.first.time for found in judge(whole).found if found.check == name)
+    killed = [replace(p, exits=[Exit(incident + 2 * S, "was killed")]) for p in whole.processes]
+    assert name not in names(replace(whole, processes=killed))
+    assert name not in names(replace(whole, end=incident + 2 * S))
+    assert name not in names(replace(whole, whole_from=incident + S))
+
+
+@pytest.mark.parametrize("name", ["lock-kept", "key-not-restored", "write-without-lock"])
+def test_nothing_is_concluded_from_events_that_are_missing(name):
+    whole = recording_of(name)
+    last = whole.changes[-1]
+    if name == "write-without-lock":
+        changes = [change for change in whole.changes if change.revision != 4]
+    else:
+        changes = [*whole.changes, replace(last, revision=last.revision + 2, key=b"other")]
+    assert name in names(whole)
+    assert name not in names(replace(whole, changes=changes))
+
+
+def test_a_strict_run_is_unknown_if_calls_were_dropped_or_cannot_be_attributed():
+    whole = recording_of("key-not-restored")
+    shared = Process("any copy", whole.processes[-1].calls[:1], role=Role.SHARED)
+    assert judge(whole, strict=True).validity is Validity.VALID
+    for part in replace(whole, whole_from=S), replace(whole, processes=[*whole.processes, shared]):
+        assert judge(part).validity is Validity.VALID
+        assert judge(part, strict=True).validity is Validity.UNKNOWN
+
+
+@pytest.mark.parametrize("name", ["watch-gap", "lock-kept", "write-without-lock"])
+def test_a_full_recorder_blames_no_correct_program_and_fails_a_strict_test(name, monkeypatch):
+    monkeypatch.setattr(recorder.Recorder.__init__, "__defaults__", (30,))
+
+    async def scenario(sim):
+        await misuse.SCENARIOS[name](sim, False)
+        await asyncio.sleep(5)
+        sim.spawn("idle", misuse.reporter, True)
+        await asyncio.sleep(1)
+        sim.pause("idle").heal()
+        await asyncio.sleep(1)
+
+    with summary.collecting() as said:
+        simulate(seeds=[1])(scenario)()
+    assert findings("".join(said)) == {}
+    with pytest.raises(AssertionError, match=r"proves too little: .* no room for earlier calls"):
+        simulate(seeds=[1], strict=True)(scenario)()
+
+
+@pytest.mark.parametrize("options", [(), ("-n1",), ("-s",)])
+def test_pytest_shows_the_findings_of_a_test_that_passes_once(pytester, options, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[3]))
+    pytester.makepyfile("""
+        from kvstore.testing import simulate
+        from tests.testing.simulation import misuse
+
+        @simulate(seeds=1)
+        async def test_cache(sim):
+            await misuse.SCENARIOS["watch-abandoned"](sim, True)
+    """)
+    result = pytester.runpytest_subprocess("-W", "error", *options)
+    result.assert_outcomes(passed=1)
+    assert result.stdout.str().count("error watch-abandoned: ") == 1
