@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Deposits 1 again and again, and audits the balance. Argument: seconds to run.
 
+command -v etcdctl >/dev/null || etcdctl() { kvstore "$@"; }
+
 balance() {
 	until etcdctl get balance --print-value-only; do sleep 0.1; done
 }
