@@ -5,13 +5,14 @@ A comment ``# prints: TEXT`` in a page states part of a command's output.
 
 from __future__ import annotations
 
+import html
 import re
 import shutil
 from pathlib import Path
 
 import pytest
 
-from tests.docs.terminal import Terminal, blocks
+from tests.docs.terminal import ROOT, Terminal, blocks
 
 APPLICATION = """
 import asyncio, contextlib
@@ -62,10 +63,13 @@ def test_the_simulated_example_passes_and_fails_with_the_bug_that_it_suggests(
 @pytest.mark.long
 def test_the_readmes_chaos_command_writes_a_report(terminal: Terminal) -> None:
     """The run is cut short by naming the fault."""
-    command = blocks("README.md", "sh")[-1].strip().replace(" -- ", " --faults lose-answer -- ")
+    command = blocks("README.md", "sh")[-1].strip().replace(" -- ", " --steps cut-watch@1 -- ")
     terminal.shell(f"TMPDIR=. {command} || [ $? = 1 ]")
     [report] = terminal.directory.glob("chaos-*/report.html")
-    assert "but the balance is" in report.read_text()
+    [shown] = re.findall(r"> error watch-abandoned: (.*)", (ROOT / "README.md").read_text())
+    assert re.search(
+        re.sub(r"\d+(\\\.\d+)?", r"[\\d.]+", re.escape(shown)), html.unescape(report.read_text())
+    )
 
 
 @pytest.mark.long
