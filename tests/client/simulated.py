@@ -1,7 +1,7 @@
 """Runs a test of the client in a simulation, to hold the simulated channel against grpcio."""
 
-import asyncio
 import contextlib
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 from kvstore.client import AsyncClient, Client
@@ -11,6 +11,7 @@ from tests.client.bridge import Bridge
 from tests.client.peers import WAIT_S
 
 MODULES = ("test_keys", "test_locks", "test_watches")
+WORKERS = 32
 REAL_ONLY = {
     "test_a_lock_alternates_with_etcdctl": "it starts a process",
     "test_an_election_is_shared_with_etcdctl": "it starts a process",
@@ -31,23 +32,6 @@ class FiberBridge(Bridge):
         return fibers.wait(coroutine)
 
 
-class Background:
-    """What `ThreadPoolExecutor.submit` returns."""
-
-    def __init__(self, function, *args, **kwargs):
-        self._task = asyncio.ensure_future(asyncio.to_thread(function, *args, **kwargs))
-        self.done = self._task.done
-
-    def exception(self, timeout=None):
-        if not fibers.wait(asyncio.wait([self._task], timeout=timeout))[0]:
-            raise TimeoutError
-        return self._task.exception()
-
-    def result(self, timeout=None):
-        self.exception(timeout)
-        return self._task.result()
-
-
 def run(test, arguments, runtime):
     def program(endpoints):
         with contextlib.ExitStack() as stack:
@@ -62,7 +46,7 @@ def run(test, arguments, runtime):
                 "connect": connect,
                 "client": connect(endpoints, dial_timeout_s=WAIT_S),
                 "server": SimpleNamespace(endpoints=endpoints, client=lambda: Client(endpoints)),
-                "background": Background,
+                "background": ThreadPoolExecutor(WORKERS).submit,
             }
             test(**{name: made.get(name, value) for name, value in arguments.items()})
 

@@ -116,7 +116,7 @@ class Call:
         if channel.closed:
             raise grpc.aio.UsageError("Channel is closed.")
         loop = self._loop = channel.loop
-        if running() is not loop and not loop.dead:
+        if running().life is not loop.life and not loop.dead:
             refuse("a gRPC channel that two processes share", "open one in each process")
         self._channel, self._serialize, self._parse = channel, serialize, parse
         self._responses: deque[bytes] = deque()
@@ -148,7 +148,8 @@ class Call:
             else:
                 for request in requests:
                     self._send(request)
-        except Exception:
+        except Exception as error:
+            self._loop.call_exception_handler({"exception": error})
             self.cancel()
         else:
             await self.done_writing()

@@ -30,7 +30,7 @@ def refuse(what: str, remedy: str) -> NoReturn:
     loop = running()
     stack, edge = traceback.walk_stack(inspect.currentframe()), ProgramLoop._run_ready.__code__
     frames = list(takewhile(lambda each: each[0].f_code is not edge, stack))
-    for task in reversed(loop.tasks):  # a library may connect in a task of its own
+    for task in reversed(loop.life.tasks()):  # a library may connect in a task of its own
         frames += reversed([(frame, frame.f_lineno) for frame in suspended(task.get_coro())])
     line = users_line(frames)
     error = Escape(f"{line}: {what} cannot be simulated; {remedy}")

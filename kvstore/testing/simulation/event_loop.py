@@ -1,4 +1,4 @@
-"""The event loop of one life of a user's process.
+"""An event loop of a user's process.
 
 Unlike a member's, it carries what the sandbox needs: the process's name, its pid and its chance.
 """
@@ -10,20 +10,20 @@ import contextlib
 import math
 import sys
 import traceback
+from asyncio import _get_running_loop
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextvars import Context
 from functools import partial
-from random import Random
 from typing import Any, Final, TypeVar
 
-from kvstore.testing.simulation.frames import passed_through_users
-from kvstore.testing.world.aio import SimEventLoop, SimHandle, SimTask
-from kvstore.testing.world.loop import Loop, Process
+from kvstore.testing.simulation import remains
+from kvstore.testing.simulation.life import Life
+from kvstore.testing.simulation.unheard import was_raised
+from kvstore.testing.world.aio import SimEventLoop, SimFuture, SimHandle, SimTask
+from kvstore.testing.world.loop import Loop
 
 T = TypeVar("T")
 
-LATE_S: Final = 0.001
-"""Most that the timers of a process are late. So a seed decides which process runs first."""
 FREE_ITERATIONS: Final = 100
 SPIN_S: Final = 0.001
 """Time of each iteration after the free ones, so that others run while a task polls."""
@@ -39,25 +39,57 @@ class Escape(Exception):
     """Raised at a call that would leave the simulation. Catching it does not save the run."""
 
 
+class _Future(SimFuture):
+    def set_exception(self, exception: Any, /) -> None:
+        super().set_exception(exception)
+        self._loop.life.failures.add(self)  # type: ignore[attr-defined]
+
+    def cancel(self, msg: Any = None) -> bool:
+        return not self.done() and asyncio.Future.cancel(self, msg)
+
+
+class _Task(SimTask):
+    def cancel(self, msg: Any = None) -> bool:
+        """asyncio would take the exception of a failed task for retrieved."""
+        return not self.done() and asyncio.Task.cancel(self, msg)
+
+
 class ProgramLoop(SimEventLoop):
     """An event loop in which clocks and chance are virtual.
 
     Attributes:
-        owner: the `Process` whose life it is; None for the simulation's own loops.
         may_block: whether its code may wait while all else goes on, as a test's code may.
+        thread: the one that runs it.
         tasks: those that have not ended, oldest first.
     """
 
-    def __init__(self, loop: Loop, name: str, pid: int, *, may_block: bool = False) -> None:
-        self.state = Process()
+    runs_threads = False
+    """Whether its tasks are the process's threads, and none of the program's tasks."""
+
+    def __init__(
+        self, loop: Loop, name: str, pid: int, *, may_block: bool = False, life: Life | None = None
+    ) -> None:
+        """Args: life: that of another loop of the process. By default, a new life begins."""
+        self.life = life = life or Life(loop, name, pid)
+        life.loops.append(self)
+        self.state, self.chance, self.thread = life.state, life.chance, life.main_thread
         super().__init__(loop, self.state, name)
+        self._life = 0  # so a loop that a dead process makes is dead too
         self.world, self.name, self.pid, self.may_block = loop, name, pid, may_block
-        self.owner: Any = None
-        self.chance = Random(f"{loop.seed}/{name}/{pid}")
         self.tasks: dict[asyncio.Task[Any], None] = {}
-        self._late_s = self.chance.uniform(0.0, LATE_S)
-        self._failed: list[asyncio.Task[Any]] = []
+        self._late_s = life.late_s
         self._handler: Any = None
+        self._no_context = Context()
+        self._stalled: list[SimHandle] | None = None
+
+    @property
+    def owner(self) -> Any:
+        """The `Process` whose loop it is; None for the simulation's own loops."""
+        return self.life.owner
+
+    @owner.setter
+    def owner(self, process: Any) -> None:
+        self.life.owner = process
 
     def fail(self, error: BaseException) -> None:
         """End the run with an error of this loop's code."""
@@ -65,7 +97,7 @@ class ProgramLoop(SimEventLoop):
             (self.owner or self.world).fail(error)
 
     def enter(self, work: Callable[[], T]) -> T:
-        if self.owner is None:
+        if self.life.owner is None:
             return SimEventLoop.enter(self, work)
         hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(None, self._close_generator)
@@ -77,7 +109,24 @@ class ProgramLoop(SimEventLoop):
     def _close_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
         self.call_soon(lambda: self.create_task(generator.aclose()))
 
-    def _run_ready(self) -> None:
+    def stall(self) -> None:
+        """Keep all callbacks until `go_on`. The other loops of the process run as before."""
+        self._stalled = self._stalled or []
+        self._stalled += self._ready
+        self._ready.clear()
+
+    def go_on(self) -> None:
+        """Undo `stall`."""
+        waiting, self._stalled = self._stalled or [], None
+        self.call_soon(int)  # any callback wakes the loop
+        self._ready.extendleft(reversed(waiting))
+
+    def _run_ready(self, carried: bool = False) -> None:
+        if self._stalled is not None:
+            self.stall()
+        elif self.life.carry is not None and self._ready and not (carried or self.runs_threads):
+            self.life.carry(self, partial(self._run_ready, carried=True))
+            return
         ready, world, state, iterations = self._ready, self.world, self.state, 0
         while ready:
             if (iterations := iterations + 1) > FREE_ITERATIONS:
@@ -105,7 +154,7 @@ class ProgramLoop(SimEventLoop):
     ) -> SimHandle:
         handle = SimHandle(callback, args, self, context, when)
         delay = max(when - self.world.now, 0.0) + self._late_s
-        if not self.dead and delay != math.inf:
+        if self.state.life == self._life and delay != math.inf:
             self.world.after(delay, self._timer_label, partial(self._fire, handle), self.state)
         return handle
 
@@ -113,36 +162,36 @@ class ProgramLoop(SimEventLoop):
         if not handle.off:
             self.enter(partial(self._ready.append, handle))
 
+    def create_future(self) -> asyncio.Future[Any]:
+        future = _Future(loop=self)
+        future.number = self._numbers = self._numbers + 1
+        return future
+
     def create_task(  # type: ignore[override]
         self, coro: Coroutine[Any, Any, T], *, name: str | None = None, **options: Any
     ) -> asyncio.Task[T]:
-        options = {key: value for key, value in options.items() if value is not None}
-        task = SimTask(coro, loop=self, name=name or f"Task-{len(self.tasks)}", **options)
+        if options:
+            options = {key: value for key, value in options.items() if value is not None}
+        task = _Task(coro, loop=self, name=name or f"Task-{len(self.tasks)}", **options)
         self.tasks[task] = None
-        task.add_done_callback(self._on_done)
+        task.add_done_callback(self._on_done, context=self._no_context)
         return task
 
     def _on_done(self, task: asyncio.Task[Any]) -> None:
         self.tasks.pop(task, None)
-        if self._counts(getattr(task, "_exception", None)):
-            self._failed.append(task)
-
-    def _counts(self, error: BaseException | None) -> bool:
-        """Return whether an exception that nobody catches fails the run. A library's does not."""
-        if error is None or isinstance(error, AssertionError):
-            return error is not None
-        return self._handler is None and passed_through_users(error)
+        if task._exception is not None:
+            self.life.failures.add(task)
 
     def unheard(self) -> BaseException | None:
-        """Return the exception of a task that nobody has awaited."""
-        return next((task.exception() for task in self._failed if task._log_traceback), None)
+        """Return the exception of a task of the process that nobody has awaited."""
+        return self.life.failures.unheard()
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Print the error, as asyncio does. One of the user's code ends the run."""
+        """End the run, unless the program's handler takes the error. It gets no assertions."""
         error = context.get("exception")
         if self.dead:
             return
-        if error is not None and (self.owner is None or self._counts(error)):
+        if error is not None and (self.owner is None or isinstance(error, AssertionError)):
             self.fail(error)
         elif self._handler is not None:
             self._handler(self, context)
@@ -150,7 +199,10 @@ class ProgramLoop(SimEventLoop):
             self.default_exception_handler(context)
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
-        lines = traceback.format_exception(context["exception"]) if "exception" in context else []
+        error = context.get("exception")
+        if error is not None and was_raised(error):
+            self.fail(error)
+        lines = [] if error is None else traceback.format_exception(error)
         self.owner.write(f"{context.get('message', 'Exception in a callback')}\n", stderr=True)
         self.owner.write("".join(lines), stderr=True)
 
@@ -189,16 +241,35 @@ class ProgramLoop(SimEventLoop):
         self.state.paused_until = 0.0
 
     def bury(self) -> None:
-        """Close the tasks of a dead process, once the verdict no longer depends on them."""
+        """Free the tasks of a dead process, once the verdict no longer depends on them."""
         self.kill()
-        self._ready.clear()
+        if self.life.killed:
+            self._discard()
         for _ in range(LAST_WAITS):  # a task's clean-up may start others
-            tasks, self.tasks = self.tasks, {}
-            for task in tasks:
-                self.enter(partial(_unwind, task.get_coro()))
-        for task in self._failed:
-            task.exception()
-        self.tasks.clear()
+            if not self.life.tasks():
+                break
+            for loop in self.life.loops.copy():
+                tasks, loop.tasks = loop.tasks, {}
+                for task in tasks:
+                    loop.enter(partial(_unwind, task.get_coro()))
+        self._forget_tasks()
+        self.life.exit()
+        while self.life.on_burial:
+            self.life.on_burial.pop()()
+
+    def _discard(self) -> None:
+        function = self.owner.function
+        remains.disarm([task.get_coro() for task in self.life.tasks()], function)
+        if greenlets := [each for each in self.life.greenlets if each]:
+            self.enter(partial(remains.end_greenlets, greenlets, function))
+        self._forget_tasks()
+
+    def _forget_tasks(self) -> None:
+        self.life.greenlets.clear()
+        for loop in self.life.loops:
+            loop._ready.clear()
+            loop._stalled = None
+            loop.tasks.clear()
 
 
 class Buried(BaseException):
@@ -211,9 +282,19 @@ def _unwind(coroutine: Any) -> None:
             coroutine.throw(Buried)
 
 
+def _no_greenlet() -> Any:
+    return None
+
+
+def current_greenlet() -> Any:
+    """Return the running greenlet, or None if nothing has imported that package."""
+    return getattr(sys.modules.get("greenlet"), "getcurrent", _no_greenlet)()
+
+
 def current() -> ProgramLoop | None:
     """Return the loop of the program whose code this thread is running, if any."""
-    loop = asyncio._get_running_loop()
+    # Like a real thread, a simulated one has no running loop that asyncio would know of.
+    loop = _get_running_loop() or getattr(current_greenlet(), "simulated_in", None)
     return loop if isinstance(loop, ProgramLoop) and loop.world.entered is loop else None
 
 

@@ -3,19 +3,37 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import importlib.util
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import Context
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from kvstore.client import runtime
 from kvstore.client.runtime import Condition, Metadata
+from kvstore.testing.simulation import stalls
 from kvstore.testing.simulation.escapes import refuse
-from kvstore.testing.simulation.event_loop import SimulationError, running
+from kvstore.testing.simulation.event_loop import (
+    ProgramLoop,
+    SimulationError,
+    current,
+    current_greenlet,
+    running,
+)
+from kvstore.testing.simulation.life import Life, Thread
 
 T = TypeVar("T")
 
-_MARK: Final = "is_simulated_thread"
+BLOCKS: Final = (
+    "a blocking wait in a coroutine",
+    "use await asyncio.sleep or asyncio.Event, or wait in asyncio.to_thread",
+)
+_CLIENT_BLOCKS: Final = (
+    "a call of the blocking Client in a coroutine",
+    "use AsyncClient, or sim.spawn",
+)
 
 
 def require_greenlet() -> None:
@@ -28,8 +46,20 @@ def require_greenlet() -> None:
 
 def in_fiber() -> bool:
     """Return whether the calling code may `wait`."""
-    module = sys.modules.get("greenlet")
-    return module is not None and hasattr(module.getcurrent(), _MARK)
+    loop = getattr(current_greenlet(), "simulated_in", None)
+    return loop is not None and loop is current()
+
+
+def this_thread(loop: ProgramLoop) -> Thread:
+    """Return the simulated thread of the calling code, given its `current` loop."""
+    if loop.runs_threads:
+        return getattr(current_greenlet(), "thread", loop.thread)
+    return loop.thread
+
+
+def has_threads(life: Life) -> bool:
+    """Return whether it has started threads, and not all have ended."""
+    return life.carry is not None and bool(life.own(_Scheduler).tasks)
 
 
 def wait(awaitable: Awaitable[T]) -> T:
@@ -37,45 +67,58 @@ def wait(awaitable: Awaitable[T]) -> T:
     if not in_fiber():
         if asyncio.iscoroutine(awaitable):
             awaitable.close()
-        refuse("a call of the blocking Client in a coroutine", "use AsyncClient, or sim.spawn")
-    result: T = sys.modules["greenlet"].getcurrent().parent.switch(awaitable)
+        refuse(*_CLIENT_BLOCKS)
+    result: T = current_greenlet().parent.switch(awaitable)
     return result
 
 
-async def fiber(function: Callable[..., T], *args: Any) -> T:
-    """Call a blocking function."""
+class _Scheduler(ProgramLoop):
+    """The loop with a task for each thread of a life. The program cannot see or cancel them."""
+
+    runs_threads = True
+
+    def __init__(self, life: Life) -> None:
+        first = life.loops[0]
+        super().__init__(first.world, first.name, first.pid, may_block=first.may_block, life=life)
+
+
+def start(thread: Thread, function: Callable[[], T]) -> asyncio.Task[T]:
+    """Call a blocking function in a thread. The task belongs to no loop of the program."""
     require_greenlet()
-    thread = importlib.import_module("greenlet").greenlet(function)
-    setattr(thread, _MARK, True)
-    result = thread.switch(*args)
-    while not thread.dead:
-        try:
-            value = await result
-        except GeneratorExit:
-            raise
-        except BaseException as error:
-            result = _adopted(thread).throw(error)
-        else:
-            result = _adopted(thread).switch(value)
+    loop = thread.life.own(_Scheduler)
+    if thread.number and thread.life.carry is None:
+        thread.life.carry = partial(stalls.carry, loop)
+    return loop.create_task(_drive(loop, thread, function), context=Context())
+
+
+async def _drive(loop: ProgramLoop, thread: Thread, function: Callable[[], T]) -> T:
+    greenlet = importlib.import_module("greenlet").greenlet(function)
+    greenlet.simulated_in, greenlet.thread = loop, thread
+    loop.life.greenlets[greenlet] = None
+    try:
+        result = _resume(greenlet, greenlet.switch)
+        while not greenlet.dead:
+            try:
+                value = await result
+            except GeneratorExit:
+                raise
+            except BaseException as error:
+                result = _resume(greenlet, greenlet.throw, error)
+            else:
+                result = _resume(greenlet, greenlet.switch, value)
+    finally:
+        loop.life.greenlets.pop(greenlet, None)
     finished: T = result
     return finished
 
 
-def _adopted(thread: Any) -> Any:
-    thread.parent = sys.modules["greenlet"].getcurrent()
-    return thread
-
-
-def run_coroutine(main: Coroutine[Any, Any, T], **_: object) -> T:
-    """What `asyncio.run` does in a blocking function."""
-    loop = running()
-    before = loop.tasks.copy()
+def _resume(greenlet: Any, how: Callable[..., Any], *args: object) -> Any:
+    greenlet.parent, loop = current_greenlet(), asyncio._get_running_loop()
+    asyncio._set_running_loop(None)
     try:
-        return wait(loop.create_task(main))
+        return how(*args)
     finally:
-        for task in [task for task in loop.tasks if task not in before]:
-            if task.get_coro().cr_code is not fiber.__code__:  # type: ignore[union-attr]
-                task.cancel()
+        asyncio._set_running_loop(loop)
 
 
 class _FiberCondition(runtime._TaskCondition):
@@ -89,8 +132,22 @@ class Fibers(runtime.Tasks):
     def condition(self) -> Condition:
         return _FiberCondition()
 
+    def prepare(self) -> None:
+        if not in_fiber():
+            refuse(*_CLIENT_BLOCKS)
+        super().prepare()
+
+    def _require_own_loop(self) -> None:
+        """Any thread may call."""
+
+    def call(self, function: Callable[[], None]) -> None:
+        with contextlib.suppress(RuntimeError):  # the loop has ended
+            function()
+
     def spawn(self, task: Coroutine[Any, Any, None]) -> None:
-        super().spawn(fiber(runtime.run, task))
+        started = start(Thread(running().life, "kvstore.client"), partial(runtime.run, task))
+        self._tasks.add(started)
+        started.add_done_callback(self._tasks.discard)
 
     start = spawn
 

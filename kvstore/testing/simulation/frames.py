@@ -32,17 +32,12 @@ def users_line(frames: Iterable[tuple[FrameType, int]]) -> str:
     return f"{file}:{line}"
 
 
-def passed_through_users(error: BaseException) -> bool:
-    """Return whether an exception has come from the user's code, or through it."""
-    return any(is_users(f.f_code.co_filename) for f, _ in traceback.walk_tb(error.__traceback__))
-
-
 def suspended(awaited: Any) -> Iterator[FrameType]:
     """Yield the frames of a suspended coroutine, outermost first."""
     while frame := getattr(awaited, "cr_frame", None) or getattr(awaited, "ag_frame", None):
         if getattr(awaited, "cr_running", False):
             return
         yield frame
-        if inner := getattr(frame.f_locals.get("thread"), "gr_frame", None):  # see `fibers.fiber`
+        if inner := getattr(frame.f_locals.get("greenlet"), "gr_frame", None):  # see `fibers`
             yield from reversed([each for each, _ in traceback.walk_stack(inner)])
         awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "ag_await", None)

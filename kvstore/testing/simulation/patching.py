@@ -10,10 +10,17 @@ from __future__ import annotations
 import functools
 import types
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
+from unittest import mock
 
-from kvstore.system.cpython import Wrap, replaced_builtin
+from kvstore.system.cpython import Function, Wrap, replaced_builtin
+from kvstore.testing.simulation.escapes import importing
+from kvstore.testing.simulation.event_loop import current
+
+__tracebackhide__ = True
+
+Patches = Iterator[AbstractContextManager[object]]
 
 _TRAMPOLINE: Final = """
 def enclose({cells}):
@@ -24,6 +31,20 @@ def enclose({cells}):
     return trampoline
 """
 """The branch that never runs makes the cells free variables of the trampoline."""
+
+
+def inside(virtual: Function, *, in_imports: bool = True) -> Wrap:
+    """Return a patch that calls `virtual(original, ...)` in a program."""
+
+    def wrap(original: Function) -> Function:
+        def choose(*args: Any, **kwargs: Any) -> Any:
+            if current() is None or (not in_imports and importing()):
+                return original(*args, **kwargs)
+            return virtual(original, *args, **kwargs)
+
+        return choose
+
+    return wrap
 
 
 @functools.cache
@@ -57,3 +78,8 @@ def function(target: Any, wrap: Wrap) -> Iterator[None]:
     is_builtin = isinstance(target, types.BuiltinFunctionType)
     with (replaced_builtin if is_builtin else _python)(target, wrap):
         yield
+
+
+def method(owner: Any, name: str, wrap: Wrap) -> AbstractContextManager[object]:
+    """Replace an attribute of a class or a module."""
+    return mock.patch.object(owner, name, wrap(getattr(owner, name)))

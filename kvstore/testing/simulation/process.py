@@ -8,10 +8,11 @@ import math
 import traceback
 from collections import deque
 from collections.abc import Callable, Generator
+from contextvars import Context, copy_context
 from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.testing.recording.run import Exit, Line
-from kvstore.testing.simulation import fibers
+from kvstore.testing.simulation import executors, fibers
 from kvstore.testing.simulation.event_loop import ProgramLoop, running
 from kvstore.testing.simulation.relay import Link, Sender
 from kvstore.testing.world.aio import succeed
@@ -39,9 +40,10 @@ class Process:
         self.output: deque[Line] = deque(maxlen=MAX_LINES)
         self.exits: list[Exit] = []
         self.result: Any = None
-        self._world, self._function, self.is_test = world, function, is_test
+        self._world, self.function, self.is_test = world, function, is_test
         self._calls: dict[Sender, Link] = {}
         self._pauses = self._cuts = 0
+        self._paused_at = 0.0
         self._held: deque[Callable[[], None]] = deque()
         self._unfinished = {False: "", True: ""}
         self._waiting: list[Callable[[], None]] = []
@@ -61,16 +63,22 @@ class Process:
         loop.owner = self
         self.running, self.finished, self._pauses = True, False, 0
         loop.call_later(
-            loop.chance.uniform(0.0, START_S), lambda: loop.create_task(self._run(loop))
+            loop.chance.uniform(0.0, START_S),
+            lambda: loop.create_task(self._run(loop)),
+            context=copy_context() if self.is_test else Context(),
         )
 
     async def _run(self, loop: ProgramLoop) -> None:
         __tracebackhide__ = True
         try:
-            if is_async(self._function):
-                result = await self._function()
-            elif inspect.isawaitable(result := await fibers.fiber(self._function)):
-                result = await result
+            try:
+                result, how = await self._call(loop), "returned"
+            except SystemExit as end:
+                if end.code:
+                    raise
+                result, how = None, "exited with code 0"
+            if not loop.dead and not self.is_test:
+                await executors.finish_jobs(loop)
         except (GeneratorExit, KeyboardInterrupt):
             raise
         except BaseException as error:
@@ -79,7 +87,27 @@ class Process:
         else:
             if not loop.dead:
                 self.result = result
-                self._finish("returned")
+                self._finish(how)
+
+    async def _call(self, loop: ProgramLoop) -> Any:
+        __tracebackhide__ = True
+        if is_async(self.function):
+            return await self.function()
+        ended = loop.create_future()
+
+        def main() -> None:
+            __tracebackhide__ = True
+            try:
+                if asyncio.isfuture(result := self.function()):  # such as that of asyncio.gather
+                    result = result.get_loop().run_until_complete(result)
+            except BaseException as error:
+                ended.set_exception(error)
+            else:
+                ended.set_result(result)
+
+        fibers.start(loop.life.main_thread, main)
+        result = await ended
+        return await result if inspect.isawaitable(result) else result
 
     def fail(self, error: BaseException) -> None:
         """End the run with an error of this process, unless that is an exit with code 0."""
@@ -95,7 +123,7 @@ class Process:
     def _finish(self, how: str) -> None:
         if (error := self.loop.unheard()) is not None:
             return self.fail(error)
-        self.kill(how)
+        self._end(how)
         self.finished = True
         while self._waiting:
             self._waiting.pop(0)()
@@ -108,8 +136,18 @@ class Process:
 
     def kill(self, how: str = "was killed") -> None:
         """End the present life at once. What it has sent still arrives."""
+        life = self.loop.life
+        if self._pauses:
+            life.failures.paused_s += self._world.loop.now - self._paused_at
+        if (error := life.failures.unheard(killed=True)) is not None:
+            self._world.fail(error, self)
+        life.killed = True
+        self._end(how)
+
+    def _end(self, how: str) -> None:
         self.running = False
         self.loop.kill()
+        self.loop.life.exit()
         self.exits.append(Exit(self._world.now_ns, how))
         self._held.clear()
         for call in list(self._calls):
@@ -124,6 +162,8 @@ class Process:
     def pause(self) -> Callable[[], None]:
         """Freeze the present life; return the function that undoes this pause."""
         loop = self.loop
+        if not self._pauses:
+            self._paused_at = loop.world.now
         self._pauses += 1
         loop.state.paused_until = math.inf
 
@@ -131,6 +171,7 @@ class Process:
             if not loop.dead:
                 self._pauses -= 1
                 if not self._pauses:
+                    loop.life.failures.paused_s += loop.world.now - self._paused_at
                     loop.world.resume(loop.state)
 
         return resume

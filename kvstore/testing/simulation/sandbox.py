@@ -34,17 +34,25 @@ from kvstore.client import runtime
 from kvstore.client.connection import Connection
 from kvstore.client.forks import Forks
 from kvstore.system.cpython import Function, Wrap, replaced_attribute
-from kvstore.testing.simulation import fibers, patching
+from kvstore.testing.simulation import (
+    executors,
+    fibers,
+    locks,
+    patching,
+    runners,
+    threads,
+)
 from kvstore.testing.simulation.channel import Channel
-from kvstore.testing.simulation.escapes import importing, refuse
+from kvstore.testing.simulation.escapes import refuse
 from kvstore.testing.simulation.event_loop import ProgramLoop, current, running
+from kvstore.testing.simulation.life import Thread
+from kvstore.testing.simulation.patching import inside
 
 __tracebackhide__ = True
 
 EPOCH_S: Final = 1_800_000_000.0
 """The wall clock when a run begins: 15 January 2027."""
-EVENT_POLL_S: Final = 0.01
-_NO_THREADS: Final = "use a task, or start another process with sim.spawn"
+_NO_THREADS: Final = "use a task or an executor, or start another process with sim.spawn"
 _NO_SOCKETS: Final = "reach the cluster with Client, AsyncClient or aetcd, and fake other services"
 _NO_PROCESSES: Final = "start a function with sim.spawn, or test with kvstore chaos"
 _LOOP_SOCKETS: Final = (
@@ -53,31 +61,23 @@ _LOOP_SOCKETS: Final = (
 )
 
 
-def _inside(virtual: Function, *, in_imports: bool = True) -> Wrap:
-    """Return a patch that calls `virtual(original, ...)` in a program."""
-
-    def wrap(original: Function) -> Function:
-        def choose(*args: Any, **kwargs: Any) -> Any:
-            if current() is None or (not in_imports and importing()):
-                return original(*args, **kwargs)
-            return virtual(original, *args, **kwargs)
-
-        return choose
-
-    return wrap
+def _clock(start_s: float) -> Wrap:
+    """Like `inside`, but with fewer calls: clocks are read ten thousand times in a run."""
+    return lambda real: lambda: real() if (loop := current()) is None else start_s + loop.world.now
 
 
-def _reading(virtual: Function) -> Wrap:
-    """Like `_inside`, but faster, for a function without arguments. `virtual` gets the loop."""
-    return lambda original: lambda: original() if (loop := current()) is None else virtual(loop)
+def _clock_ns(start_s: float) -> Wrap:
+    return lambda real: (
+        lambda: real() if (loop := current()) is None else round((start_s + loop.world.now) * 1e9)
+    )
+
+
+def _pid(real: Function) -> Function:
+    return lambda: real() if (loop := current()) is None else loop.pid
 
 
 def _refusing(what: str, remedy: str) -> Wrap:
-    return _inside(lambda *_, **__: refuse(what, remedy), in_imports=False)
-
-
-def _monotonic() -> float:
-    return running().world.now
+    return inside(lambda *_, **__: refuse(what, remedy), in_imports=False)
 
 
 def _wall() -> float:
@@ -85,7 +85,7 @@ def _wall() -> float:
 
 
 def _by_id(clock: int) -> float:
-    return _wall() if clock == time.CLOCK_REALTIME else _monotonic()
+    return running().world.now + (EPOCH_S if clock == time.CLOCK_REALTIME else 0.0)
 
 
 def _sleep(_: Function, seconds: float) -> None:
@@ -96,20 +96,14 @@ def _sleep(_: Function, seconds: float) -> None:
     elif (loop := running()).may_block:
         loop.block(seconds)
     else:
-        refuse("a blocking wait in a coroutine", "use await asyncio.sleep or asyncio.Event")
+        refuse(*fibers.BLOCKS)
 
 
-def _wait_for_event(_: Function, event: threading.Event, timeout: float | None = None) -> bool:
-    end = float("inf") if timeout is None else _monotonic() + timeout
-    while not event.is_set() and _monotonic() < end:
-        time.sleep(min(EVENT_POLL_S, end - _monotonic()))
-    return event.is_set()
-
-
-def _wait_for_thread(_: Function, __: threading.Condition, timeout: float | None = None) -> bool:
-    if timeout is None or timeout > 0:
-        refuse("waiting for a thread", "use asyncio's queues and locks")
-    return False
+def _start_thread(_: Function, thread: threading.Thread) -> None:
+    """anyio has a pool of its own, whose threads only wait for jobs."""
+    if not type(thread).__module__.startswith("anyio."):
+        refuse("a thread", _NO_THREADS)
+    fibers.start(Thread(running().life, thread.name), thread.run)
 
 
 def _seed(original: Function, *args: Any, **kwargs: Any) -> None:
@@ -135,31 +129,27 @@ _DATES: Final[dict[tuple[type, str], Function]] = {
 def _functions() -> Iterator[tuple[Any, Wrap]]:
     for name in ("time", "monotonic", "perf_counter", "process_time", "thread_time"):
         start_s = EPOCH_S if name == "time" else 0.0
-        yield getattr(time, name), _reading(lambda loop, s=start_s: s + loop.world.now)
-        yield (
-            getattr(time, f"{name}_ns"),
-            _reading(lambda loop, s=start_s: round((s + loop.world.now) * 1e9)),
-        )
-    yield time.clock_gettime, _inside(lambda _, clock: _by_id(clock))
-    yield time.clock_gettime_ns, _inside(lambda _, clock: round(_by_id(clock) * 1e9))
+        yield getattr(time, name), _clock(start_s)
+        yield getattr(time, f"{name}_ns"), _clock_ns(start_s)
+    yield time.clock_gettime, inside(lambda _, clock: _by_id(clock))
+    yield time.clock_gettime_ns, inside(lambda _, clock: round(_by_id(clock) * 1e9))
     for convert in (time.gmtime, time.localtime, time.ctime):
-        yield convert, _inside(lambda real, at=None: real(_wall() if at is None else at))
-    yield time.asctime, _inside(lambda real, at=None: real(at or time.localtime()))
-    yield time.strftime, _inside(lambda real, form, at=None: real(form, at or time.localtime()))
-    yield time.sleep, _inside(_sleep, in_imports=False)
+        yield convert, inside(lambda real, at=None: real(_wall() if at is None else at))
+    yield time.asctime, inside(lambda real, at=None: real(at or time.localtime()))
+    yield time.strftime, inside(lambda real, form, at=None: real(form, at or time.localtime()))
+    yield time.sleep, inside(_sleep, in_imports=False)
 
-    chance = _inside(lambda _, size, flags=0: running().chance.randbytes(size), in_imports=False)
+    chance = inside(lambda _, size, flags=0: running().chance.randbytes(size), in_imports=False)
     yield from (
         (getattr(os, name), chance) for name in ("urandom", "getrandom") if hasattr(os, name)
     )
-    yield uuid.uuid1, _inside(lambda *_, **__: uuid.UUID(bytes=os.urandom(16), version=1))
-    yield os.getpid, _reading(lambda loop: loop.pid)
-    yield signal.signal, _inside(lambda *_: signal.SIG_DFL)
+    yield uuid.uuid1, inside(lambda *_, **__: uuid.UUID(bytes=os.urandom(16), version=1))
+    yield os.getpid, _pid
+    yield signal.signal, inside(lambda *_: signal.SIG_DFL)
 
-    yield asyncio.run, _inside(_run)
     for open_channel in (grpc.aio.insecure_channel, grpc.aio.secure_channel):
         secure = open_channel is grpc.aio.secure_channel
-        yield open_channel, _inside(partial(_open_channel, secure=secure))
+        yield open_channel, inside(partial(_open_channel, secure=secure))
     for open_channel in (grpc.insecure_channel, grpc.secure_channel):
         yield open_channel, _refusing("grpcio's blocking channel", _NO_SOCKETS)
     yield _thread.start_new_thread, _refusing("a thread", _NO_THREADS)
@@ -173,26 +163,16 @@ def _functions() -> Iterator[tuple[Any, Wrap]]:
     yield os._exit, _refusing("os._exit", "use sys.exit")
 
 
-def _run(original: Function, main: Any, **options: Any) -> Any:
-    return fibers.run_coroutine(main) if fibers.in_fiber() else original(main, **options)
-
-
 def _open_channel(_: Function, target: str, *args: Any, secure: bool, **kwargs: Any) -> Channel:
     return Channel(
         target, *args[secure:], **{k: v for k, v in kwargs.items() if k != "credentials"}
     )
 
 
-def _in_executor(loop: ProgramLoop, _: object, function: Function, *args: Any) -> Any:
-    return loop.create_task(fibers.fiber(function, *args))
-
-
 def _methods() -> Iterator[tuple[Any, str, Wrap]]:
-    yield random.Random, "seed", _inside(_seed, in_imports=False)
-    yield random, "seed", _inside(lambda real, *a, **k: random.Random.seed(real.__self__, *a, **k))
-    yield threading.Event, "wait", _inside(_wait_for_event, in_imports=False)
-    yield threading.Condition, "wait", _inside(_wait_for_thread, in_imports=False)
-    yield threading.Thread, "start", _refusing("a thread", _NO_THREADS)
+    yield random.Random, "seed", inside(_seed, in_imports=False)
+    yield random, "seed", inside(lambda real, *a, **k: random.Random.seed(real.__self__, *a, **k))
+    yield threading.Thread, "start", inside(_start_thread, in_imports=False)
     yield subprocess.Popen, "__init__", _refusing("another process", _NO_PROCESSES)
     for name in ("__init__", "connect", "send", "sendall", "sendto", "recv", "recv_into", "accept"):
         yield socket.socket, name, _refusing("a socket", _NO_SOCKETS)
@@ -200,10 +180,8 @@ def _methods() -> Iterator[tuple[Any, str, Wrap]]:
         yield ProgramLoop, name, _refusing("a socket", _NO_SOCKETS)
     for name in ("subprocess_exec", "subprocess_shell"):
         yield ProgramLoop, name, _refusing("another process", _NO_PROCESSES)
-    yield ProgramLoop, "run_in_executor", lambda _: _in_executor
-    yield ProgramLoop, "run_until_complete", _inside(lambda _, loop, main: fibers.wait(main))
     # Our client takes a new pid for a fork, and so gives each process a connection of its own.
-    yield Forks, "require_usable", _inside(lambda *_: None)
+    yield Forks, "require_usable", inside(lambda *_: None)
 
 
 class Sandbox:
@@ -221,17 +199,20 @@ class Sandbox:
             if type(method) is types.BuiltinMethodType and isinstance(method.__self__, type):
                 for (owner, name), virtual in _DATES.items():
                     if method.__name__ == name and issubclass(method.__self__, owner):
-                        wrap = _inside(partial(_as_method_of, method.__self__, virtual))
+                        wrap = inside(partial(_as_method_of, method.__self__, virtual))
                         stack.enter_context(patching.function(method, wrap))
         for (owner, name), virtual in _DATES.items():
-            method = classmethod(_inside(virtual)(partial(_class_method, vars(owner)[name])))
+            method = classmethod(inside(virtual)(partial(_class_method, vars(owner)[name])))
             stack.enter_context(replaced_attribute(owner, name, method))
         for target, wrap in _functions():
             stack.enter_context(patching.function(target, wrap))
-        adopt = (Connection, "in_this_process", _inside(self._in_this_process))
+        adopt = (Connection, "in_this_process", inside(self._in_this_process))
         for owner, name, wrap in (*_methods(), adopt):
-            stack.enter_context(mock.patch.object(owner, name, wrap(getattr(owner, name))))
+            stack.enter_context(patching.method(owner, name, wrap))
         stack.enter_context(mock.patch.object(runtime.Threads, "__new__", _new_runtime))
+        for part in (threads, locks, executors, runners):
+            for patch in part.patches():
+                stack.enter_context(patch)
 
     def _in_this_process(self, original: Function, connection: Connection) -> Any:
         if connection.inherited and not connection._in_children:
@@ -246,6 +227,7 @@ class Sandbox:
         try:
             yield
         finally:
+            locks.forget_waiters()
             while self._adopted:
                 self._adopted.pop()._in_children.clear()
 

@@ -85,7 +85,7 @@ def stacks(world: World) -> str:
     """Return where the tasks of each process wait."""
     lines: list[str] = []
     for process in world.processes.values():
-        tasks = process.loop.tasks if process.running else {}
+        tasks = process.loop.life.tasks() if process.running else []
         found = dict.fromkeys(_formatted(list(suspended(task.get_coro()))) for task in tasks)
         lines += [f"{process.name} waits at:\n{stack}" for stack in found if stack]
     return "".join(lines).rstrip()

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import datetime
 import os
 import queue
@@ -13,7 +14,6 @@ import threading
 import time
 import urllib.request
 import uuid
-from concurrent.futures import ThreadPoolExecutor
 from random import random as imported_random
 from time import monotonic, sleep
 
@@ -86,6 +86,19 @@ def test_all_chance_repeats_with_the_seed_and_differs_with_another():
     assert [name for name in CHANCE if first[name] == other[name]] == []
 
 
+def test_a_process_inherits_no_context_variables_but_the_test_has_those_of_its_fixtures():
+    tenant = contextvars.ContextVar("tenant", default="unset")
+
+    async def read():
+        return tenant.get()
+
+    async def body(sim):
+        return tenant.get(), await sim.spawn("a", read), await sim.spawn("b", tenant.get)
+
+    tenant.set("fixture")
+    assert simulated(body) == [("fixture", "unset", "unset")]
+
+
 def test_other_threads_and_later_code_have_the_real_clocks_and_chance():
     asked, state = queue.SimpleQueue(), random.getstate()
     answers = queue.SimpleQueue()
@@ -147,8 +160,7 @@ def test_a_task_that_polls_without_sleeping_lets_time_pass():
 
 ESCAPES = {
     "a thread": lambda: threading.Thread(target=int).start(),
-    "a thread ": lambda: ThreadPoolExecutor().submit(int),
-    "waiting for a thread": lambda: queue.Queue().get(),
+    "a thread ": lambda: threading.Timer(1, int).start(),
     "a socket": lambda: socket.socket(),
     "looking up a host": lambda: urllib.request.urlopen("http://127.0.0.1:1"),
     "another process": lambda: subprocess.run(["true"]),

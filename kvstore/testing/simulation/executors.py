@@ -1,0 +1,225 @@
+"""The pools of `concurrent.futures`, and so `asyncio.to_thread`, on simulated threads.
+
+An executor that was made at import time is one object for all processes and seeds. So its workers
+and jobs are kept here, for each life.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
+from concurrent.futures.thread import BrokenThreadPool
+from contextvars import Context
+from functools import partial
+from typing import Any
+
+from kvstore.system.cpython import Function, Wrap
+from kvstore.testing.simulation import fibers, locks, patching
+from kvstore.testing.simulation.event_loop import Buried, ProgramLoop, running
+from kvstore.testing.simulation.life import Life, Thread
+from kvstore.testing.simulation.patching import Patches, inside
+from kvstore.testing.simulation.unheard import OF_FAULTS
+
+
+class _Job(Future[Any]):
+    """A future whose place in a set depends on its number alone."""
+
+    def __init__(self, number: int) -> None:
+        super().__init__()
+        self._number = number
+
+    def __hash__(self) -> int:
+        return self._number
+
+
+class _Pool:
+    """An executor in one life. An idle worker has no greenlet."""
+
+    def __init__(self, life: Life, executor: Any, name: str) -> None:
+        self._life, self._executor, self._name = life, executor, name
+        self._queue: deque[tuple[_Job, Callable[[], object]]] = deque()
+        self._idle: deque[tuple[Thread, Context]] = deque()
+        self._workers = 0
+        self._closed = self._broken = False
+
+    def is_idle(self) -> bool:
+        return len(self._idle) == self._workers
+
+    def submit(self, function: Callable[[], object]) -> Future[Any]:
+        if self._broken:
+            raise BrokenThreadPool("A thread initializer failed")
+        if self._closed:
+            raise RuntimeError("cannot schedule new futures after shutdown")
+        job = _Job(self._life.loops[0].next_number())
+        self._queue.append((job, function))
+        if self._idle:
+            self._start(*self._idle.popleft(), is_new=False)
+        elif self._workers < self._executor._max_workers:
+            self._workers += 1
+            thread = Thread(self._life, f"{self._name}_{self._workers - 1}")
+            self._start(thread, Context(), is_new=True)
+        return job
+
+    def _start(self, thread: Thread, context: Context, *, is_new: bool) -> None:
+        fibers.start(thread, partial(context.run, self._work, thread, context, is_new))
+
+    def _work(self, thread: Thread, context: Context, is_new: bool) -> None:
+        if is_new:
+            self._initialize()
+        while self._queue:
+            job, function = self._queue.popleft()
+            if not job.set_running_or_notify_cancel():
+                continue
+            try:
+                if self._broken:
+                    raise BrokenThreadPool("A thread initializer failed")
+                result = function()
+            except (Buried, KeyboardInterrupt):
+                raise
+            except BaseException as error:
+                job.set_exception(error)
+            else:
+                job.set_result(result)
+        self._idle.append((thread, context))
+        locks.wake(self)
+
+    def _initialize(self) -> None:
+        executor = self._executor
+        try:
+            if hasattr(executor, "_create_worker_context"):  # since Python 3.14
+                executor._create_worker_context().initialize()
+            elif executor._initializer is not None:
+                executor._initializer(*executor._initargs)
+        except Exception as error:
+            self._broken = True
+            running().fail(error)
+
+    def shutdown(self, wait: bool, cancel_futures: bool) -> None:
+        self._closed = True
+        while cancel_futures and self._queue:
+            self._queue.popleft()[0].cancel()
+        if wait and not self.is_idle():
+            locks.wait_until(self, self.is_idle)
+
+    async def finish(self) -> None:
+        while not self.is_idle():
+            await locks.woken(self)
+
+
+class _Pools:
+    def __init__(self, life: Life) -> None:
+        self._life = life
+        self.all: dict[Executor, _Pool] = {}
+        self.defaults: dict[ProgramLoop, Executor] = {}
+
+    def of(self, executor: Executor) -> _Pool:
+        if executor not in self.all:
+            name = getattr(executor, "_thread_name_prefix", "ProcessPoolExecutor")
+            if name.startswith("ThreadPoolExecutor-"):  # whose number counts those of all runs
+                name = f"ThreadPoolExecutor-{len(self.all)}"
+            self.all[executor] = _Pool(self._life, executor, name)
+        return self.all[executor]
+
+
+async def finish_default_jobs(loop: ProgramLoop) -> None:
+    """Wait for the jobs in a loop's default executor."""
+    pools = loop.life.own(_Pools)
+    if (executor := pools.defaults.pop(loop, None)) is not None:
+        await pools.of(executor).finish()
+
+
+async def finish_jobs(loop: ProgramLoop) -> None:
+    """Wait for all jobs, as Python does before it exits. `asyncio.run` first cancels the tasks."""
+    pools = loop.life.own(_Pools).all
+    while busy := [pool for pool in pools.values() if not pool.is_idle()]:
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:
+            task.cancel()
+        await busy[0].finish()
+
+
+def _submit(_: Function, executor: Executor, function: Function, /, *args: Any, **kw: Any) -> Any:
+    call = partial(function, *args, **kw)
+    if isinstance(executor, ProcessPoolExecutor):
+        return running().life.own(_Pools).of(executor).submit(lambda: _copy(_copy(call)()))
+    return running().life.own(_Pools).of(executor).submit(call)
+
+
+def _copy(value: object) -> Any:
+    return pickle.loads(pickle.dumps(value))
+
+
+def _shutdown(
+    _: Function, executor: Executor, wait: bool = True, *, cancel_futures: bool = False
+) -> None:
+    running().life.own(_Pools).of(executor).shutdown(wait, cancel_futures)
+
+
+def _set_default(loop: ProgramLoop, executor: Executor) -> None:
+    loop.life.own(_Pools).defaults[loop] = executor
+
+
+def _run_in_executor(
+    loop: ProgramLoop, executor: Executor | None, function: Function, *args: Any
+) -> asyncio.Future[Any]:
+    defaults = loop.life.own(_Pools).defaults
+    if executor is None:
+        if loop not in defaults:
+            defaults[loop] = ThreadPoolExecutor(thread_name_prefix="asyncio")
+        executor = defaults[loop]
+    job = executor.submit(function, *args)
+    result = asyncio.wrap_future(job, loop=loop)
+
+    def excuse(_: object) -> None:
+        """A caller that has given up on a job expects that a fault may end it."""
+        if result.cancelled() and isinstance(job._exception, OF_FAULTS):
+            loop.life.failures.heard(job)
+
+    job.add_done_callback(excuse)
+    result.add_done_callback(excuse)
+    return result
+
+
+def _set_exception(original: Function, future: Future[Any], error: BaseException) -> None:
+    running().life.failures.add_job(future, error)
+    original(future, error)
+
+
+def _hear(original: Function, future: Future[Any], timeout: float | None = None) -> Any:
+    try:
+        return original(future, timeout)
+    finally:
+        running().life.failures.heard(future)
+
+
+def leaving(kind: type[Exception]) -> Wrap:
+    """Return a patch of an ``__exit__`` that waits for jobs, which may never end.
+
+    An exception of this kind that it holds up counts as unheard meanwhile.
+    """
+
+    def leave(original: Function, manager: object, *raised: Any) -> Any:
+        failures, error = running().life.failures, raised[1]
+        if isinstance(error, kind) and not isinstance(error, OF_FAULTS):
+            failures.add_job(manager, error)
+        try:
+            return original(manager, *raised)
+        finally:
+            failures.heard(manager)
+
+    return inside(leave)
+
+
+def patches() -> Patches:
+    """Yield the replacements in `concurrent.futures`, and the loop's methods that use it."""
+    for kind in (ThreadPoolExecutor, ProcessPoolExecutor):
+        yield patching.method(kind, "submit", inside(_submit, in_imports=False))
+        yield patching.method(kind, "shutdown", inside(_shutdown, in_imports=False))
+    yield patching.method(ProgramLoop, "run_in_executor", lambda _: _run_in_executor)
+    yield patching.method(ProgramLoop, "set_default_executor", lambda _: _set_default)
+    yield patching.method(Executor, "__exit__", leaving(AssertionError))
+    yield patching.method(Future, "set_exception", inside(_set_exception))
+    for name in ("result", "exception"):
+        yield patching.method(Future, name, inside(_hear))

@@ -1,0 +1,216 @@
+"""Makes `Lock`, `RLock` and `SimpleQueue` block a simulated thread, in virtual time.
+
+Conditions, events, semaphores, barriers, queues and futures are built on them, and so follow.
+The real lock is taken too, which keeps real threads out.
+"""
+
+from __future__ import annotations
+
+import _thread
+import asyncio
+import contextlib
+import gc
+import math
+import queue
+import threading
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final
+
+from kvstore.system.cpython import Function, replaced_attribute
+from kvstore.testing.simulation import fibers, stalls
+from kvstore.testing.simulation.escapes import refuse
+from kvstore.testing.simulation.event_loop import current, running
+from kvstore.testing.simulation.life import Life, Thread
+from kvstore.testing.simulation.patching import Patches, inside
+from kvstore.testing.world.aio import succeed
+
+__tracebackhide__ = True
+
+_LOCK: Final[Any] = _thread.LockType
+_RLOCK: Final[Any] = type(threading.RLock())
+_acquire, _release = _LOCK.acquire, _LOCK.release
+_reacquire, _rerelease = _RLOCK.acquire, _RLOCK.release
+
+_waiters: Final[dict[object, list[asyncio.Future[None]]]] = {}
+_holders: Final[dict[Any, Life]] = {}
+"""Who took each `Lock`. Any thread may release one, so this is not kept for each life."""
+
+
+class _Held(dict[Any, list[Thread]]):
+    """The holder of each `RLock`, once for each level. As in reality, processes do not compete."""
+
+    def __init__(self, life: Life) -> None:
+        self._life = life
+        life.on_exit.append(self._free)
+
+    def _free(self) -> None:
+        while self:
+            lock, hold = self.popitem()
+            for _ in hold:
+                _rerelease(lock)
+        for lock in [lock for lock, life in _holders.items() if life is self._life]:
+            with contextlib.suppress(RuntimeError):  # a method that was bound early has released it
+                _release_lock(lock)
+
+
+async def woken(key: object, timeout_s: float = math.inf) -> None:
+    """Wait for `wake`, or for some time."""
+    loop = running()
+    _waiters.setdefault(key, []).append(waiter := loop.create_future())
+    timer = loop.call_later(timeout_s, succeed, waiter, None)
+    try:
+        await waiter
+    finally:
+        timer.cancel()
+        if waiter in (others := _waiters.get(key, [])):
+            others.remove(waiter)
+            if not others:
+                del _waiters[key]
+
+
+def wake(key: object) -> None:
+    """Make all threads that wait for something look at it again."""
+    for waiter in _waiters.pop(key, ()):
+        succeed(waiter, None)
+
+
+def wait_until(key: object, done: Callable[[], bool], timeout_s: float = math.inf) -> bool:
+    """Block the calling thread until `done()`, which is tried after each `wake`."""
+    loop = running()
+    end = loop.time() + timeout_s
+    wait: Callable[[Awaitable[None]], None] = fibers.wait
+    if stalls.is_carried(loop):
+        wait = stalls.wait
+    elif not fibers.in_fiber():
+        if not loop.may_block or loop.dead or fibers.has_threads(loop.life):
+            refuse(*fibers.BLOCKS)
+        return loop.block(timeout_s, done)
+    while not done():
+        if loop.time() >= end:
+            return False
+        wait(woken(key, end - loop.time()))
+    return True
+
+
+def _patience_s(blocking: bool, timeout: float) -> float:
+    return 0.0 if not blocking else math.inf if timeout == -1 else timeout
+
+
+def _acquire_lock(lock: Any, blocking: bool = True, timeout: float = -1) -> bool:
+    if (loop := current()) is None or (timeout != -1 and (timeout < 0 or not blocking)):
+        return _acquire(lock, blocking, timeout)  # type: ignore[no-any-return]
+    if not _acquire(lock, False):
+        holder, patience_s = _holders.get(lock), _patience_s(blocking, timeout)
+        if not patience_s:
+            return False
+        if holder is None:  # a real thread
+            if not _acquire(lock, blocking, timeout):
+                return False
+        elif holder is not loop.life:
+            refuse(
+                "a threading.Lock that two processes share",
+                "make it, and what it guards, in the function of the process",
+            )
+        elif not wait_until(lock, partial(_acquire, lock, False), patience_s):
+            return False
+    loop.life.own(_Held)
+    _holders[lock] = loop.life
+    return True
+
+
+def _release_lock(lock: Any, *_: object) -> None:
+    _holders.pop(lock, None)
+    _release(lock)
+    if lock in _waiters:
+        wake(lock)
+
+
+def _acquire_rlock(lock: Any, blocking: bool = True, timeout: float = -1) -> bool:
+    if (loop := current()) is None:
+        return _reacquire(lock, blocking, timeout)  # type: ignore[no-any-return]
+    held, thread = loop.life.own(_Held), fibers.this_thread(loop)
+    if lock in held and held[lock][0] is not thread:
+        patience_s = _patience_s(blocking, timeout)
+        if not patience_s or not wait_until(lock, lambda: lock not in held, patience_s):
+            return False
+    if not _reacquire(lock, blocking, timeout):
+        return False
+    held.setdefault(lock, []).append(thread)
+    return True
+
+
+def _depth(lock: Any) -> int:
+    loop = running()
+    return loop.life.own(_Held).get(lock, []).count(fibers.this_thread(loop))
+
+
+def _release_rlock(lock: Any, *_: object) -> None:
+    if (loop := current()) is not None and lock in (held := loop.life.own(_Held)):
+        if (hold := held[lock])[0] is not fibers.this_thread(loop):
+            raise RuntimeError("cannot release un-acquired lock")
+        hold.pop()
+        if not hold:
+            del held[lock]
+            if lock in _waiters:
+                wake(lock)
+    _rerelease(lock)
+
+
+def _release_all(_: Function, lock: Any) -> int:
+    if not (depth := _depth(lock)):
+        raise RuntimeError("cannot release un-acquired lock")
+    for _level in range(depth):
+        _release_rlock(lock)
+    return depth
+
+
+def _restore(_: Function, lock: Any, depth: int) -> None:
+    for _level in range(depth):
+        _acquire_rlock(lock)
+
+
+def _get(original: Function, simple: Any, block: bool = True, timeout: float | None = None) -> Any:
+    # A coroutine of a process without threads can only be waiting for a real one.
+    is_virtual = fibers.in_fiber() or fibers.has_threads(running().life)
+    if is_virtual and block and simple.empty() and (timeout is None or timeout > 0):
+        wait_until(simple, lambda: not simple.empty(), math.inf if timeout is None else timeout)
+        return original(simple, False)
+    return original(simple, block, timeout)
+
+
+def _put(original: Function, simple: Any, *args: Any, **kwargs: Any) -> None:
+    original(simple, *args, **kwargs)
+    wake(simple)
+
+
+def forget_waiters() -> None:
+    """End a run. The threads of a killed process have not taken themselves off the list."""
+    _waiters.clear()
+
+
+def patches() -> Patches:
+    """Yield the replacements in the three types."""
+    for kind, acquire, release in (
+        (_LOCK, _acquire_lock, _release_lock),
+        (_RLOCK, _acquire_rlock, _release_rlock),
+    ):
+        yield from (replaced_attribute(kind, name, acquire) for name in ("acquire", "__enter__"))
+        yield from (replaced_attribute(kind, name, release) for name in ("release", "__exit__"))
+    methods: list[tuple[Any, str, Function]] = [
+        (_RLOCK, "_is_owned", lambda _, lock: _depth(lock) > 0),
+        (_RLOCK, "_release_save", _release_all),
+        (_RLOCK, "_acquire_restore", _restore),
+        (queue.SimpleQueue, "get", _get),
+        (queue.SimpleQueue, "put", _put),
+        (queue.SimpleQueue, "put_nowait", _put),
+    ]
+    for kind, name, virtual in methods:
+        yield replaced_attribute(kind, name, inside(virtual)(getattr(kind, name)))
+    # A condition keeps the methods that its lock had when it was made.
+    kinds = (threading.Condition, *threading.Condition.__subclasses__())
+    for condition in gc.get_referrers(*kinds):
+        if type(condition) in kinds:
+            for name in ("acquire", "release", "_is_owned", "_release_save", "_acquire_restore"):
+                if hasattr(lock := getattr(condition, "_lock", None), name):
+                    setattr(condition, name, getattr(lock, name))

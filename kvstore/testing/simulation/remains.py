@@ -1,0 +1,108 @@
+"""Frees the memory of a killed process without running any of its code.
+
+Python runs ``finally`` blocks and ``__del__`` when it frees objects, and offers no way around that.
+So this changes two fields of CPython's objects, and checks each before it does.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import gc
+import io
+import operator
+import sys
+import sysconfig
+import traceback
+import types
+from collections.abc import Iterable, Iterator
+from itertools import compress
+from typing import Any, Final
+
+_WORD: Final = ctypes.sizeof(ctypes.c_void_p)
+_FINALIZED: Final = 1
+"""A bit in the word before an object: its finalizer has been called."""
+_SHARED: Final = (type, types.ModuleType, types.CodeType)
+_NO_HANDLERS: Final = b""
+
+
+def disarm(objects: Iterable[object], shared: object) -> None:
+    """Let objects, and all that they hold, be freed without their finalizers.
+
+    Args:
+        shared: leads to objects that outlive the process, such as its arguments.
+    """
+    seen: dict[int, object] = {}
+    _reach([shared], seen)
+    armed = [each for each in _reach(objects, seen) if _has_finalizer(each)]
+    if not all(type(each) is types.CoroutineType for each in armed):
+        of_this_run = set(map(id, gc.get_objects()))  # all older objects are frozen
+        armed = [each for each in armed if id(each) in of_this_run]
+    if not sysconfig.get_config_var("Py_GIL_DISABLED"):  # which has another header
+        for each in filter(gc.is_tracked, armed):
+            ctypes.c_size_t.from_address(id(each) - _WORD).value |= _FINALIZED
+            assert gc.is_finalized(each)
+
+
+def end_greenlets(greenlets: list[Any], shared: object) -> None:
+    """End suspended greenlets, which Python never frees, and skip their exception handlers."""
+    frames = [frame for each in greenlets for frame, _ in traceback.walk_stack(each.gr_frame)]
+    codes = {id(frame.f_code): frame.f_code for frame in frames}
+    # The subject of a `with` is in no variable. So keep all objects, and see which lose a holder.
+    objects = gc.get_objects()
+    before = list(map(sys.getrefcount, objects))
+    with _without_handlers(codes.values()):
+        for each in greenlets:
+            each.parent = sys.modules["greenlet"].getcurrent()
+            with contextlib.suppress(RuntimeError):  # of a task that ends outside its loop
+                each.throw()
+    released = list(map(operator.lt, map(sys.getrefcount, objects), before))
+    disarm([*frames, *compress(objects, released)], shared)
+
+
+def _reach(roots: Iterable[object], seen: dict[int, object]) -> list[object]:
+    """Return the objects that are not in `seen`, as far as modules and our own objects."""
+    found, pending = [], list(roots)
+    while pending:
+        each = pending.pop()
+        if id(each) in seen or not gc.is_tracked(each) or issubclass(type(each), _SHARED):
+            continue
+        seen[id(each)] = each
+        if type(each) is types.FunctionType:
+            pending += each.__closure__ or ()
+        elif not (type(each) is dict and "__builtins__" in each) and not _is_ours(each):
+            found.append(each)
+            pending += gc.get_referents(each)
+    return found
+
+
+def _is_ours(value: object) -> bool:
+    return str(type(value).__module__).startswith("kvstore.")
+
+
+def _has_finalizer(value: object) -> bool:
+    """Those of files and other types in C only give back what the system would take back."""
+    kind = type(value)
+    if kind in (types.CoroutineType, types.GeneratorType, types.AsyncGeneratorType):
+        return True
+    if issubclass(kind, io.IOBase):
+        return not issubclass(kind, io.FileIO)
+    return isinstance(getattr(kind, "__del__", None), types.FunctionType)
+
+
+@contextlib.contextmanager
+def _without_handlers(codes: Iterable[types.CodeType]) -> Iterator[None]:
+    changed = []
+    try:
+        for code in codes:
+            if table := code.co_exceptiontable:
+                words = (ctypes.c_size_t * (type(code).__basicsize__ // _WORD)).from_address(
+                    id(code)
+                )
+                place = list(words).index(id(table))
+                changed.append((words, place, table))
+                words[place] = id(_NO_HANDLERS)
+        yield
+    finally:
+        for words, place, table in changed:
+            words[place] = id(table)

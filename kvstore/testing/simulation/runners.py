@@ -1,0 +1,145 @@
+"""The event loops that a blocking function makes, as `asyncio.run` and `asyncio.Runner` do."""
+
+from __future__ import annotations
+
+import asyncio
+import dis
+import sys
+from collections.abc import Awaitable
+from typing import Any, TypeVar
+
+from kvstore.system.cpython import Function
+from kvstore.testing.simulation import executors, fibers, patching
+from kvstore.testing.simulation.event_loop import ProgramLoop, running
+from kvstore.testing.simulation.patching import Patches, inside
+from kvstore.testing.world.aio import succeed
+
+T = TypeVar("T")
+
+
+class ThreadLoop(ProgramLoop):
+    """A loop whose callbacks run only while a thread waits in `run_forever`."""
+
+    def __init__(self, of: ProgramLoop) -> None:
+        super().__init__(of.world, of.name, of.pid, may_block=of.may_block, life=of.life)
+        self._stopped: asyncio.Future[None] | None = None
+        self._stopping = self._closed = False
+        self.stall()
+
+    def _require_idle(self) -> None:
+        if self._closed:
+            raise RuntimeError("Event loop is closed")
+        if self.is_running():
+            raise RuntimeError("This event loop is already running")
+        if not fibers.in_fiber():
+            raise RuntimeError("Cannot run the event loop while another loop is running")
+
+    def run_forever(self) -> None:
+        self._require_idle()
+        self.thread = fibers.this_thread(running())
+        self._stopped = running().create_future()
+        self.go_on()
+        if self._stopping:
+            self.call_soon(self.stop)
+        try:
+            fibers.wait(self._stopped)
+        finally:
+            self._stopped, self._stopping = None, False
+            self.stall()
+
+    def run_until_complete(self, future: Awaitable[T]) -> T:  # type: ignore[override]
+        self._require_idle()
+        task = asyncio.ensure_future(future, loop=self)
+        task.add_done_callback(stop := lambda _: self.stop())
+        try:
+            self.run_forever()
+        finally:
+            task.remove_done_callback(stop)
+        if not task.done():
+            raise RuntimeError("Event loop stopped before Future completed.")
+        return task.result()
+
+    def stop(self) -> None:
+        self._stopping = True
+        if self._stopped is not None:
+            self.call_soon(succeed, self._stopped, None)
+
+    def is_running(self) -> bool:
+        return self._stopped is not None
+
+    def is_closed(self) -> bool:
+        return self._closed
+
+    def close(self) -> None:
+        if self.is_running():
+            raise RuntimeError("Cannot close a running event loop")
+        if not self._closed and not self.tasks:
+            self.life.loops.remove(self)
+        self._closed = True
+
+    async def shutdown_asyncgens(self) -> None:
+        """Do nothing: each generator is closed when it is freed."""
+
+    async def shutdown_default_executor(self, timeout: float | None = None) -> None:
+        await executors.finish_default_jobs(self)
+
+
+class _Policy:
+    """What asyncio asks for loops."""
+
+    def new_event_loop(self) -> ThreadLoop:
+        return ThreadLoop(running())  # type: ignore[abstract]
+
+    def set_event_loop(self, loop: asyncio.AbstractEventLoop | None) -> None:
+        fibers.this_thread(running()).event_loop = loop
+
+    def get_event_loop(self) -> Any:
+        thread = fibers.this_thread(running())
+        if thread.event_loop is None:
+            if thread.number:
+                raise RuntimeError(f"There is no current event loop in thread {thread.name!r}.")
+            thread.event_loop = asyncio._get_running_loop() or self.new_event_loop()
+        return thread.event_loop
+
+
+def _new_runner(original: Function, runner: asyncio.Runner, **options: Any) -> None:
+    """Ignore the factory: a loop such as uvloop's would run in real time."""
+    original(runner, **options | {"loop_factory": None})
+
+
+def _all_tasks(original: Function, loop: Any = None) -> Any:
+    """The order of asyncio's own set depends on the tasks of other loops and runs."""
+    loop = loop or asyncio.get_running_loop()
+    if not isinstance(loop, ProgramLoop):
+        return original(loop)
+    return {task for task in loop.tasks if not task.done()}
+
+
+def _get_running_loop() -> Any:
+    """Let a process that is not async use the loop, unless it is asking whether there is one."""
+    if (loop := asyncio._get_running_loop()) is not None:
+        return loop
+    if fibers.in_fiber() and not fibers.this_thread(running()).number:
+        caller = sys._getframe(1)
+        handlers = dis.Bytecode(caller.f_code).exception_entries  # type: ignore[attr-defined]
+        if not any(each.start <= caller.f_lasti < each.end for each in handlers):
+            return running()
+    return asyncio.events.get_running_loop()
+
+
+def _fail_gathering(original: Function, future: asyncio.Future[Any], error: BaseException) -> None:
+    original(future, error)
+    running().life.failures.add(future)
+
+
+def patches() -> Patches:
+    """Yield the replacements in asyncio."""
+    events: Any = asyncio.events
+    get_policy = getattr(events, "_get_event_loop_policy", None) or events.get_event_loop_policy
+    yield patching.function(get_policy, inside(lambda _: _Policy(), in_imports=False))
+    yield patching.function(asyncio.all_tasks, inside(_all_tasks))
+    yield patching.method(asyncio.Runner, "__init__", inside(_new_runner))
+    yield patching.method(asyncio, "get_running_loop", lambda _: _get_running_loop)
+    yield patching.method(asyncio.Runner, "__exit__", executors.leaving(Exception))
+    gathering = asyncio.tasks._GatheringFuture  # type: ignore[attr-defined]
+    yield patching.method(gathering, "set_exception", inside(_fail_gathering))

@@ -1,0 +1,154 @@
+"""Gives each simulated thread an identity, and its own attributes of every `threading.local`."""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import ctypes
+import gc
+import inspect
+import threading
+import traceback
+from collections.abc import Iterator
+from typing import Any, Final, cast
+
+from kvstore.system.cpython import Function
+from kvstore.testing.simulation import fibers, patching
+from kvstore.testing.simulation.escapes import importing
+from kvstore.testing.simulation.event_loop import current, running
+from kvstore.testing.simulation.life import Thread
+from kvstore.testing.simulation.patching import Patches, inside
+
+THREADS_PER_PID: Final = 1 << 20
+_IMMUTABLE: Final = 1 << 8
+"""Py_TPFLAGS_IMMUTABLETYPE."""
+_SETATTRO: Final = 69
+"""Py_tp_setattro."""
+_get_slot: Final = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.py_object, ctypes.c_int)(
+    ("PyType_GetSlot", ctypes.pythonapi)
+)
+_store: Final = ctypes.PYFUNCTYPE(ctypes.c_int, *[ctypes.py_object] * 3)(
+    _get_slot(threading.local, _SETATTRO)
+)
+"""The original ``__setattr__``, whose wrapper refuses to run while it is replaced."""
+_real_attribute: Final = threading.local.__getattribute__
+
+
+class _Public(threading.Thread):
+    """What `threading.current_thread` returns."""
+
+    def is_alive(self) -> bool:
+        return True
+
+    def __repr__(self) -> str:
+        return f"<Thread({self.name}, started {self.ident})>"
+
+
+def _identifying(original: Function) -> Function:
+    """The main thread of each process is the real one, as it was while modules were imported."""
+
+    def identify() -> Any:
+        if (loop := current()) is None or not (number := fibers.this_thread(loop).number):
+            return original()
+        return loop.pid * THREADS_PER_PID + number
+
+    return identify
+
+
+def _current_thread(original: Function) -> Any:
+    thread = fibers.this_thread(running())
+    if not thread.number:
+        return original()
+    if thread.public is None:
+        thread.public = _Public(name=thread.name, daemon=False)
+        thread.public._ident = thread.public._native_id = threading.get_ident()
+    return thread.public
+
+
+def _attributes(local: Any) -> dict[str, Any]:
+    thread = fibers.this_thread(running())
+    if id(local) not in thread.locals:
+        _begin(thread, local)
+    return thread.locals[id(local)][1]
+
+
+def _begin(thread: Thread, local: Any) -> None:
+    """A main thread has what imports and fixtures have set. Any other runs ``__init__`` again."""
+    attributes: dict[str, Any] = {}
+    thread.locals[id(local)] = local, attributes
+    if not thread.number:
+        attributes |= _real_attribute(local, "__dict__")
+    if not attributes and type(local).__init__ is not object.__init__ and not _is_new(local):
+        held = gc.get_referents(local)  # its type, then the arguments, then its own dictionaries
+        at = max(place for place, each in enumerate(held) if type(each) is tuple)
+        keywords = [each for each in held[at + 1 :][:1] if _are_keywords(each)]
+        type(local).__init__(local, *held[at], **(keywords[0] if keywords else {}))
+
+
+def _are_keywords(value: Any) -> bool:
+    return type(value) is dict and all(type(key) is str for key in value)
+
+
+def _is_new(local: object) -> bool:
+    return any(
+        frame.f_code.co_name == "__init__" and any(v is local for v in frame.f_locals.values())
+        for frame, _ in traceback.walk_stack(inspect.currentframe())
+    )
+
+
+def _real_set(local: object, name: str, value: object) -> None:
+    _store(local, name, ctypes.py_object(value))
+
+
+def _real_delete(local: object, name: str) -> None:
+    _store(local, name, ctypes.py_object())
+
+
+def _get(_: Function, local: Any, name: str) -> Any:
+    attributes = _attributes(local)
+    if name == "__dict__":
+        return attributes
+    return attributes[name] if name in attributes else object.__getattribute__(local, name)
+
+
+def _set(original: Function, local: Any, name: str, value: object) -> None:
+    attributes = _attributes(local)
+    if name == "__dict__" or inspect.isdatadescriptor(getattr(type(local), name, None)):
+        original(local, name, value)
+    else:
+        attributes[name] = value
+        if importing():  # which happens once, for all processes and seeds
+            original(local, name, value)
+
+
+def _delete(original: Function, local: Any, name: str) -> None:
+    if name in (attributes := _attributes(local)):
+        del attributes[name]
+    elif inspect.isdatadescriptor(getattr(type(local), name, None)):
+        original(local, name)
+    else:
+        raise AttributeError(name)
+
+
+@contextlib.contextmanager
+def _mutable(kind: type) -> Iterator[None]:
+    """Allow assignments to a class in C. Only an assignment changes how attributes are found."""
+    count = cast(Any, type).__basicsize__ // ctypes.sizeof(ctypes.c_ulong)
+    fields = (ctypes.c_ulong * count).from_address(id(kind))
+    place, before = list(fields).index(kind.__flags__), kind.__flags__ & _IMMUTABLE
+    fields[place] &= ~_IMMUTABLE
+    try:
+        yield
+    finally:
+        fields[place] |= before
+
+
+def patches() -> Patches:
+    """Yield the replacements in `threading`."""
+    for identify in (_thread.get_ident, _thread.get_native_id):
+        yield patching.function(identify, _identifying)
+    yield patching.function(threading.current_thread, inside(_current_thread))
+    yield _mutable(threading.local)
+    yield patching.method(threading.local, "__getattribute__", inside(_get))
+    yield patching.method(threading.local, "__setattr__", lambda _: inside(_set)(_real_set))
+    yield patching.method(threading.local, "__delattr__", lambda _: inside(_delete)(_real_delete))

@@ -1,0 +1,71 @@
+"""Finds the exceptions of tasks and futures that nobody has asked for.
+
+asyncio reports one only when it destroys the future. That misses a future that the program keeps,
+and one that it cancels after the failure.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from typing import Any, Final
+
+from kvstore.client import errors
+from kvstore.testing.world.loop import Loop
+
+COLLECT_S: Final = 1.0
+"""A process that is killed this soon after a task has failed may have been about to await it."""
+COLLECT_AFTER_FAULT_S: Final = 30.0
+"""The same for an error that faults cause. They also delay whatever the process awaits first."""
+OF_FAULTS: Final = (
+    *(errors.Unavailable, errors.OutcomeUnknown, errors.LeaseLost, errors.NoSpace),
+    *(errors.Compacted, errors.WatchCanceled, errors.Closed, TimeoutError),
+)
+
+
+def was_raised(error: BaseException | None) -> bool:
+    """Return whether it is more than a value. Libraries wake their waiters with such values."""
+    return error is not None and (
+        error.__traceback__ is not None or isinstance(error, AssertionError)
+    )
+
+
+class Failures:
+    """The failed futures of one life.
+
+    Attributes:
+        paused_s: the length of its pauses that have ended, which do not count as time to collect.
+    """
+
+    def __init__(self, world: Loop) -> None:
+        self._world = world
+        self.paused_s = 0.0
+        self._futures: weakref.WeakKeyDictionary[asyncio.Future[Any], float]
+        self._futures = weakref.WeakKeyDictionary()
+        self._jobs: dict[object, tuple[BaseException, float]] = {}
+
+    def _now(self) -> float:
+        return self._world.now - self.paused_s
+
+    def add(self, future: asyncio.Future[Any]) -> None:
+        """Remember a future that is done, if it has failed."""
+        if was_raised(future._exception):
+            self._futures[future] = self._now()
+
+    def add_job(self, future: object, error: BaseException) -> None:
+        """Remember a failed `concurrent.futures.Future`, which never reports anything."""
+        if was_raised(error):
+            self._jobs[future] = error, self._now()
+
+    def heard(self, future: object) -> None:
+        """Forget a future of `add_job`."""
+        self._jobs.pop(future, None)
+
+    def unheard(self, *, killed: bool = False) -> BaseException | None:
+        """Return an exception that nobody has asked for. A kill excuses the most recent ones."""
+        kept = [(f._exception, at) for f, at in self._futures.items() if f._log_traceback]
+        for error, at in (*kept, *self._jobs.values()):
+            grace_s = COLLECT_AFTER_FAULT_S if isinstance(error, OF_FAULTS) else COLLECT_S
+            if not killed or isinstance(error, AssertionError) or self._now() - at > grace_s:
+                return error
+        return None
