@@ -34,14 +34,7 @@ from kvstore.client import runtime
 from kvstore.client.connection import Connection
 from kvstore.client.forks import Forks
 from kvstore.system.cpython import Function, Wrap, replaced_attribute
-from kvstore.testing.simulation import (
-    executors,
-    fibers,
-    locks,
-    patching,
-    runners,
-    threads,
-)
+from kvstore.testing.simulation import executors, fibers, files, locks, patching, runners, threads
 from kvstore.testing.simulation.channel import Channel
 from kvstore.testing.simulation.escapes import refuse
 from kvstore.testing.simulation.event_loop import ProgramLoop, current, running
@@ -210,7 +203,7 @@ class Sandbox:
         for owner, name, wrap in (*_methods(), adopt):
             stack.enter_context(patching.method(owner, name, wrap))
         stack.enter_context(mock.patch.object(runtime.Threads, "__new__", _new_runtime))
-        for part in (threads, locks, executors, runners):
+        for part in (threads, locks, executors, runners, files):
             for patch in part.patches():
                 stack.enter_context(patch)
 

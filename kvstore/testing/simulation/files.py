@@ -1,0 +1,190 @@
+"""Does to the files of a process what the system does when it ends.
+
+Its locks are released, and a kill loses its buffers. The objects stay usable, because a module's
+global may hand them to other processes.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import fcntl
+import gc
+import importlib.util
+import io
+import os
+import struct
+import time
+import weakref
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from kvstore.system.cpython import Function
+from kvstore.testing.simulation import patching
+from kvstore.testing.simulation.event_loop import running
+from kvstore.testing.simulation.life import Life
+from kvstore.testing.simulation.patching import Patches, inside
+
+__tracebackhide__ = True
+
+LOCK_POLL_S: Final = 0.01
+_SET_LOCK: Final[int] = getattr(fcntl, "F_OFD_SETLK", 0)
+"""Linux's kind of `lockf` that belongs to an open file. The usual kind belongs to the real process,
+so simulated processes would not exclude each other."""
+_KINDS: Final = {
+    fcntl.LOCK_SH: fcntl.F_RDLCK,
+    fcntl.LOCK_EX: fcntl.F_WRLCK,
+    fcntl.LOCK_UN: fcntl.F_UNLCK,
+}
+
+
+class _Descriptors(dict[int, tuple[Life, os.stat_result]]):
+    """The life that each descriptor belongs to. Numbers are reused, so the file is compared."""
+
+    def add(self, descriptor: int) -> None:
+        (life := running().life).own(_Files)
+        self[descriptor] = life, os.fstat(descriptor)
+
+    def take(self, life: Life, free: Callable[[int], object]) -> None:
+        for descriptor in [number for number, (owner, _) in self.items() if owner is life]:
+            with contextlib.suppress(OSError):
+                if os.path.samestat(self.pop(descriptor)[1], os.fstat(descriptor)):
+                    free(descriptor)
+
+
+_locked: Final = _Descriptors()
+_raw: Final = _Descriptors()
+"""Those of `os.open`, which no object closes."""
+
+
+class _Files:
+    """What one life has opened, or has left to be done at its exit."""
+
+    def __init__(self, life: Life) -> None:
+        self._life = life
+        self.open: weakref.WeakKeyDictionary[Any, None] = weakref.WeakKeyDictionary()
+        self.databases: list[Any] = []
+        self.undo_at_kill: list[Callable[[], object]] = []
+        life.on_exit.append(self._free)
+        life.on_burial.append(lambda: _raw.take(life, os.close if life.killed else int))
+
+    def _free(self) -> None:
+        for file in list(self.open):
+            with contextlib.suppress(OSError, ValueError):  # it is closed
+                (_lose_buffer if self._life.killed else type(file).flush)(file)
+        self.open.clear()
+        _locked.take(self._life, _unlock)
+        while self.databases:
+            _abandon(self.databases.pop())
+        while self._life.killed and self.undo_at_kill:
+            self.undo_at_kill.pop()()
+
+
+def _lose_buffer(file: Any) -> None:
+    if file.writable():
+        descriptor = file.fileno()
+        kept, null = os.dup(descriptor), os.open(os.devnull, os.O_RDWR)
+        try:
+            os.dup2(null, descriptor)
+            file.flush()
+        finally:
+            os.dup2(kept, descriptor, inheritable=False)
+            os.close(kept)
+            os.close(null)
+
+
+def _unlock(descriptor: int) -> None:
+    fcntl.flock(descriptor, fcntl.LOCK_UN)
+    if _SET_LOCK:
+        _lock_range(descriptor, fcntl.LOCK_UN)
+
+
+def _abandon(database: Any) -> None:
+    import sqlite3  # some builds of Python lack it
+
+    with contextlib.suppress(sqlite3.Error):  # it is closed
+        for cursor in gc.get_referrers(database):
+            if isinstance(cursor, sqlite3.Cursor):
+                sqlite3.Cursor.close(cursor)  # one that has rows left holds a lock
+        cursor = sqlite3.Cursor(database)
+        if database.in_transaction:
+            cursor.execute("ROLLBACK")
+        if cursor.execute("PRAGMA locking_mode").fetchall() == [("exclusive",)]:
+            cursor.close()
+            sqlite3.Connection.close(database)
+
+
+def _files() -> _Files:
+    return running().life.own(_Files)
+
+
+def _open(original: Function, *args: Any, **kwargs: Any) -> Any:
+    file = original(*args, **kwargs)
+    _raw.pop(file.fileno(), None)
+    _files().open[file] = None
+    return file
+
+
+def _open_raw(original: Function, *args: Any, **kwargs: Any) -> Any:
+    _raw.add(descriptor := original(*args, **kwargs))
+    return descriptor
+
+
+def _close_raw(original: Function, fd: int) -> None:
+    _raw.pop(fd, None)
+    original(fd)
+
+
+def _connect(original: Function, *args: Any, **kwargs: Any) -> Any:
+    _files().databases.append(database := original(*args, **kwargs))
+    return database
+
+
+def _lock_range(
+    descriptor: int, operation: int, length: int = 0, start: int = 0, whence: int = 0
+) -> None:
+    if (kind := _KINDS.get(operation & ~fcntl.LOCK_NB)) is None:
+        raise ValueError("unrecognized lockf argument")
+    fcntl.fcntl(descriptor, _SET_LOCK, struct.pack("hhqqi4x", kind, whence, start, length, 0))
+
+
+def _lock(attempt: Function, file: Any, operation: int, *where: int) -> None:
+    descriptor = file if isinstance(file, int) else file.fileno()
+    if operation & fcntl.LOCK_UN:
+        return attempt(descriptor, operation, *where)  # type: ignore[no-any-return]
+    while True:
+        try:
+            attempt(descriptor, operation | fcntl.LOCK_NB, *where)
+        except BlockingIOError:
+            if operation & fcntl.LOCK_NB:
+                raise
+        else:
+            return _locked.add(descriptor)
+        time.sleep(LOCK_POLL_S)
+
+
+def _finalize(original: Function, finalizer: Any, /, *args: Any, **kwargs: Any) -> None:
+    original(finalizer, *args, **kwargs)
+    _files().undo_at_kill.append(finalizer.detach)
+
+
+def _at_exit(original: Function, function: Function, /, *args: Any, **kwargs: Any) -> Any:
+    if getattr(function, "__self__", None) is not weakref.finalize:  # which serves all processes
+        _files().undo_at_kill.append(partial(atexit.unregister, function))
+    return original(function, *args, **kwargs)
+
+
+def patches() -> Patches:
+    """Yield the replacements that note what a process opens and locks."""
+    noting = partial(inside, in_imports=False)
+    yield patching.function(io.open, noting(_open))
+    yield patching.function(os.open, noting(_open_raw))
+    yield patching.function(os.close, inside(_close_raw))
+    yield patching.function(fcntl.flock, noting(_lock))
+    lockf = (lambda _, *args: _lock(_lock_range, *args)) if _SET_LOCK else _lock
+    yield patching.function(fcntl.lockf, noting(lockf))
+    if importlib.util.find_spec("_sqlite3") is not None:
+        yield patching.function(importlib.import_module("sqlite3").connect, noting(_connect))
+    yield patching.method(weakref.finalize, "__init__", noting(_finalize))
+    yield patching.function(atexit.register, noting(_at_exit))
