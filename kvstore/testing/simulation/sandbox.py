@@ -21,7 +21,6 @@ import sys
 import threading
 import time
 import types
-import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -34,7 +33,16 @@ from kvstore.client import runtime
 from kvstore.client.connection import Connection
 from kvstore.client.forks import Forks
 from kvstore.system.cpython import Function, Wrap, replaced_attribute
-from kvstore.testing.simulation import executors, fibers, files, locks, patching, runners, threads
+from kvstore.testing.simulation import (
+    executors,
+    fibers,
+    files,
+    identifiers,
+    locks,
+    patching,
+    runners,
+    threads,
+)
 from kvstore.testing.simulation.channel import Channel
 from kvstore.testing.simulation.escapes import refuse
 from kvstore.testing.simulation.event_loop import ProgramLoop, current, running
@@ -136,7 +144,6 @@ def _functions() -> Iterator[tuple[Any, Wrap]]:
     yield from (
         (getattr(os, name), chance) for name in ("urandom", "getrandom") if hasattr(os, name)
     )
-    yield uuid.uuid1, inside(lambda *_, **__: uuid.UUID(bytes=os.urandom(16), version=1))
     yield os.getpid, _pid
     yield signal.signal, inside(lambda *_: signal.SIG_DFL)
 
@@ -203,7 +210,7 @@ class Sandbox:
         for owner, name, wrap in (*_methods(), adopt):
             stack.enter_context(patching.method(owner, name, wrap))
         stack.enter_context(mock.patch.object(runtime.Threads, "__new__", _new_runtime))
-        for part in (threads, locks, executors, runners, files):
+        for part in (threads, locks, executors, runners, files, identifiers):
             for patch in part.patches():
                 stack.enter_context(patch)
 

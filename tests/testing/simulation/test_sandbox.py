@@ -10,6 +10,7 @@ import random
 import secrets
 import socket
 import subprocess
+import tempfile
 import threading
 import time
 import urllib.request
@@ -53,6 +54,9 @@ CHANCE = {
     "secrets": secrets.token_hex,
     "uuid1": uuid.uuid1,
     "uuid4": uuid.uuid4,
+    **{name: getattr(uuid, name) for name in ("uuid6", "uuid7") if hasattr(uuid, name)},
+    "temporary folder": tempfile.mkdtemp,
+    "temporary name": tempfile.mktemp,
     "urandom": lambda: os.urandom(8),
 }
 
@@ -84,6 +88,19 @@ def test_all_chance_repeats_with_the_seed_and_differs_with_another():
     assert first == again
     assert len(set(first.values())) == len(CHANCE)
     assert [name for name in CHANCE if first[name] == other[name]] == []
+
+
+def test_a_uuid_holds_the_virtual_time_and_leaves_none_behind():
+    def program():
+        return uuid.uuid1(), uuid.uuid1(), time.time()
+
+    def seconds(made):
+        return (made.time - 0x01B21DD213814000) / 1e7
+
+    [(first, second, now)] = simulated(in_a_process(program))
+    assert first.time < second.time
+    assert seconds(first) == pytest.approx(now, abs=0.001)
+    assert seconds(uuid.uuid1(node=1)) == pytest.approx(time.time(), abs=HOUR)
 
 
 def test_a_process_inherits_no_context_variables_but_the_test_has_those_of_its_fixtures():

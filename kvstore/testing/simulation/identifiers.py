@@ -1,0 +1,82 @@
+"""Makes UUIDs with a time in them, and the names of temporary files, depend on the seed alone.
+
+Their modules keep state in globals. Here each life has its own.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import tempfile
+import uuid
+import zlib
+from typing import Any, Final
+
+from kvstore.system.cpython import Function
+from kvstore.testing.simulation import patching
+from kvstore.testing.simulation.event_loop import running
+from kvstore.testing.simulation.life import Life
+from kvstore.testing.simulation.patching import Patches, inside
+
+_MULTICAST: Final = 1 << 40
+"""Marks a node that is not a network card's address."""
+_UUID_STATE: Final = [name for name in vars(uuid) if name.startswith("_last_")]
+_tempfile: Final[Any] = tempfile
+
+
+class _State:
+    def __init__(self, life: Life) -> None:
+        self.of_uuid: dict[str, Any] = dict.fromkeys(_UUID_STATE)
+        self.names = _tempfile._RandomNameSequence()
+        self.paths: list[Any] = []
+        life.on_burial.append(self._remove_files)
+
+    def _remove_files(self) -> None:
+        """A file that is left would make the next run of this seed choose another name."""
+        for path in self.paths:
+            shutil.rmtree(path, ignore_errors=True)
+            with contextlib.suppress(OSError):
+                os.remove(path)
+
+
+def _with_own_state(original: Function, *args: Any, **kwargs: Any) -> Any:
+    state, shared = running().life.own(_State).of_uuid, vars(uuid)
+    before = {name: shared[name] for name in state}
+    shared.update(state)
+    try:
+        return original(*args, **kwargs)
+    finally:
+        state.update({name: shared[name] for name in state})
+        shared.update(before)
+
+
+def _uuid1(original: Function, node: int | None = None, clock_seq: int | None = None) -> Any:
+    """Without a node, it would ask the system's library, which reads the real clock."""
+    return _with_own_state(original, uuid.getnode() if node is None else node, clock_seq)
+
+
+def _names(_: Function) -> Any:
+    return running().life.own(_State).names
+
+
+def _create(original: Function, *args: Any, **kwargs: Any) -> Any:
+    made = original(*args, **kwargs)
+    running().life.own(_State).paths.append(
+        os.path.abspath(made[1] if type(made) is tuple else made)
+    )
+    return made
+
+
+def patches() -> Patches:
+    """Yield the replacements in `uuid` and `tempfile`."""
+    node = inside(lambda _: _MULTICAST | zlib.crc32(running().name.encode()))
+    yield patching.function(uuid.getnode, node)
+    yield patching.function(uuid.uuid1, inside(_uuid1))
+    for name in ("uuid6", "uuid7"):
+        if hasattr(uuid, name):
+            yield patching.function(getattr(uuid, name), inside(_with_own_state))
+    tempfile.gettempdir()  # the first call draws a name
+    yield patching.function(_tempfile._get_candidate_names, inside(_names, in_imports=False))
+    for create in (_tempfile._mkstemp_inner, tempfile.mkdtemp):
+        yield patching.function(create, inside(_create, in_imports=False))
