@@ -176,7 +176,7 @@ class SimulatedCluster:
             raise ValueError(f"name either members or processes, not both: {list(targets)}")
         if ended := [process.name for process in found if not process.running]:
             raise FaultMissed(f"the process {ended[0]} is not running")
-        if any(process.loop is running() for process in found):
+        if any(process is running().owner for process in found):
             raise ValueError("a process cannot inject a fault into itself")
         return found
 
