@@ -9,4 +9,7 @@ channel      what grpc.aio is to that function
 relay        carries a call through the proxy of `kvstore.testing.calls` to a member
 members      three members of `kvstore.testing.world`, and the links between them
 sandbox      virtual clocks and chance, and errors for all that would escape
+life         what the threads and event loops of a process share
+fibers       its threads; `executors`, `locks`, `threads` and `stalls` make them act as real ones
+files        what its end does to its files; `remains` frees its memory after a kill
 """
