@@ -21,7 +21,6 @@ import contextlib
 import subprocess
 import sys
 import tempfile
-import textwrap
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from pathlib import Path
@@ -29,7 +28,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
-from kvstore.testing import summary
+from kvstore.testing.simulation import plugin as simulation
 
 if TYPE_CHECKING:
     from kvstore.testing.cluster import Cluster
@@ -52,41 +51,23 @@ OPTIONS: Final = (
 _REPORTS: Final = pytest.StashKey[dict[str, Callable[[], str]]]()
 """The reports of a test's clusters, by fixture name."""
 _FAILED: Final = pytest.StashKey[bool]()
-_SUMMARY: Final = pytest.StashKey[list[str]]()
-_SECTION: Final = "simulate"
 _DEFAULT_CONFIG: Final = "KUBE_CONFIG_DEFAULT_LOCATION"
 _CLUSTERS: Final = pytest.StashKey[list["Cluster"]]()
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    simulation.add_options(parser)
+
+
 def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(simulation)
     config.addinivalue_line("markers", f"etcd({', '.join(OPTIONS)}): options of the etcd fixtures")
-
-
-@pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
-    with summary.collecting() as item.stash[_SUMMARY]:
-        yield
-
-
-def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """Show what simulated tests that passed have to say. With -s they have printed it already."""
-    reports = (
-        terminalreporter.stats.get("passed", []) if config.getoption("capture", "") != "no" else []
-    )
-    said = [(r.nodeid, text) for r in reports for name, text in r.sections if name == _SECTION]
-    if said:
-        terminalreporter.section(_SECTION)
-    for test, text in said:
-        terminalreporter.line(f"{test}\n{textwrap.indent(text, '  ')}")
 
 
 @pytest.hookimpl(hookwrapper=True, tryfirst=True)  # outermost, so it sees xfail's verdict
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Add the faults and the members' logs to the report of a failure."""
     outcome = yield
-    if texts := item.stash.get(_SUMMARY, None):  # a report also reaches xdist's main process
-        outcome.get_result().sections.append((_SECTION, "\n".join(texts)))
-        texts.clear()
     if _REPORTS not in item.stash:
         return
     report = outcome.get_result()

@@ -16,7 +16,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from kvstore.testing.recording.calls import Call
-from kvstore.testing.recording.key_history import key_shape
+from kvstore.testing.recording.key_history import key_shape, lock_of
 from kvstore.testing.recording.run import Change
 
 RELATED_S: Final = 2.0
@@ -239,6 +239,13 @@ class Activity:
         """Return the claim that a caller has made last, of those that it still has."""
         claims = reversed(list(self.claims.values()))
         return next((claim for claim in claims if claim.caller == caller), None)
+
+    def held(self, caller: str) -> Claim | None:
+        """Return a caller's newest claim that waits for no older one in a lock's queue."""
+        first: dict[bytes, Claim] = {}
+        for claim in self.claims.copy().values():
+            first.setdefault(lock_of(claim.key, claim.lease), claim)
+        return next((claim for claim in reversed(first.values()) if claim.caller == caller), None)
 
     def exclusive_first(self) -> list[Claim]:
         """Return the claims, first those in folders with the fewest callers, then the oldest.

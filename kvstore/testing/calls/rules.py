@@ -84,6 +84,9 @@ def methods(text: str) -> frozenset[str]:
 
 def key_ranges(request: Any) -> Iterator[Range]:
     """Yield all keys and ranges that a request names, at any depth."""
+    if (name := request.DESCRIPTOR.name) in ("RangeRequest", "PutRequest") and request.key:
+        yield request.key, request.range_end if name == "RangeRequest" else b""
+        return  # the most frequent ones have many fields, and no other key
     for field, value in request.ListFields():
         if field.message_type is not None:
             for nested in [value] if isinstance(value, Message) else value:

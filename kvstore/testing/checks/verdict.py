@@ -10,6 +10,7 @@ from kvstore.testing.checks.finding import Finding, Found, Level
 from kvstore.testing.checks.rules import CHECKS, Check
 from kvstore.testing.checks.run import CALM_NS, Run
 from kvstore.testing.recording import causes
+from kvstore.testing.recording.key_history import KeyHistory
 from kvstore.testing.recording.records import NS_PER_S, Fault, Validity
 from kvstore.testing.recording.run import Exit, Process, Recording, Role
 from kvstore.text.words import count
@@ -22,6 +23,7 @@ class Verdict:
     """The outcome of a run.
 
     Attributes:
+        history: that of the keys, as far as the checks could judge it.
         reason: why it is not valid, as a clause.
         failure: how a process has failed, as a clause.
         errors: the checks that have found one, if they count.
@@ -31,6 +33,7 @@ class Verdict:
     """
 
     validity: Validity
+    history: KeyHistory
     reason: str = ""
     failure: str = ""
     errors: Sequence[str] = ()
@@ -61,7 +64,7 @@ def judge(recording: Recording, *, strict: bool = False, allowed: Collection[str
         reason = failure + circumstances
     else:
         last_call = max((call.end for process in callers for call in process.calls), default=-1)
-        touching = run.causes.touching(callers, last_call)
+        touching = run.causes.touching(callers, recording.end if recording.scripted else last_call)
         if errors:
             reason = f"the checks found {' and '.join(map(_with_fault, errors))}"
         elif not touching:
@@ -72,6 +75,7 @@ def judge(recording: Recording, *, strict: bool = False, allowed: Collection[str
             validity = Validity.VALID
     return Verdict(
         validity=validity,
+        history=run.history,
         reason=reason,
         failure=failure,
         errors=[each.check for each in errors],

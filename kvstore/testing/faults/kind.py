@@ -34,6 +34,21 @@ class Wait(NamedTuple):
 Script = Generator[Wait | Injection, None, None]
 
 
+class Exact(NamedTuple):
+    """How the simulation aims.
+
+    Attributes:
+        at_line: takes a test of a copy's name, what to do with that name and a line of its code,
+            and the lines to skip. It returns the function that ends the wait.
+        recovering: the step follows a restart, and is aimed at the first writes after it.
+    """
+
+    at_line: Callable[
+        [Callable[[str], bool], Callable[[str, str], object], int], Callable[[], None]
+    ]
+    recovering: bool
+
+
 @dataclass(slots=True)
 class Scene:
     """What one script acts on.
@@ -43,6 +58,7 @@ class Scene:
         chance: chooses among moments that are equally good. A shrinker may vary it.
         copies: returns the processes of the program that run.
         may_revoke: whether the run's faults include expire-lease.
+        exact: what only the simulation can do, where faults are cheap and runs repeat.
         targets: the names of the members that the script has chosen so far.
     """
 
@@ -52,6 +68,7 @@ class Scene:
     activity: Activity = field(default_factory=Activity)
     copies: Callable[[], Sequence[Copy]] = list
     may_revoke: bool = False
+    exact: Exact | None = None
     targets: list[str] = field(default_factory=list)
 
 

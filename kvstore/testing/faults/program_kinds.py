@@ -29,6 +29,10 @@ SETTLE_S: Final = 0.3
 """Time for that copy to finish its work, and then for the stopped write to be applied."""
 PLACES: Final = 3
 """An aimed fault stops one of so many next writes."""
+FAR_PLACES: Final = (3, 12, 12, 40)
+"""The same for a kill in the simulation, which draws one of these: chains can be long."""
+LINES: Final = 6
+"""A freeze in the code hits one of so many next lines that read a clock or call the cluster."""
 AIMED_KILLS: Final = 0.8
 """Share of the kills that wait for a write. The others can hit any place."""
 _on_copies = partial(
@@ -56,8 +60,30 @@ def _hit(
 @_on_copies(mixes=Mix.COPIES | Mix.SIMULATION, length=3, outlasts_leases=True)
 def pause_copy(scene: Scene) -> Script:
     """Freeze one copy of the program, for three times as long as other faults last."""
-    copy = _any(scene, list(scene.copies()))
-    yield _hit(scene, "pause-copy", copy, copy.pause())
+    copy, paused = _any(scene, list(scene.copies())), list[Injection]()
+
+    def pause(_: str, line: str) -> None:
+        paused.append(_hit(scene, "pause-copy", copy, copy.pause(), f"at {line}" * bool(line)))
+
+    yield from _at_a_line(scene, lambda name: name == copy.name, pause, lambda: paused)
+    if not paused:
+        pause(_any(scene, [each for each in scene.copies() if each.name == copy.name]).name, "")
+    yield paused[0]
+
+
+def _at_a_line(
+    scene: Scene,
+    wanted: Callable[[str], bool],
+    pause: Callable[[str, str], object],
+    done: Callable[[], object],
+) -> Script:
+    """In half of the simulated steps, try to freeze a copy in the middle of its code."""
+    if scene.exact is not None and scene.random.random() < 0.5:
+        remove = scene.exact.at_line(wanted, pause, scene.chance.randrange(LINES))
+        try:
+            yield Wait(AIM_S, done)
+        finally:
+            remove()
 
 
 @_on_copies(mixes=Mix.SIMULATION, outlasts_leases=True)
@@ -81,10 +107,19 @@ def pause_holder(scene: Scene) -> Script:
         paused.append((_hit(scene, "pause-holder", copy, copy.pause(), detail), claim))
         return True
 
-    point = aims.before_a_write(lambda w: pause(w.claim), skip=scene.chance.randrange(PLACES))
+    def holds(name: str) -> bool:
+        return activity.held(name) is not None and _named(list(scene.copies()), name) is not None
+
+    def at_line(name: str, line: str) -> None:
+        pause(activity.held(name), f", at {line}")
+
+    yield from _at_a_line(scene, holds, at_line, lambda: paused)
+    point = aims.before_a_write(
+        lambda write: not paused and pause(write.claim), skip=scene.chance.randrange(PLACES)
+    )
     release = calls.proxy(scene.cluster).stop_at(point, forward=True)
     try:
-        yield Wait(HOLDER_AIM_S if activity.works_under_claims else AIM_S, lambda: point.hit)
+        yield Wait(HOLDER_AIM_S if activity.works_under_claims else AIM_S, lambda: paused)
         if point.hit is None:
             release()
         # A lock may protect something outside the cluster.
@@ -105,14 +140,15 @@ def pause_holder(scene: Scene) -> Script:
     yield Wait(SETTLE_S)
 
 
-@_on_copies(mixes=Mix.RESTARTABLE | Mix.SIMULATION, aimed=True, length=0.25, weight=3)
+@_on_copies(mixes=Mix.RESTARTABLE | Mix.SIMULATION, aimed=True, length=0.25, weight=4)
 def kill_copy(scene: Scene) -> Script:
     """Kill a copy, mostly between two writes if it makes any, and start it again."""
     activity, killed = scene.activity, list[Injection]()
+    recovering = scene.exact is not None and scene.exact.recovering
 
     def recovered() -> list[Copy]:
         """A program that starts slowly would otherwise never get to work."""
-        return [copy for copy in scene.copies() if activity.has_recovered(copy.name)]
+        return [c for c in scene.copies() if recovering or activity.has_recovered(c.name)]
 
     def kill(copy: Copy, detail: str = "") -> None:
         activity.on_kill(copy.name)
@@ -124,11 +160,14 @@ def kill_copy(scene: Scene) -> Script:
         return copy is not None
 
     yield Wait(MAX_START_S, lambda: recovered() or not scene.copies())
-    if scene.random.random() < AIMED_KILLS and activity.chains:
-        point = aims.between_writes(at_write, skip=scene.chance.randrange(PLACES))
+    # In the simulation, a step may come before the program's first write.
+    may_chain = activity.chains or (scene.exact is not None and Need.WRITE not in activity.shown)
+    if scene.random.random() < AIMED_KILLS and may_chain:
+        places = scene.random.choice(FAR_PLACES) if scene.exact and not recovering else PLACES
+        point = aims.between_writes(at_write, skip=scene.chance.randrange(places))
         drop = calls.proxy(scene.cluster).stop_at(point, forward=False)
         try:
-            yield Wait(AIM_S, lambda: point.hit)
+            yield Wait(AIM_S if places == PLACES else HOLDER_AIM_S, lambda: point.hit)
         finally:
             drop()
     if not killed:

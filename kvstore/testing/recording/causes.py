@@ -22,6 +22,8 @@ MAX_TIMES: Final = 3
 _LATE_NS: Final = 3 * NS_PER_S
 """Longest time that a hit or a reconnection may take to show on a busy machine."""
 _ROUNDING_NS: Final = 1000
+_OWN_MISTAKES: Final = ("NOT_FOUND", "INVALID", "PERMISSION", "FAILED_PRE", "OUT_OF", "ALREADY")
+"""How the codes begin that a member gives whether or not it has a fault."""
 _SHOW_ALARMS: Final = ("Alarm", "Status")
 
 
@@ -151,6 +153,8 @@ def _last_hit(call: Call, time: int) -> Hit | None:
 
 def _disturbance(call: Call) -> tuple[int, int] | None:
     """Return when a call failed or was slow, unless a fault in the proxy explains that."""
+    if call.code.startswith(_OWN_MISTAKES) and call.end - call.start <= SLOW_NS:
+        return None
     if call.method in WAITING:
         return (call.end, call.end) if call.failed and not _last_hit(call, call.end) else None
     unusual = call.failed or call.end - call.start > SLOW_NS

@@ -156,8 +156,9 @@ class KeyHistory:
         ]
 
     def _sender(self, change: Change) -> tuple[str, Call | None]:
-        """Return who has sent this very put without getting an answer, if only one process has."""
-        senders = self._in_flight(change) if change.value is not None else []
+        """Return who has sent this very write without getting an answer, if only one has."""
+        may_be_expiry = change.value is None and change.key in self.claims
+        senders = [] if may_be_expiry else self._in_flight(change)
         if len({each.who for each in senders}) != 1:
             return "", None
         return senders[-1].who, senders[-1].call

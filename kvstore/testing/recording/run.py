@@ -94,6 +94,7 @@ class Recording:
         reach: that of each kind among `faults`.
         healing: when the faults were over and all members served; None if the run ended before.
         end: when it stopped recording.
+        scripted: the test has chosen all faults itself, and may look at their effect in any way.
         has_refusals: a call is recorded even if its client cannot connect.
         whole_from: calls and events before this time have made room for later ones.
     """
@@ -105,5 +106,6 @@ class Recording:
     samples: Sequence[Sample] = ()
     healing: int | None = None
     end: int = 0
+    scripted: bool = False
     has_refusals: bool = False
     whole_from: int = 0

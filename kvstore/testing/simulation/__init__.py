@@ -1,9 +1,14 @@
 """Runs a user's Python programs against simulated members, in virtual time.
 
-search       the decorator: tries seeds, repeats and shrinks a failure
+search       the decorator, which tries seeds until one fails
+failure      shrinks a failure; `explain` tells of it, with the writes that `evidence` chooses
+tally        what the seeds that passed have tried; `workers` runs seeds in several processes
+settings     what pytest asks for, through `plugin`
 trial        one run of the test with one seed
 api          `Simulation`, which the test gets
 chaos        the faults that a seed draws from the catalogue
+invariants   `always` and `sometimes`
+freezes      pauses a process in the middle of its code
 process      a user's function, which can be paused, killed and cut off
 channel      what grpc.aio is to that function
 relay        carries a call through the proxy of `kvstore.testing.calls` to a member

@@ -18,6 +18,7 @@ from kvstore.testing.security import ROOT, User
 from kvstore.testing.simulation import fibers
 from kvstore.testing.simulation.chaos import Chaos
 from kvstore.testing.simulation.faults import SimulatedCluster
+from kvstore.testing.simulation.invariants import View
 from kvstore.testing.simulation.members import ENDPOINTS
 from kvstore.testing.simulation.process import Process, is_async
 from kvstore.testing.simulation.world import World
@@ -88,6 +89,23 @@ class Simulation:
         if isinstance(seconds, str) or not 0 < seconds < math.inf:
             raise ValueError(f"seconds: expected a number above 0, not {seconds!r}")
         await self._chaos.run(seconds, faults, without)
+
+    def always(self, check: Callable[[View], object]) -> None:
+        """Call ``check(store)`` now and after every revision, until the test returns.
+
+        The seed fails at once if it raises an exception, or returns something false but None.
+        `store` has ``value(key)``, ``entry(key)``, ``scan(prefix)`` and ``revision``.
+        """
+        __tracebackhide__ = True
+        self._world.invariants.always(check)
+
+    def sometimes(self, name: str, condition: object) -> None:
+        """Fail the test at its end unless a condition with this name was true in some seed.
+
+        A function, with or without `store`, is called after every revision and at the test's end.
+        """
+        __tracebackhide__ = True
+        self._world.invariants.sometimes(name, condition)
 
     def async_client(self, *numbers: int, **options: Any) -> AsyncClient:
         """Return a new client of members (by default all). With users, it logs in as root."""

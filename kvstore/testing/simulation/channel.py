@@ -16,6 +16,7 @@ from typing import Any, Final, Self
 import grpc
 
 from kvstore.api.errors import Code, Status
+from kvstore.testing.simulation import freezes
 from kvstore.testing.simulation.escapes import refuse
 from kvstore.testing.simulation.event_loop import running
 from kvstore.testing.simulation.relay import Link
@@ -113,6 +114,8 @@ class Call:
         wait_for_ready: bool | None = None,
         **_: object,
     ) -> None:
+        if freezes.traps:
+            freezes.passes(running())
         if channel.closed:
             raise grpc.aio.UsageError("Channel is closed.")
         loop = self._loop = channel.loop

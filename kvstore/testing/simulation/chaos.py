@@ -1,7 +1,8 @@
 """The faults that a seed draws for `Simulation.chaos`.
 
 They overlap. Each step has its own chance, so it stays the same when shrinking leaves others out.
-A step takes only kinds that the program can feel.
+A step takes only kinds that the program can feel. Steps with odd numbers come at drawn times. After
+one that has restarted a process, the next number is a fault for that process's first writes.
 """
 
 from __future__ import annotations
@@ -9,18 +10,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from random import Random
-from typing import Final
+from typing import Final, NamedTuple
 
 import grpc
 
 from kvstore.testing.faults.catalogue import KINDS, defaults, known
 from kvstore.testing.faults.injection import FaultMissed, Injection
-from kvstore.testing.faults.kind import Kind, Mix, Scene, Wait
+from kvstore.testing.faults.kind import Exact, Kind, Mix, Scene, Wait
 from kvstore.testing.faults.steps import Step
 from kvstore.testing.processes import NotInTime
+from kvstore.testing.simulation import freezes
 from kvstore.testing.simulation.event_loop import running
 from kvstore.testing.simulation.faults import SimulatedCluster
 from kvstore.testing.simulation.process import Process
@@ -30,7 +32,23 @@ from kvstore.testing.world.aio import succeed
 GAP_S: Final = 2.0
 """Mean time between the beginnings of two faults."""
 USUAL_S: Final = (0.2, 4.0)
-POLL_S: Final = 0.1
+LEAST_S: Final = 0.5
+"""Near the end, a fault gets this time to aim and to last. Only leases are always outlasted."""
+POLL_S: Final = 0.2
+AT_THE_START: Final = 0.25
+"""Share of the runs whose first step comes at once, for work that is done only at the start."""
+ALL_KINDS: Final = 0.25
+"""Share of the seeds with every default kind. The others have half of them, each more often."""
+IN_RECOVERY: Final = {"lose-answer": 5, "kill-copy": 1, "fail": 1, "": 2}
+"""The weights of the kinds that follow a restart, and of none."""
+
+
+class _Period(NamedTuple):
+    """One call of `Chaos.run`. A kind that is `off` comes only if no other can be felt."""
+
+    names: Sequence[str]
+    off: Collection[str]
+    end: float
 
 
 class Chaos:
@@ -52,6 +70,10 @@ class Chaos:
         self._world, self._cluster, self._seed = world, cluster, seed
         self._only = None if only is None else dict(only)
         self._gaps, self._steps = Random(f"{seed}/gaps"), 0
+        every = Random(f"{seed}/kinds").random() < ALL_KINDS
+        self._off = {
+            name for name in KINDS if Random(f"{seed}/{name}").random() < 0.5 and not every
+        }
 
     async def run(self, seconds: float, faults: Iterable[str], without: Iterable[str]) -> None:
         """See `Simulation.chaos`."""
@@ -65,14 +87,15 @@ class Chaos:
             raise ValueError("chaos: every kind of fault is left out")
         self.seconds += seconds
         test, ends, end = running(), [], time.monotonic() + seconds
-        at = self._gaps.uniform(0.0, min(GAP_S, seconds))
+        at = self._gaps.uniform(0.0, min(GAP_S, seconds)) * (self._gaps.random() >= AT_THE_START)
+        period = _Period(names, frozenset() if named else self._off, end)
         while at < seconds:
-            self._steps += 1
+            number, self._steps = self._steps + 1, self._steps + 2
             ends.append(test.create_future())
             done = partial(test.deliver, partial(succeed, ends[-1], None))
             # A loop of its own, so that a step that waits does not hold up the others.
-            loop = self._world.new_loop("chaos", may_block=True, pid=self._steps)
-            loop.call_later(at, self._strike, self._steps, names, end, done)
+            loop = self._world.new_loop("chaos", may_block=True, pid=number)
+            loop.call_later(at, self._begin, number, period, done)
             at += self._gaps.expovariate(1 / GAP_S)
         await asyncio.sleep(seconds)
         await asyncio.gather(*ends)
@@ -83,54 +106,75 @@ class Chaos:
         """Return the named kinds for which the program has shown nothing to hit."""
         return frozenset(name for name in self.named if KINDS[name].lacking(self._world.activity))
 
-    def _kind(self, number: int, names: Sequence[str]) -> Kind | None:
-        if self._only is not None and (name := self._only.get(number)) != "":
-            return KINDS[name] if name else None
-        random = Random(f"{self._seed}/kind {number}")
-        drawn = sorted((KINDS[name] for name in names), key=lambda k: random.expovariate(k.weight))
-        return next((kind for kind in drawn if not kind.lacking(self._world.activity)), None)
+    def _begin(self, number: int, period: _Period, done: Callable[[], None]) -> None:
+        def finish(task: asyncio.Task[None]) -> None:
+            task.result()
+            done()
 
-    def _strike(self, number: int, names: list[str], end: float, done: Callable[[], None]) -> None:
-        if (kind := self._kind(number, names)) is None:
-            return done()
+        running().create_task(self._pair(number, period)).add_done_callback(finish)
+
+    async def _pair(self, number: int, period: _Period) -> None:
+        random, activity = Random(f"{self._seed}/kind {number}"), self._world.activity
+        kinds = (KINDS[name] for name in period.names)
+        drawn = sorted(kinds, key=lambda k: (k.name in period.off, random.expovariate(k.weight)))
+        name = next((kind.name for kind in drawn if not kind.lacking(activity)), "")
+        injection = await self._strike(number, name, period, ())
+        if injection is not None and injection.name == "kill-copy":
+            [name] = random.choices(list(IN_RECOVERY), list(IN_RECOVERY.values()))
+            await self._strike(number + 1, name * (name in period.names), period, injection.targets)
+
+    async def _strike(
+        self, number: int, drawn: str, period: _Period, restarted: Sequence[str]
+    ) -> Injection | None:
+        if self._only is not None:
+            drawn = self._only[number] or drawn if number in self._only else ""
+        if not drawn:
+            return None
+
+        def copies() -> list[Process]:
+            spawned = (each for each in self._world.processes.values() if not each.is_test)
+            up = (each for each in spawned if each.running and not each.on_stack)
+            return [each for each in up if each.name in restarted or not restarted]
+
+        self.struck.append(Step(number, drawn))
         scene = Scene(
             self._cluster,
             Random(f"{self._seed}/step {number}"),
             running().chance,
             self._world.activity,
-            self._copies,
-            may_revoke="expire-lease" in names,
+            copies,
+            may_revoke="expire-lease" in period.names,
+            exact=Exact(_at_line, recovering=bool(restarted)),
         )
-
-        def finish(task: asyncio.Task[None]) -> None:
-            task.result()
-            done()
-
-        self.struck.append(Step(number, kind.name))
-        return running().create_task(_inject(kind, scene, end)).add_done_callback(finish)
-
-    def _copies(self) -> list[Process]:
-        return [
-            each for each in self._world.processes.values() if each.running and not each.is_test
-        ]
+        return await _inject(KINDS[drawn], scene, period.end)
 
 
-async def _inject(kind: Kind, scene: Scene, end: float) -> None:
+def _at_line(
+    wanted: Callable[[str], bool], on_hit: Callable[[str, str], object], skip: int
+) -> Callable[[], None]:
+    return freezes.set_trap(freezes.Trap(wanted, on_hit, skip))
+
+
+async def _inject(kind: Kind, scene: Scene, end: float) -> Injection | None:
     usual_s, injection = scene.random.uniform(*USUAL_S), None
     with (
         contextlib.suppress(FaultMissed, NotInTime, grpc.RpcError),
         contextlib.closing(kind.script(scene)) as script,
     ):
         for asked in script:
+            left_s = max(LEAST_S, end - time.monotonic())
             if isinstance(asked, Injection):
                 injection = asked
-                await asyncio.sleep(kind.seconds(usual_s, end - time.monotonic(), scene.activity))
+                await asyncio.sleep(kind.seconds(min(usual_s, left_s), left_s, scene.activity))
             else:
-                await _wait(asked)
+                await _wait(
+                    asked if injection else asked._replace(seconds=min(asked.seconds, left_s))
+                )
     while injection is not None:  # disarming an alarm needs a majority
         with contextlib.suppress(NotInTime):
-            return injection.heal()
-    return None
+            injection.heal()
+            break
+    return injection
 
 
 async def _wait(wait: Wait) -> None:

@@ -77,7 +77,6 @@ class ProgramLoop(SimEventLoop):
         self._life = 0  # so a loop that a dead process makes is dead too
         self.world, self.name, self.pid, self.may_block = loop, name, pid, may_block
         self.tasks: dict[asyncio.Task[Any], None] = {}
-        self._late_s = life.late_s
         self._handler: Any = None
         self._no_context = Context()
         self._stalled: list[SimHandle] | None = None
@@ -153,7 +152,8 @@ class ProgramLoop(SimEventLoop):
         context: Context | None = None,
     ) -> SimHandle:
         handle = SimHandle(callback, args, self, context, when)
-        delay = max(when - self.world.now, 0.0) + self._late_s
+        now = self.world.now
+        delay = max(when - now, 0.0) + self.life.lateness_s(now)
         if self.state.life == self._life and delay != math.inf:
             self.world.after(delay, self._timer_label, partial(self._fire, handle), self.state)
         return handle

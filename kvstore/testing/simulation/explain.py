@@ -6,7 +6,7 @@ import os
 import shlex
 import tempfile
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from itertools import zip_longest
 from pathlib import Path
 from typing import Final
@@ -16,13 +16,13 @@ from kvstore.testing.checks.finding import Found
 from kvstore.testing.faults.catalogue import KINDS
 from kvstore.testing.recording import causes, file
 from kvstore.testing.recording.calls import Call
-from kvstore.testing.recording.key_history import KeyHistory
 from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.recording.run import Line
 from kvstore.testing.report import program
 from kvstore.testing.report.program_log import Entry, Kind, Log
 from kvstore.testing.report.program_run import ProgramRun
 from kvstore.testing.report.sentences import describe
+from kvstore.testing.simulation import evidence
 from kvstore.testing.simulation.trial import Outcome
 from kvstore.text.words import count, printable, without_ansi
 
@@ -42,33 +42,33 @@ def explain(outcome: Outcome, name: str, notes: Sequence[str], *, shrunk_from: i
     sentence = f"Seed {outcome.plan.seed} fails {how if faults else 'without any fault'}."
     if shrunk_from > len(outcome.steps):
         sentence += f" Shrinking has left out {count(shrunk_from - len(outcome.steps), 'other')}."
+    if outcome.broken:
+        sentence = f"At revision {outcome.broken[1]}, {outcome.broken[0]} does not hold. {sentence}"
     report = _write(outcome, name, Validity.INVALID, sentence, notes)
     findings = [line for found in outcome.verdict.found for line in _finding(found, report)]
     lines = ["", *notes, sentence, *_timeline(outcome), *findings, f"report: {report}"]
     return "\n".join([*lines, f"replay: {replay_command(outcome)}"])
 
 
-class Findings:
-    """What the checks have found in the seeds that passed. It keeps one seed for each check."""
+def finding(outcome: Outcome, name: str, check: str, seeds: int) -> list[str]:
+    """Write the report of a seed that has passed, and return the text on one of its findings."""
+    sentence = f"Seed {outcome.plan.seed} passes, but the checks have findings."
+    report = _write(outcome, name, Validity.VALID, sentence, ())
+    found = (each for each in outcome.verdict.found if each.check == check)
+    where = f"  in {count(seeds, 'seed')}, such as: {replay_command(outcome)}"
+    return [*(line for each in found for line in _finding(each, report)), where]
 
-    def __init__(self) -> None:
-        self._examples: dict[str, tuple[Found, Outcome]] = {}
-        self._seeds: Counter[str] = Counter()
 
-    def add(self, outcome: Outcome) -> None:
-        for found in outcome.verdict.found:
-            self._seeds[found.check] += 1
-            kept = self._examples.get(found.check)
-            if kept is None or found.first.level < kept[0].first.level:
-                self._examples[found.check] = found, outcome
-
-    def lines(self, name: str) -> Iterator[str]:
-        """Write a report for each check, and yield the text for the terminal."""
-        for found, outcome in sorted(self._examples.values(), key=lambda e: e[0].first.level):
-            sentence = f"Seed {outcome.plan.seed} passes, but the checks have findings."
-            yield from _finding(found, _write(outcome, name, Validity.VALID, sentence, ()))
-            seeds = count(self._seeds[found.check], "seed")
-            yield f"  in {seeds}, such as: {replay_command(outcome)}"
+def hits(outcome: Outcome) -> str:
+    """Say whether the faults of a replay still reach the program."""
+    touching = outcome.verdict.touching
+    planned = outcome.steps if outcome.plan.steps is None else outcome.plan.steps
+    missed = Counter(step.name for step in planned if step.name)
+    missed -= Counter(fault.name for fault in touching)
+    if not touching:
+        return "No fault touched the program, so it proves nothing."
+    others = f" But {' and '.join(sorted(missed))} did not, so the pass may prove nothing."
+    return f"These faults touched the program: {causes.listed(touching)}.{others * bool(missed)}"
 
 
 def _finding(found: Found, report: str) -> list[str]:
@@ -112,11 +112,23 @@ def replay_command(outcome: Outcome) -> str:
 
 def _timeline(outcome: Outcome) -> Iterator[str]:
     run = outcome.recording
-    log = Log(run, KeyHistory(run.processes, run.changes).notices, outcome.verdict.found)
-    rows = log.outline(MAX_ROWS)
+    history = outcome.verdict.history
+    log = Log(run, history.notices, outcome.verdict.found)
+    writes = evidence.writes(outcome, history)
+    made = {version.call for version in writes}
+    rows = [row for row in log.outline(MAX_ROWS - len(writes) // 2) if not _is_in(row, made)]
+    rows += (
+        Entry(v.change.time, Kind.CALL, evidence.writer(v), "ok", evidence.words(v)) for v in writes
+    )
+    rows.sort(key=lambda entry: (entry.time, entry.kind is Kind.FAILURE))
     width = max((len(entry.who) for entry in rows), default=0)
     for entry in rows:
         yield f"{entry.time / NS_PER_S:8.3f} s  {entry.who:{width}}  {_words(entry)}"
+
+
+def _is_in(entry: Entry, calls: Collection[Call | None]) -> bool:
+    """Return whether it is one of some calls, and says no more than that it wrote."""
+    return isinstance(entry.what, Call) and entry.what in calls and not entry.what.hits
 
 
 def _words(entry: Entry) -> str:

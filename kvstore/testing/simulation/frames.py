@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import sysconfig
 import traceback
 from collections.abc import Iterable, Iterator
@@ -24,10 +25,16 @@ def is_users(file: str) -> bool:
     return not file.startswith(_LIBRARIES)
 
 
+@functools.cache
+def is_programs(file: str) -> bool:
+    """Return whether a file is the user's or an installed package's, which may be the program."""
+    return is_users(file) or ("-packages/" in file and not file.startswith(_OURS))
+
+
 def users_line(frames: Iterable[tuple[FrameType, int]]) -> str:
     """Return "file:line" of the first frame that is the user's, or else of an installed package."""
     places = [(frame.f_code.co_filename, line) for frame, line in frames]
-    installed = [p for p in places if "-packages/" in p[0] and not p[0].startswith(_OURS)]
+    installed = [p for p in places if is_programs(p[0])]
     file, line = next((p for p in places if is_users(p[0])), None) or (installed or places)[0]
     return f"{file}:{line}"
 

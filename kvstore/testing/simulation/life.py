@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 LATE_S: Final = 0.001
-"""Most that the timers of a process are late. So a seed decides which process runs first."""
+"""Most that a timer is late. So a seed decides which of two that are due together runs first."""
 
 
 class Thread:
@@ -53,7 +53,7 @@ class Life:
         self.state = Process()
         self.owner: Any = None
         self.chance = Random(f"{world.seed}/{name}/{pid}")
-        self.late_s = self.chance.uniform(0.0, LATE_S)
+        self._timed_at, self._timers_from = -1.0, 0.0
         self.loops: list[ProgramLoop] = []
         self.greenlets: dict[Any, None] = {}
         self.failures = Failures(world)
@@ -64,6 +64,13 @@ class Life:
         self.on_exit: list[Callable[[], None]] = []
         self.on_burial: list[Callable[[], None]] = []
         self._parts: dict[object, Any] = {}
+
+    def lateness_s(self, now: float) -> float:
+        """Return that of a new timer. Timers of equal length keep their order, as real ones do."""
+        if now != self._timed_at:
+            self._timed_at = now
+            self._timers_from = max(self._timers_from, now + self.chance.random() * LATE_S)
+        return self._timers_from - now
 
     def own(self, kind: Callable[[Life], T]) -> T:
         """Return this life's only instance of a class, and make it if there is none."""

@@ -20,7 +20,7 @@ from typing import Any, Final
 from kvstore.system.cpython import Function, replaced_attribute
 from kvstore.testing.simulation import fibers, stalls
 from kvstore.testing.simulation.escapes import refuse
-from kvstore.testing.simulation.event_loop import current, running
+from kvstore.testing.simulation.event_loop import ProgramLoop, current, running
 from kvstore.testing.simulation.life import Life, Thread
 from kvstore.testing.simulation.patching import Patches, inside
 from kvstore.testing.world.aio import succeed
@@ -42,6 +42,9 @@ class _Held(dict[Any, list[Thread]]):
 
     def __init__(self, life: Life) -> None:
         self._life = life
+        self.taken: list[Any] = []
+        self.taken_at = -1.0
+        """When it last took a `Lock`. `taken` has all that it took at that moment."""
         life.on_exit.append(self._free)
 
     def _free(self) -> None:
@@ -52,6 +55,13 @@ class _Held(dict[Any, list[Thread]]):
         for lock in [lock for lock, life in _holders.items() if life is self._life]:
             with contextlib.suppress(RuntimeError):  # a method that was bound early has released it
                 _release_lock(lock)
+
+
+def has_just_taken(loop: ProgramLoop) -> bool:
+    """Return whether its process holds a `Lock` that it took without waiting since."""
+    held = loop.life.own(_Held)
+    taken = held.taken if held.taken_at == loop.world.now else ()
+    return any(_holders.get(lock) is loop.life for lock in taken)
 
 
 async def woken(key: object, timeout_s: float = math.inf) -> None:
@@ -114,7 +124,10 @@ def _acquire_lock(lock: Any, blocking: bool = True, timeout: float = -1) -> bool
             )
         elif not wait_until(lock, partial(_acquire, lock, False), patience_s):
             return False
-    loop.life.own(_Held)
+    held = loop.life.own(_Held)
+    if held.taken_at != loop.world.now:
+        held.taken, held.taken_at = [], loop.world.now
+    held.taken.append(lock)
     _holders[lock] = loop.life
     return True
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import permutations
 from typing import Final
@@ -16,13 +16,16 @@ from kvstore.server.bbolt.reader import Database
 from kvstore.server.config.config import Config
 from kvstore.server.main.assembly import limits_of
 from kvstore.server.members.ids import compute_member_id
+from kvstore.server.mvcc.keyvalue import TOMBSTONE_KEY_SIZE
 from kvstore.server.mvcc.store import Event
+from kvstore.server.snapshot import schema
 from kvstore.server.snapshot.errors import SnapshotError
 from kvstore.server.snapshot.load import load
 from kvstore.server.storage.backend.memory import MemoryBackend
 from kvstore.testing.links import Link
 from kvstore.testing.recording.records import Sample
 from kvstore.testing.recording.run import Change
+from kvstore.testing.simulation.invariants import Contents
 from kvstore.testing.world.disk import Disk
 from kvstore.testing.world.loop import Loop
 from kvstore.testing.world.network import Network
@@ -32,6 +35,8 @@ from raft import Message
 
 ENDPOINTS: Final = ("127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379")
 SAMPLE_S: Final = 0.5
+HEARTBEAT_MS: Final = 200
+"""Twice the default, with the default election timeout. Idle ticks are much of a seed's cost."""
 _PEERS: Final = {f"m{number}": (f"http://m{number}",) for number in range(len(ENDPOINTS))}
 _AROUND: Final = Surroundings(unhurried=True, real_sizes=True, users=True)
 _MESSAGE_BYTES: Final = 64
@@ -111,12 +116,17 @@ class Member:
 
 
 class Members(Observer):
-    """The cluster. `now` dates its records."""
+    """The cluster. `now` dates its records.
+
+    Attributes:
+        on_revision: called when `contents` has moved on.
+    """
 
     def __init__(
         self, loop: Loop, now: Callable[[], int], on_change: Callable[[Change], None]
     ) -> None:
-        self._now = now
+        self._now, self.contents = now, Contents()
+        self.on_revision: Callable[[], None] = lambda: None
         self.links = Links(loop)
         self.all: list[Member] = []
         self.samples: list[Sample] = []
@@ -130,6 +140,7 @@ class Members(Observer):
             node.config = Config(
                 name=name,
                 advertise_client_urls=(f"http://{endpoint}",),
+                heartbeat_ms=HEARTBEAT_MS,
                 enable_grpc_gateway=False,
                 bcrypt_cost=MIN_COST,
                 backend_batch_interval_s=UNHURRIED_COMMIT_S,
@@ -162,6 +173,8 @@ class Members(Observer):
                 member.node.crash()
             member.node.backend, log = bootstrapped(_PEERS, backend)
             member.node.disk = Disk(log)
+        self.contents.restore(self._revision, _events(Database(snapshot)))
+        self.on_revision()
 
     def at(self, target: str) -> Node:
         """Return the member at an address. Other addresses get the members in turn."""
@@ -194,10 +207,21 @@ class Members(Observer):
     def published(self, node: Node, revision: int, events: list[Event]) -> None:
         if revision > self._revision:  # the first member to apply it
             self._revision, now = revision, self._now()
-            for kind, _, stored, *_ in events:
-                pair = KeyValue.FromString(stored)
-                self._on_change(Change.of(now, pair, deleted=kind != EventMessage.PUT))
+            pairs = [(KeyValue.FromString(e[2]), e[0] != EventMessage.PUT) for e in events]
+            for pair, deleted in pairs:
+                self._on_change(Change.of(now, pair, deleted=deleted))
+            self.contents.apply(revision, pairs)
+            self.on_revision()
 
     def close(self) -> None:
         for member in self.all:
             member.node.aio.bury()
+
+
+def _events(snapshot: Database) -> Iterator[tuple[KeyValue, bool]]:
+    for key, value in dict(snapshot.buckets())[schema.KEY].items():
+        if value and isinstance(value, bytes):
+            yield (
+                KeyValue.FromString(value),
+                len(schema.own_revision_key(key)) == TOMBSTONE_KEY_SIZE,
+            )

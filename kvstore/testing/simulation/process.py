@@ -31,6 +31,8 @@ class Process:
 
     Attributes:
         running: it has been started, and has neither ended nor been killed.
+        pauses: those that are in force.
+        on_stack: it is frozen in a coroutine, whose code would have to run for a kill to end it.
     """
 
     def __init__(
@@ -42,8 +44,8 @@ class Process:
         self.result: Any = None
         self._world, self.function, self.is_test = world, function, is_test
         self._calls: dict[Sender, Link] = {}
-        self._pauses = self._cuts = 0
-        self._paused_at = 0.0
+        self.pauses = self._cuts = 0
+        self._paused_at, self.on_stack = 0.0, False
         self._held: deque[Callable[[], None]] = deque()
         self._unfinished = {False: "", True: ""}
         self._waiting: list[Callable[[], None]] = []
@@ -61,7 +63,7 @@ class Process:
         """Begin a life."""
         self.loop = loop = self._world.new_loop(self.name, may_block=self.is_test)
         loop.owner = self
-        self.running, self.finished, self._pauses = True, False, 0
+        self.running, self.finished, self.pauses = True, False, 0
         loop.call_later(
             loop.chance.uniform(0.0, START_S),
             lambda: loop.create_task(self._run(loop)),
@@ -137,7 +139,7 @@ class Process:
     def kill(self, how: str = "was killed") -> None:
         """End the present life at once. What it has sent still arrives."""
         life = self.loop.life
-        if self._pauses:
+        if self.pauses:
             life.failures.paused_s += self._world.loop.now - self._paused_at
         if (error := life.failures.unheard(killed=True)) is not None:
             self._world.fail(error, self)
@@ -162,15 +164,15 @@ class Process:
     def pause(self) -> Callable[[], None]:
         """Freeze the present life; return the function that undoes this pause."""
         loop = self.loop
-        if not self._pauses:
+        if not self.pauses:
             self._paused_at = loop.world.now
-        self._pauses += 1
+        self.pauses += 1
         loop.state.paused_until = math.inf
 
         def resume() -> None:
             if not loop.dead:
-                self._pauses -= 1
-                if not self._pauses:
+                self.pauses -= 1
+                if not self.pauses:
                     loop.life.failures.paused_s += loop.world.now - self._paused_at
                     loop.world.resume(loop.state)
 

@@ -37,6 +37,7 @@ from kvstore.testing.simulation import (
     executors,
     fibers,
     files,
+    freezes,
     identifiers,
     locks,
     patching,
@@ -62,14 +63,22 @@ _LOOP_SOCKETS: Final = (
 )
 
 
+def _read(loop: ProgramLoop) -> float:
+    """Return the time. The process may freeze before it can use it."""
+    now = loop.world.now
+    if freezes.traps:
+        freezes.passes(loop)
+    return now
+
+
 def _clock(start_s: float) -> Wrap:
     """Like `inside`, but with fewer calls: clocks are read ten thousand times in a run."""
-    return lambda real: lambda: real() if (loop := current()) is None else start_s + loop.world.now
+    return lambda real: lambda: real() if (loop := current()) is None else start_s + _read(loop)
 
 
 def _clock_ns(start_s: float) -> Wrap:
     return lambda real: (
-        lambda: real() if (loop := current()) is None else round((start_s + loop.world.now) * 1e9)
+        lambda: real() if (loop := current()) is None else round((start_s + _read(loop)) * 1e9)
     )
 
 
@@ -82,11 +91,11 @@ def _refusing(what: str, remedy: str) -> Wrap:
 
 
 def _wall() -> float:
-    return EPOCH_S + running().world.now
+    return EPOCH_S + _read(running())
 
 
 def _by_id(clock: int) -> float:
-    return running().world.now + (EPOCH_S if clock == time.CLOCK_REALTIME else 0.0)
+    return _read(running()) + (EPOCH_S if clock == time.CLOCK_REALTIME else 0.0)
 
 
 def _sleep(_: Function, seconds: float) -> None:
@@ -228,6 +237,7 @@ class Sandbox:
             yield
         finally:
             locks.forget_waiters()
+            freezes.traps.clear()
             while self._adopted:
                 self._adopted.pop()._in_children.clear()
 

@@ -1,4 +1,4 @@
-"""The decorator `simulate`: tries seeds until one fails, then repeats, shrinks and explains it."""
+"""The decorator `simulate`: tries seeds until one fails, or says what they have shown."""
 
 from __future__ import annotations
 
@@ -9,32 +9,30 @@ import inspect
 import itertools
 import math
 import os
+import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Concatenate, Final, NoReturn, ParamSpec
 
-from kvstore.testing import summary
 from kvstore.testing.checks import rules
 from kvstore.testing.faults.catalogue import KINDS
 from kvstore.testing.faults.steps import unnamed_note
-from kvstore.testing.recording.records import Validity
 from kvstore.testing.security import User, parse_users
-from kvstore.testing.simulation import explain
+from kvstore.testing.simulation import explain, failure, settings, workers
 from kvstore.testing.simulation.escapes import refuse_real_times
-from kvstore.testing.simulation.event_loop import Escape, SimulationError, current
-from kvstore.testing.simulation.frames import is_users
+from kvstore.testing.simulation.event_loop import SimulationError, current
 from kvstore.testing.simulation.sandbox import Sandbox
-from kvstore.testing.simulation.shrink import shrink
-from kvstore.testing.simulation.trial import CheckFailed, Outcome, Plan, Test
+from kvstore.testing.simulation.tally import Result, Tally
+from kvstore.testing.simulation.trial import Outcome, Plan, Test
 from kvstore.testing.simulation.watchdog import Watchdog
-from kvstore.text.words import count
+from kvstore.text.words import count, printable
 
 P = ParamSpec("P")
 __tracebackhide__ = True
 
 MAX_UNTOUCHED: Final = 10
 """Seeds in a row whose faults the program does not feel. They do not count as passed."""
-_NO_FAILURES: Final = ("Skipped", "SkipTest", "XFailed", "Exit", "BdbQuit")
-"""Exceptions with which pytest and debuggers end a test."""
+QUIET_S: Final = 2.0
+"""A search shows its progress after this time."""
 
 
 def simulate(
@@ -90,10 +88,11 @@ def simulate(
                     watchdog=watchdog,
                     caplog=given.get("caplog"),
                 )
+                search = _Search(runs, function.__name__)
                 if replay := os.environ.get(explain.REPLAY):
-                    _replay(runs, function.__name__, replay)
+                    search.replay(replay)
                 else:
-                    _search(runs, function.__name__, chosen)
+                    search.run(chosen)
 
         test.__signature__ = signature  # type: ignore[attr-defined]
         return test
@@ -127,98 +126,132 @@ def _prepared() -> Iterator[tuple[Sandbox, Watchdog]]:
         yield sandbox, watchdog
 
 
-def _search(test: Test, name: str, seeds: int | list[int]) -> None:
-    passed, untouched, unfelt = 0, list[int](), frozenset(KINDS)
-    findings = explain.Findings()
-    for seed in itertools.count(1) if isinstance(seeds, int) else seeds:
-        outcome = test.run(Plan(seed))
-        if outcome.error is not None:
-            _fail(test, name, outcome)
-        if outcome.verdict.touching and outcome.verdict.validity is Validity.UNKNOWN:
-            raise SimulationError(f"seed {seed} proves too little: {outcome.verdict.reason}")
-        findings.add(outcome)
-        passed += bool(outcome.verdict.touching)
-        untouched = [] if outcome.verdict.touching else [*untouched, seed]
-        unfelt &= outcome.unfelt
-        if passed == seeds:
-            break
-        if untouched and (not isinstance(seeds, int) or len(untouched) == MAX_UNTOUCHED):
-            raise _proves_nothing(outcome, untouched)
-    for kind in sorted(unfelt):
-        need = KINDS[kind].felt_with or KINDS[kind].needs
-        raise SimulationError(f"{kind} had nothing to hit in any seed: it needs {need}")
-    if text := "\n".join(findings.lines(name)):
-        summary.publish(text)
+class _Search:
+    def __init__(self, test: Test, name: str) -> None:
+        self._test, self._name = test, name
+        self._settings, self._tally = settings.current(), Tally()
+        self._began = self._shown = time.monotonic()
 
+    def run(self, seeds: int | list[int]) -> None:
+        """Try the failure that was saved, and then the seeds."""
+        self._settings.searches += 1
+        try:
+            notes = self._try_saved()
+            if (failed := self._first_failure(seeds)) is not None:
+                self._fail(failed)
+        finally:
+            if self._shown > self._began:
+                self._settings.progress("")
+        self._require_proof()
+        self._say([*notes, self._tally.heading()])
 
-def _proves_nothing(last: Outcome, seeds: list[int]) -> SimulationError:
-    if not last.recording.faults and not last.steps:
-        why = "none was injected while it ran; call await sim.chaos() or a fault such as sim.kill()"
-    elif not any(process.calls for process in last.recording.processes):
-        why = "no process called the cluster"
-    else:
-        why = "keep it calling the cluster while they last, with the keys that they select"
-    which = f"seed {seeds[0]}" if len(seeds) == 1 else f"{count(len(seeds), 'seed')} in a row"
-    return SimulationError(f"no fault touched the program in {which}: {why}")
+    def _try_saved(self) -> list[str]:
+        try:
+            plan, _ = Plan.parse(str(self._settings.saved.get(str(self._settings.searches))))
+        except ValueError:  # there is none, or it is of another release
+            return []
+        if (outcome := self._test.run(plan)).error is not None:
+            self._report(outcome, ["This failure was saved by the last run, and was tried first."])
+        return [f"The saved failure of seed {plan.seed} has passed. {explain.hits(outcome)}"]
 
-
-def _fail(test: Test, name: str, found: Outcome) -> NoReturn:
-    """Run a failure again, and shrink it if it repeats."""
-    assert found.error is not None
-    if type(found.error).__name__ in _NO_FAILURES:
-        raise found.error
-    again = test.run(found.drawn)
-    smallest = found
-    if _same(found, again) and not isinstance(found.error, Escape | SimulationError):
-        smallest = shrink(found, test.run)
-        again = again if smallest is found else test.run(smallest.drawn)
-    if not _same(smallest, again):
-        _not_repeatable(name, smallest, again)
-    _raise(again, explain.explain(again, name, [], shrunk_from=len(found.steps)))
-
-
-def _same(one: Outcome, other: Outcome) -> bool:
-    return (one.digest, one.failure) == (other.digest, other.failure)
-
-
-def _not_repeatable(name: str, found: Outcome, again: Outcome) -> NoReturn:
-    how = "failed in another way" if again.error else "passed"
-    where = explain.difference(found, again)
-    note = f"This failure does not repeat: the same seed {how} the second time. {explain.REMEDY}"
-    _raise(found, explain.explain(found, name, [note + where], shrunk_from=0))
-
-
-def _replay(test: Test, name: str, text: str) -> None:
-    try:
-        plan, digest = Plan.parse(text)
-    except ValueError as error:
-        raise SimulationError(f"{explain.REPLAY}: {error}") from None
-    outcome = test.run(plan, echo=True)
-    notes = []
-    unnamed = plan.steps is None or not all(step.name for step in plan.steps)
-    if unnamed and outcome.steps and digest != outcome.digest:
-        notes.append(unnamed_note(outcome.steps))
-    elif digest and digest != outcome.digest:
-        notes.append(
-            "This run differs from the recorded one. If the code is unchanged, it iterates over a"
-            " set, or depends on something else outside the simulation."
+    def _first_failure(self, seeds: int | list[int]) -> Result | None:
+        options, tally, untouched = self._settings, self._tally, 0
+        if isinstance(seeds, int):
+            target = options.seeds or (math.inf if options.seconds else seeds)
+            numbers: Iterator[int] = itertools.count(options.first_seed)
+        else:  # a list keeps its seeds, whatever pytest's options say
+            target, numbers = math.inf, iter(seeds)
+        end = self._began + (options.seconds or math.inf if isinstance(seeds, int) else math.inf)
+        results = workers.results(
+            self._test, numbers, options.processes, lambda: target - tally.passed
         )
-    if outcome.error is not None:
-        if type(outcome.error).__name__ in _NO_FAILURES:
-            raise outcome.error
-        _raise(outcome, explain.explain(outcome, name, notes, shrunk_from=0))
-    findings = explain.Findings()
-    findings.add(outcome)
-    passed = f"The replay has passed. Unset {explain.REPLAY} to run all seeds."
-    summary.publish("\n".join([*notes, *findings.lines(name), passed]))
+        with contextlib.closing(results):
+            for result in results:
+                if result.error:
+                    return result
+                if result.unproven:
+                    raise SimulationError(
+                        f"seed {result.seed} proves too little: {result.unproven}"
+                    )
+                tally.add(result)
+                untouched = untouched + 1 if result.untouched else 0
+                if untouched and (not isinstance(seeds, int) or untouched == MAX_UNTOUCHED):
+                    which = (
+                        f"{untouched} seeds in a row" if untouched > 1 else f"seed {result.seed}"
+                    )
+                    why = result.untouched
+                    raise SimulationError(f"no fault touched the program in {which}: {why}")
+                if tally.passed == target or (tally.passed and time.monotonic() >= end):
+                    break
+                self._show(f"{tally.passed:,}{f'/{target:,}' * (target < math.inf)} seeds")
+        return None
 
+    def _show(self, text: str) -> None:
+        if (now := time.monotonic()) > max(self._began + QUIET_S, self._shown + QUIET_S / 10):
+            self._shown = now
+            self._settings.progress(f"{text}, {now - self._began:.0f} s")
 
-def _raise(outcome: Outcome, note: str) -> NoReturn:
-    """Raise the program's own exception, from its first frame on, so that --pdb stops in it."""
-    assert outcome.error is not None
-    first = trace = outcome.error.__traceback__
-    while trace is not None and not is_users(trace.tb_frame.f_code.co_filename):
-        trace = trace.tb_next
-    outcome.error.add_note(note)
-    ours = isinstance(outcome.error, SimulationError | CheckFailed)
-    raise outcome.error.with_traceback(trace or (None if ours else first))
+    def _outcome(self, result: Result) -> Outcome:
+        return result.outcome or self._test.run(Plan(result.seed))
+
+    def _fail(self, result: Result) -> NoReturn:
+        self._show(f"shrinking seed {result.seed}")
+        if (found := self._outcome(result)).error is None:
+            raise SimulationError(
+                f"seed {result.seed} failed with {printable(result.error, 500)} in another process,"
+                " but passes in this one. Seeds that run at the same time may share a file."
+            )
+        outcome, notes = failure.smallest(self._test, found)
+        self._report(outcome, notes, shrunk_from=len(found.steps))
+
+    def _report(self, outcome: Outcome, notes: list[str], shrunk_from: int = 0) -> NoReturn:
+        failure.pass_on_skips(outcome)
+        self._settings.failures[str(self._settings.searches)] = str(outcome.drawn)
+        failure.report(outcome, self._name, notes, shrunk_from=shrunk_from)
+
+    def _require_proof(self) -> None:
+        tally = self._tally
+        seeds = count(len(tally.seeds), "seed")
+        if idle := tally.idle():
+            raise SimulationError(f"the program achieved nothing in {seeds}: {idle}")
+        for kind in sorted(tally.unfelt or ()):
+            need = KINDS[kind].felt_with or KINDS[kind].needs
+            raise SimulationError(f"{kind} had nothing to hit in any seed: it needs {need}")
+        if never := [f'"{name}"' for name, times in tally.reached.items() if not times]:
+            raise SimulationError(f"sometimes: {' and '.join(never)} never came true in {seeds}")
+
+    def _say(self, heading: list[str]) -> None:
+        tally, lines = self._tally, [*heading, *self._tally.lines()]
+        for check, result in sorted(tally.examples.items(), key=lambda e: e[1].found[e[0]]):
+            result.outcome = self._outcome(result)
+            lines += explain.finding(result.outcome, self._name, check, tally.found[check])
+        self._settings.say("\n".join(lines))
+
+    def replay(self, text: str) -> None:
+        """Run one plan, with the processes' output."""
+        try:
+            plan, digest = Plan.parse(text)
+        except ValueError as error:
+            raise SimulationError(f"{explain.REPLAY}: {error}") from None
+        outcome, notes = self._test.run(plan, echo=True), []
+        unnamed = plan.steps is None or not all(step.name for step in plan.steps)
+        if unnamed and (plan.steps or outcome.steps) and digest != outcome.digest:
+            notes.append(unnamed_note(outcome.steps))
+        elif digest and digest != outcome.digest:
+            notes.append(
+                "This run differs from the recorded one. If the code is unchanged, it iterates over"
+                " a set, or depends on something else outside the simulation."
+            )
+        if outcome.error is not None:
+            failure.report(outcome, self._name, ["This is a replay.", *notes])
+        self._tally.add(Result.of(outcome))
+        if idle := self._tally.idle():
+            notes.append(f"The program achieved nothing: {idle}.")
+        passed = f"This was only a replay of seed {plan.seed}, and it has passed."
+        self._say(
+            [
+                f"{passed} {explain.hits(outcome)}",
+                *notes,
+                f"To run all seeds, unset {explain.REPLAY}.",
+            ]
+        )

@@ -21,6 +21,7 @@ from kvstore.testing.faults import steps
 from kvstore.testing.faults.catalogue import KINDS, known
 from kvstore.testing.faults.steps import Step
 from kvstore.testing.processes import START_S
+from kvstore.testing.recording.calls import Span
 from kvstore.testing.recording.records import NS_PER_S
 from kvstore.testing.recording.run import Exit, Recording
 from kvstore.testing.recording.run import Process as RecordedProcess
@@ -83,6 +84,7 @@ class Outcome:
     Attributes:
         steps: the steps of chaos that began.
         unfelt: see `Chaos.unfelt`.
+        reached, broken: see `Invariants`.
     """
 
     plan: Plan
@@ -92,6 +94,8 @@ class Outcome:
     unfelt: frozenset[str]
     recording: Recording
     verdict: Verdict
+    reached: dict[str, bool]
+    broken: tuple[str, int, list[Span]] | None
 
     @property
     def drawn(self) -> Plan:
@@ -106,7 +110,8 @@ class Outcome:
         if isinstance(self.error, CheckFailed):
             return CheckFailed, self.verdict.failed_check
         frames = list(traceback.walk_tb(self.error.__traceback__))[-1:]
-        return type(self.error), *((frame.f_code.co_filename, line) for frame, line in frames)
+        places = ((frame.f_code.co_filename, line) for frame, line in frames)
+        return type(self.error), *places, self.broken and self.broken[0]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -191,7 +196,9 @@ class _Trial:
         if error is None and verdict.errors:
             error = CheckFailed(verdict.reason)
         digest, chaos = loop.trace_hash()[:DIGEST_CHARACTERS], self._chaos
-        return Outcome(self._plan, error, digest, chaos.struck, chaos.unfelt(), recording, verdict)
+        invariants = world.invariants
+        ended = (self._plan, error, digest, chaos.struck, chaos.unfelt())
+        return Outcome(*ended, recording, verdict, invariants.reached, invariants.broken)
 
     async def _main(self) -> None:
         __tracebackhide__ = True
@@ -201,6 +208,8 @@ class _Trial:
         for process in world.processes.values():
             if process.running and (error := process.loop.unheard()) is not None:
                 return process.fail(error)
+        world.invariants.look()
+        world.invariants.stop()
         self._passed = world.loop.failure is None
         self._returned.append(Exit(world.now_ns, "returned"))
         return await self._calm()
@@ -233,7 +242,7 @@ class _Trial:
             world.members.samples,
             self._healing,
         )
-        recording = replace(recording, has_refusals=True)
+        recording = replace(recording, has_refusals=True, scripted=not self._chaos.seconds)
         verdict = judge(recording, strict=self._test.strict, allowed=self._test.allowed)
         self._judged = recording, verdict
         return verdict

@@ -8,6 +8,7 @@ from typing import Final
 from kvstore.testing.calls.activity import Activity
 from kvstore.testing.recording.recorder import Recorder
 from kvstore.testing.simulation.event_loop import ProgramLoop
+from kvstore.testing.simulation.invariants import Invariants
 from kvstore.testing.simulation.members import Members
 from kvstore.testing.simulation.process import Process
 from kvstore.testing.simulation.relay import Proxy
@@ -35,6 +36,8 @@ class World:
         self.proxy = Proxy(self.new_loop("proxy"))
         self.proxy.follow(self.recorder, self.activity)
         self.members = Members(self.loop, self.recorder.now, self.proxy.changed)
+        self.invariants = Invariants(self.members.contents, self.loop.fail)
+        self.members.on_revision = self.invariants.look
 
     def start(self) -> None:
         """Start the members, and wait until they serve."""

@@ -8,12 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.testing import simulate, summary
+from kvstore.testing import simulate
 from kvstore.testing.checks.rules import CHECKS
 from kvstore.testing.checks.verdict import judge
 from kvstore.testing.recording import recorder
 from kvstore.testing.recording.records import Validity
 from kvstore.testing.recording.run import Exit, Process, Role
+from kvstore.testing.simulation.settings import Settings, using
 from tests.harness.recordings import load
 from tests.testing.simulation import misuse
 
@@ -42,9 +43,9 @@ def run(name, *, wrong=True, **options):
         await misuse.SCENARIOS[name](sim, wrong)
         await asyncio.sleep(1)
 
-    with summary.collecting() as said:
+    with using(Settings()) as settings:
         test()
-    return "\n".join(said)
+    return "\n".join(settings.said)
 
 
 def findings(text):
@@ -118,10 +119,10 @@ def test_repeats_are_counted():
         await asyncio.sleep(1)
         sim.compact_watch()
 
-    with summary.collecting() as said:
+    with using(Settings()) as settings:
         test()
-    assert findings(said[0])["error watch-abandoned"].endswith(" 2 more are like it.")
-    assert (said[0].count("error "), "in 2 seeds" in said[0]) == (1, True)
+    assert findings(settings.said[0])["error watch-abandoned"].endswith(" 2 more are like it.")
+    assert (settings.said[0].count("error "), "in 2 seeds" in settings.said[0]) == (1, True)
 
 
 def test_a_process_that_fails_after_a_test_has_passed_does_not_fail_it():
@@ -190,9 +191,9 @@ def test_a_full_recorder_blames_no_correct_program_and_fails_a_strict_test(name,
         sim.pause("idle").heal()
         await asyncio.sleep(1)
 
-    with summary.collecting() as said:
+    with using(Settings()) as settings:
         simulate(seeds=[1])(scenario)()
-    assert findings("".join(said)) == {}
+    assert findings("".join(settings.said)) == {}
     with pytest.raises(AssertionError, match=r"proves too little: .* no room for earlier calls"):
         simulate(seeds=[1], strict=True)(scenario)()
 

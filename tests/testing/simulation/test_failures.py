@@ -137,12 +137,15 @@ def test_chaos_rolls_back_if_it_is_asked_to():
                 for number in itertools.count():
                     with contextlib.suppress(ClientError):
                         await etcd.put("count", str(number))
+                        acknowledged.add(number)
                     await asyncio.sleep(0.1)
 
+        acknowledged = set()
         sim.spawn("w", count)
         await sim.chaos(seconds=3, faults=["rollback"])
-        values = [int(event.value) for event in await sim.async_client().history("count")]
-        assert values[-1] - len(values) < 15, "writes were lost"
+        before = set(acknowledged)
+        stored = {int(event.value) for event in await sim.async_client().history("count")}
+        assert before <= stored, "writes were lost"
 
     assert "fails with 1 fault: rollback" in fails(scenario)
 

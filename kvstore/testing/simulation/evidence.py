@@ -1,0 +1,55 @@
+"""Chooses the writes that a failure is about, however long before it they were made."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from kvstore.testing.recording.calls import Action, Span
+from kvstore.testing.recording.key_history import KeyHistory, Version
+from kvstore.testing.simulation.trial import Outcome
+from kvstore.text.words import quoted
+
+MAX_WRITES: Final = 12
+MAX_PER_KEY: Final = 4
+LAST_CALLS: Final = 6
+"""The last calls of the failing process, whose reads are likely to be what it has checked."""
+
+
+def writes(outcome: Outcome, history: KeyHistory) -> list[Version]:
+    """Return the last versions of the keys that the error names, and of those that were read."""
+    message = str(outcome.error).encode(errors="backslashreplace")
+    newest_first = dict.fromkeys(version.change.key for version in reversed(history.in_order))
+    read = outcome.broken[2] if outcome.broken else list(_last_reads(outcome))
+    single = {span.key for span in read if not span.end}
+    wide = [span for span in read if span.end]
+
+    def is_read(key: bytes) -> bool:
+        return key in single or any(span.covers(key) for span in wide)
+
+    keys = [key for key in newest_first if is_read(key) or (len(key) > 3 and key in message)]
+    keys.sort(key=lambda key: (key not in message, key not in single))
+    each = max(1, min(MAX_PER_KEY, MAX_WRITES // max(1, min(len(keys), MAX_WRITES // 2))))
+    return [version for key in keys for version in history.versions[key][-each:]][:MAX_WRITES]
+
+
+def _last_reads(outcome: Outcome) -> Iterator[Span]:
+    for process in outcome.recording.processes:
+        if any(end.failed for end in process.exits):
+            for call in process.calls[-LAST_CALLS:]:
+                reads = (each for each in call.operations() if each.action is not Action.PUT)
+                yield from (each.span for each in reads)
+                yield from (watch.span for watch in call.watches)
+
+
+def writer(version: Version) -> str:
+    """Return the name for the timeline's column."""
+    return version.writer if version.call else "store"
+
+
+def words(version: Version) -> str:
+    """Return an event as the rest of its row."""
+    change = version.change
+    key, by = quoted(change.key), "" if version.call else f", by {version.writer}"
+    what = f"deletes {key}" if change.value is None else f"writes {key} = {change.value}"
+    return f"{what} at revision {change.revision}{by}"

@@ -1,0 +1,54 @@
+"""Runs a failure again, shrinks it, and raises it with its explanation."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NoReturn
+
+from kvstore.testing.simulation import explain
+from kvstore.testing.simulation.event_loop import Escape, SimulationError
+from kvstore.testing.simulation.frames import is_users
+from kvstore.testing.simulation.invariants import Broken
+from kvstore.testing.simulation.shrink import shrink
+from kvstore.testing.simulation.trial import CheckFailed, Outcome, Test
+
+__tracebackhide__ = True
+
+_NO_FAILURES: Final = ("Skipped", "SkipTest", "XFailed", "Exit", "BdbQuit")
+"""Exceptions with which pytest and debuggers end a test."""
+
+
+def pass_on_skips(outcome: Outcome) -> None:
+    """Raise an exception that is not a failure."""
+    if outcome.error is not None and type(outcome.error).__name__ in _NO_FAILURES:
+        raise outcome.error
+
+
+def smallest(test: Test, found: Outcome) -> tuple[Outcome, list[str]]:
+    """Return a failure with the fewest faults if it repeats, or else itself with a note."""
+    pass_on_skips(found)
+    again, shrunk = test.run(found.drawn), found
+    if _same(found, again) and not isinstance(found.error, Escape | SimulationError):
+        shrunk = shrink(found, test.run)
+        again = again if shrunk is found else test.run(shrunk.drawn)
+    if _same(shrunk, again):
+        return again, []
+    how = "failed in another way" if again.error else "passed"
+    note = f"This failure does not repeat: the same seed {how} the second time. {explain.REMEDY}"
+    return shrunk, [note + explain.difference(shrunk, again)]
+
+
+def _same(one: Outcome, other: Outcome) -> bool:
+    return (one.digest, one.failure) == (other.digest, other.failure)
+
+
+def report(outcome: Outcome, name: str, notes: Sequence[str], *, shrunk_from: int = 0) -> NoReturn:
+    """Raise the program's own exception, from its first frame on, so that --pdb stops in it."""
+    pass_on_skips(outcome)
+    assert outcome.error is not None
+    first = trace = outcome.error.__traceback__
+    while trace is not None and not is_users(trace.tb_frame.f_code.co_filename):
+        trace = trace.tb_next
+    outcome.error.add_note(explain.explain(outcome, name, notes, shrunk_from=shrunk_from))
+    ours = isinstance(outcome.error, SimulationError | CheckFailed | Broken)
+    raise outcome.error.with_traceback(trace or (None if ours else first))

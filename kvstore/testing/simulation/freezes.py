@@ -1,0 +1,103 @@
+"""Freezes a process in the middle of its code, where it reads a clock or calls the cluster.
+
+Code takes no virtual time, so any other pause falls where the code waits. A real one can also come
+between a check and the act that relies on it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from collections.abc import Callable
+from types import FrameType
+from typing import Final
+
+from kvstore.testing.simulation import fibers, locks, stalls
+from kvstore.testing.simulation.escapes import importing
+from kvstore.testing.simulation.event_loop import ProgramLoop
+from kvstore.testing.simulation.frames import is_programs
+
+__tracebackhide__ = True
+
+LONGEST_S: Final = 3600.0
+SAME_CALL_S: Final = 0.1
+_EDGE: Final = ProgramLoop._run_ready.__code__
+
+
+class Trap:
+    """Waits for a line of a program.
+
+    Args:
+        wanted: tells by a process's name whether it is a candidate now.
+        on_hit: gets the name and the line, and pauses the process.
+        skip: the how many places to pass over.
+    """
+
+    def __init__(
+        self, wanted: Callable[[str], bool], on_hit: Callable[[str, str], object], skip: int
+    ) -> None:
+        self._wanted, self._on_hit, self._skip = wanted, on_hit, skip
+        self._place: object = None
+        self._since = 0.0
+
+    def meet(self, loop: ProgramLoop) -> bool:
+        """Return whether it has paused the calling process."""
+        if not self._wanted(loop.name) or (frame := _programs_frame(sys._getframe())) is None:
+            return False
+        # One call of the client reads the clock many times, and counts as one place.
+        place, now = (frame.f_code, frame.f_lasti), loop.world.now
+        if place != self._place or now > self._since + SAME_CALL_S:
+            self._place, self._since, self._skip = place, now, self._skip - 1
+        # Other processes may share a lock, such as that of a module.
+        if self._skip >= 0 or importing() or locks.has_just_taken(loop):
+            return False
+        self._on_hit(loop.name, f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}")
+        return True
+
+
+traps: Final[list[Trap]] = []
+"""Those of the present run. Clocks are read often, so they only ask whether this is empty."""
+
+
+def set_trap(trap: Trap) -> Callable[[], None]:
+    """Return the function that removes it again."""
+    traps.append(trap)
+    return lambda: traps.remove(trap) if trap in traps else None
+
+
+def passes(loop: ProgramLoop) -> None:
+    """Let a trap freeze the calling code here, until its process is resumed."""
+    if loop.owner is None or loop.dead or loop.owner.is_test:
+        return
+    if (trap := next((each for each in traps if each.meet(loop)), None)) is not None:
+        traps.remove(trap)
+        _wait(loop)
+
+
+def _wait(loop: ProgramLoop) -> None:
+    if fibers.in_fiber():
+        return fibers.wait(asyncio.sleep(sys.float_info.min))
+    if stalls.is_carried(loop):
+        return stalls.wait(asyncio.sleep(sys.float_info.min))
+    # A coroutine has no stack of its own, so all else runs on top of this one. The second pause
+    # keeps the process's other callbacks back until that has returned.
+    process = loop.owner
+    resume, process.on_stack = process.pause(), True
+    try:
+        loop.block(LONGEST_S, lambda: process.pauses == 1 or loop.dead)
+    finally:
+        process.on_stack = False
+    if loop.dead:
+        raise GeneratorExit
+    resume()
+    return None
+
+
+def _programs_frame(frame: FrameType | None) -> FrameType | None:
+    """Return the program's innermost one in the running callback or thread, if any."""
+    while frame is not None and frame.f_code is not _EDGE:
+        if is_programs(frame.f_code.co_filename):
+            return frame
+        frame = frame.f_back
+    return None

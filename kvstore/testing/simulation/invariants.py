@@ -1,0 +1,164 @@
+"""What must always hold in the store, and what must come true in some seed."""
+
+from __future__ import annotations
+
+import inspect
+from bisect import bisect_left, insort
+from collections.abc import Callable, Iterable
+from functools import partial
+from itertools import takewhile
+from typing import Any, AnyStr
+
+from kvstore.client.values import Entry, encode, entry_of, prefix_end
+from kvstore.pb.kv_pb2 import KeyValue
+from kvstore.testing.faults.calls import SCRATCH_KEY
+from kvstore.testing.recording.calls import Span
+
+__tracebackhide__ = True
+
+
+class Contents:
+    """The keys of the cluster at its newest revision."""
+
+    def __init__(self) -> None:
+        self.revision = 1
+        self.pairs: dict[bytes, KeyValue] = {}
+        self.keys: list[bytes] = []
+
+    def apply(self, revision: int, events: Iterable[tuple[KeyValue, bool]]) -> None:
+        """Move on to a revision. Each event says whether it deletes its key."""
+        self.revision = revision
+        for pair, deleted in events:
+            if deleted and self.pairs.pop(pair.key, None) is not None:
+                del self.keys[bisect_left(self.keys, pair.key)]
+            elif not deleted and pair.key != SCRATCH_KEY:
+                if pair.key not in self.pairs:
+                    insort(self.keys, pair.key)
+                self.pairs[pair.key] = pair
+
+    def restore(self, revision: int, events: Iterable[tuple[KeyValue, bool]]) -> None:
+        """Replace all keys with those of a snapshot."""
+        self.pairs, self.keys = {}, []
+        self.apply(revision, events)
+
+
+class View:
+    """The store at one revision. Like the client, it answers in the type of the key."""
+
+    def __init__(self, contents: Contents) -> None:
+        self._contents, self.revision = contents, contents.revision
+        self._read: dict[Span, None] = {}
+
+    def value(self, key: AnyStr) -> AnyStr | None:
+        """Return a key's value, or None if the key is missing."""
+        return entry.value if (entry := self.entry(key)) else None
+
+    def entry(self, key: AnyStr) -> Entry[AnyStr] | None:
+        """Return a key's value and metadata, or None if the key is missing."""
+        pair = self._now(Span(encode(key, "key"))).pairs.get(encode(key))
+        return None if pair is None else entry_of(pair, key)
+
+    def scan(self, prefix: AnyStr) -> list[Entry[AnyStr]]:
+        """Return the keys under a prefix, in order."""
+        start = encode(prefix, "prefix")
+        contents = self._now(Span(start, prefix_end(start)))
+        places = range(bisect_left(contents.keys, start), len(contents.keys))
+        keys = takewhile(lambda key: key.startswith(start), map(contents.keys.__getitem__, places))
+        return [entry_of(contents.pairs[key], prefix) for key in keys]
+
+    def _now(self, span: Span) -> Contents:
+        if self._contents.revision != self.revision:
+            raise RuntimeError(f"the view of revision {self.revision} was kept beyond its check")
+        self._read[span] = None
+        return self._contents
+
+
+class Broken(AssertionError):
+    """A check of `Simulation.always` has returned something false."""
+
+
+class Invariants:
+    """Those of one run.
+
+    Attributes:
+        reached: for each name of `sometimes`, whether it has been true.
+        broken: the check that has failed, with the revision and the keys that it read.
+    """
+
+    def __init__(self, contents: Contents, fail: Callable[[BaseException], None]) -> None:
+        self.reached: dict[str, bool] = {}
+        self.broken: tuple[str, int, list[Span]] | None = None
+        self._contents, self._fail = contents, fail
+        self._always: list[Callable[[View], object]] = []
+        self._sometimes: dict[str, list[Callable[[View], object]]] = {}
+
+    def always(self, check: Callable[[View], object]) -> None:
+        """See `Simulation.always`."""
+        if not callable(check) or not _takes_a_view(check):
+            raise TypeError(f"always: expected a function that takes the store, not {check!r}")
+        self._always.append(check)
+        self._require(check)
+
+    def sometimes(self, name: str, condition: object) -> None:
+        """See `Simulation.sometimes`."""
+        if not isinstance(name, str) or not name:
+            raise TypeError(f"sometimes: expected a name and then a condition, not {name!r}")
+        self.reached.setdefault(name, False)
+        if callable(condition):
+            function = condition if _takes_a_view(condition) else partial(_without_view, condition)
+            self._sometimes.setdefault(name, []).append(function)
+            condition = function(View(self._contents))
+        self.reached[name] |= bool(_plain("sometimes", condition))
+
+    def look(self) -> None:
+        """Apply all to the present revision. An exception fails the run."""
+        try:
+            for check in self._always:
+                self._require(check)
+            for name, functions in self._sometimes.items():
+                results = (_plain("sometimes", each(View(self._contents))) for each in functions)
+                self.reached[name] = self.reached[name] or any(results)
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:
+            self._fail(error)
+
+    def stop(self) -> None:
+        """Apply nothing more."""
+        self._always.clear()
+        self._sometimes.clear()
+
+    def _require(self, check: Callable[[View], object]) -> None:
+        view, name = View(self._contents), _name(check)
+        try:
+            if (result := _plain("always", check(view))) is not None and not result:
+                raise Broken(f"{name} returned {result!r} at revision {view.revision}")
+        except BaseException:
+            self.broken = self.broken or (name, view.revision, list(view._read))
+            raise
+
+
+def _takes_a_view(function: Callable[..., object]) -> bool:
+    try:
+        inspect.signature(function).bind(None)
+    except (TypeError, ValueError):
+        return False
+    return True
+
+
+def _without_view(function: Callable[[], object], _: View) -> object:
+    return function()
+
+
+def _plain(method: str, result: Any) -> object:
+    """Refuse what is true whatever the store holds."""
+    if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
+        getattr(result, "close", int)()
+        raise TypeError(f"{method}: the condition must be a plain value, and not {result!r}")
+    return result
+
+
+def _name(check: Any) -> str:
+    function = getattr(check, "func", check)
+    name = getattr(function, "__name__", type(function).__name__)
+    return f"the lambda in line {function.__code__.co_firstlineno}" if name == "<lambda>" else name

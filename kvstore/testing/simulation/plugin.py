@@ -1,0 +1,130 @@
+"""pytest's options, cache, progress line and summary for `simulate`. `testing.plugin` loads it."""
+
+from __future__ import annotations
+
+import argparse
+import hashlib
+import math
+import os
+import secrets
+import textwrap
+from collections.abc import Generator
+from functools import partial
+from typing import Any, Final
+
+import pytest
+
+from kvstore.testing.simulation.settings import Settings, using
+
+SECTION: Final = "simulate"
+_SETTINGS: Final = pytest.StashKey[Settings]()
+_FIRST_SEED: Final = pytest.StashKey[int]()
+_MAX_RANDOM_SEED: Final = 1_000_000_000
+
+
+def add_options(parser: pytest.Parser) -> None:
+    add = parser.getgroup("simulate", "kvstore.testing.simulate").addoption
+    add("--simulate-seeds", type=_count, metavar="N", help="seeds that must pass in each test")
+    add("--simulate-seconds", type=_seconds, metavar="S", help="try seeds for this long in each")
+    add("--simulate-start", type=_start, default=1, metavar="SEED", help="first seed, or random")
+    add("--simulate-jobs", type=_jobs, default=1, metavar="N", help="processes for each, or auto")
+
+
+def _whole(text: str, least: int, other: str = "") -> int:
+    if not (text.isascii() and text.isdecimal()) or int(text) < least:
+        raise argparse.ArgumentTypeError(f"expected a whole number from {least}{other}: {text!r}")
+    return int(text)
+
+
+def _count(text: str) -> int:
+    return _whole(text, 1)
+
+
+def _start(text: str) -> int | None:
+    return None if text == "random" else _whole(text, 0, ", or random")
+
+
+def _jobs(text: str) -> int:
+    if text != "auto":
+        return _whole(text, 1, ", or auto")
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+def _seconds(text: str) -> float:
+    try:
+        seconds = float(text.removesuffix("s"))
+    except ValueError:
+        seconds = 0
+    if not 0 < seconds < math.inf:
+        raise argparse.ArgumentTypeError(f"expected seconds above 0: {text!r}")
+    return seconds
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    start = getattr(config, "workerinput", {}).get(SECTION, config.getoption("simulate_start", 1))
+    config.stash[_FIRST_SEED] = secrets.randbelow(_MAX_RANDOM_SEED) if start is None else start
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_configure_node(node: Any) -> None:
+    """All of xdist's workers begin at the same random seed."""
+    node.workerinput[SECTION] = node.config.stash[_FIRST_SEED]
+
+
+def pytest_report_header(config: pytest.Config) -> list[str]:
+    is_random = config.getoption("simulate_start", 1) is None
+    return [f"simulate: --simulate-start={config.stash[_FIRST_SEED]}"] * is_random
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
+    config, cache = item.config, getattr(item.config, "cache", None)
+    key = f"kvstore/simulate/{hashlib.sha256(item.nodeid.encode(errors='replace')).hexdigest()}"
+    saved = cache.get(key, {}) if cache is not None else {}
+    item.stash[_SETTINGS] = settings = Settings(
+        seeds=config.getoption("simulate_seeds", None),
+        seconds=config.getoption("simulate_seconds", None),
+        first_seed=config.stash[_FIRST_SEED],
+        processes=config.getoption("simulate_jobs", 1),
+        progress=partial(_show, config),
+        saved=saved if isinstance(saved, dict) else {},
+    )
+    with using(settings):
+        outcome = yield
+    # A test may expect a search to fail. One that was interrupted keeps what was saved.
+    keep = settings.failures if outcome.excinfo is not None else {}
+    if cache is not None and settings.searches and keep != saved and (keep or not outcome.excinfo):
+        cache.set(key, keep)
+
+
+def _show(config: pytest.Config, text: str) -> None:
+    """Write after pytest's own progress, and move the cursor back."""
+    manager = config.pluginmanager
+    terminal, capture = manager.get_plugin("terminalreporter"), manager.get_plugin("capturemanager")
+    if terminal is None or capture is None or not terminal.isatty or os.getenv("TERM") == "dumb":
+        return
+    writer = config.get_terminal_writer()
+    text = f" {text}"[: max(0, writer.fullwidth - writer.width_of_current_line - 1)].rstrip()
+    with capture.global_and_fixture_disabled():
+        print(f"{text}\x1b[K" + "\b" * len(text), end="", flush=True)
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    """A section of a report also reaches xdist's main process."""
+    outcome = yield
+    if (settings := item.stash.get(_SETTINGS, None)) is not None:
+        del item.stash[_SETTINGS]
+        if settings.said:
+            outcome.get_result().sections.append((SECTION, "\n".join(settings.said)))
+
+
+def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
+    """Show what the tests that passed have to say. With -s they have printed it already."""
+    captured = config.getoption("capture", "") != "no"
+    reports = terminalreporter.stats.get("passed", []) if captured else []
+    said = [(r.nodeid, text) for r in reports for name, text in r.sections if name == SECTION]
+    if said:
+        terminalreporter.section(SECTION)
+    for test, text in said:
+        terminalreporter.line(f"{test}\n{textwrap.indent(text, '  ')}")

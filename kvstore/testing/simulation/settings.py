@@ -1,0 +1,53 @@
+"""How pytest wants a simulated test to be run. Every pytest run loads this small module."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+
+
+@dataclass(slots=True)
+class Settings:
+    """The settings of one test, and what it reports back.
+
+    Attributes:
+        seeds: how many must pass, instead of the test's own number.
+        seconds: the search ends after this real time.
+        progress: shows a line on a terminal; "" removes it.
+        saved: the failures of the last run, by the number of their search within the test.
+        failures: those of this run.
+        said: what it has to say if it passes, since pytest hides the output then.
+    """
+
+    seeds: int | None = None
+    seconds: float | None = None
+    first_seed: int = 1
+    processes: int = 1
+    progress: Callable[[str], None] = lambda _: None
+    saved: dict[str, str] = field(default_factory=dict)
+    failures: dict[str, str] = field(default_factory=dict)
+    said: list[str] = field(default_factory=list)
+    searches: int = 0
+
+    def say(self, text: str) -> None:
+        print(text)
+        self.said.append(text)
+
+
+_in_use: list[Settings] = []
+
+
+def current() -> Settings:
+    """Return those of the running test, or else the defaults."""
+    return _in_use[-1] if _in_use else Settings()
+
+
+@contextlib.contextmanager
+def using(settings: Settings) -> Iterator[Settings]:
+    """Make settings the current ones."""
+    _in_use.append(settings)
+    try:
+        yield settings
+    finally:
+        _in_use.pop()

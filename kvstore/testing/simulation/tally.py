@@ -1,0 +1,226 @@
+"""What the seeds of a test have tried and achieved, so that a pass says what it means."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from kvstore.testing.checks.finding import Level
+from kvstore.testing.recording.calls import OK, OPEN, Action, Call
+from kvstore.testing.recording.key_history import KeyHistory, lock_of
+from kvstore.testing.recording.records import Validity
+from kvstore.testing.recording.run import Change, Recording
+from kvstore.testing.simulation.trial import Outcome
+from kvstore.text.words import count, printable, quoted
+
+_ROUTINE: Final = ("Check", "Status", "MemberList", "Authenticate")
+"""Calls that clients make by themselves."""
+
+
+@dataclass(slots=True)
+class Work:
+    """What the program's calls came to.
+
+    Attributes:
+        writes: the answered ones, without those of locks' keys.
+        successes: the calls that succeeded, by process.
+        errors: the failed calls, by their methods and messages.
+        queued: the locks that it has asked for.
+    """
+
+    writes: int = 0
+    failed_writes: int = 0
+    locks: int = 0
+    successes: Counter[str] = field(default_factory=Counter)
+    errors: Counter[tuple[str, str]] = field(default_factory=Counter)
+    queued: set[bytes] = field(default_factory=set)
+
+    @classmethod
+    def of(cls, recording: Recording, history: KeyHistory) -> Work:
+        """The test's own calls count only if no other process has made any."""
+        work, callers = cls(), [each for each in recording.processes if each.calls]
+        lock_keys = work._count_locks(history)
+        for process in [each for each in callers if each.name != "test"] or callers:
+            work.successes[process.name] += 0
+            for call in process.calls:
+                work._count(process.name, call, lock_keys)
+        return work
+
+    def _count(self, who: str, call: Call, lock_keys: set[bytes]) -> None:
+        if call.method in _ROUTINE and not call.failed:
+            return
+        if call.failed:
+            self.errors[call.method, call.message or call.code] += 1
+        if call.revision or call.heard or (call.code == OK and not call.failed):
+            self.successes[who] += 1
+        if call.code != OPEN and any(
+            each.action in (Action.PUT, Action.DELETE)
+            and each.key not in lock_keys
+            and lock_of(each.key, each.lease) == each.key
+            for each in call.operations()
+        ):
+            self.writes += bool(call.read_at)
+            self.failed_writes += not call.read_at
+
+    def _count_locks(self, history: KeyHistory) -> set[bytes]:
+        """Count the turns of holders, and return the keys of all locks."""
+        keys = {v.change.key for v in history.in_order if _is_lock(history, v.change)}
+        plain = sorted(key for key in history.versions if key not in keys)
+        for lock, handovers in history.handovers.items():
+            holders = [each.holder for each in handovers if each.holder and each.holder.key in keys]
+            if holders:
+                self.queued.add(lock)
+                # Clients wait for every older key under a lock's name, with a lease or without.
+                others = [history.versions[key] for key in _under(plain, lock + b"/")]
+                lasting = [v[0].change.revision for v in others if v[-1].change.value is not None]
+                blocked_from = min(lasting, default=float("inf"))
+                self.locks += sum(holder.since.revision < blocked_from for holder in holders)
+        return keys
+
+    def add(self, other: Work) -> None:
+        self.writes += other.writes
+        self.failed_writes += other.failed_writes
+        self.locks += other.locks
+        self.successes.update(other.successes)
+        self.errors.update(other.errors)
+        self.queued |= set(sorted(other.queued)[:1])
+
+    def idle(self) -> str:
+        """Say in what way the program never achieved anything; "" if it did."""
+        (method, message), times = next(iter(self.errors.most_common(1)), (("", ""), 0))
+        error = f'; {count(times, f"{method} call")} failed with "{printable(message, 200)}"'
+        if self.successes and not self.successes.total():
+            return f"none of its calls succeeded{error * bool(times)}"
+        if self.failed_writes and not self.writes:
+            return f"none of its writes succeeded{error}"
+        if self.queued and not self.locks and not self.writes:
+            return f"it never got the lock {quoted(min(self.queued))}"
+        return ""
+
+
+def _is_lock(history: KeyHistory, change: Change) -> bool:
+    """Return whether it makes a key that is named after its lease, or that several have held."""
+    lock = lock_of(change.key, change.lease) if change.lease else None
+    return lock is not None and (lock != change.key or len(history.users[lock]) > 1)
+
+
+def _under(keys: list[bytes], prefix: bytes) -> list[bytes]:
+    return keys[bisect_left(keys, prefix) : bisect_left(keys, prefix + b"\xff")]
+
+
+@dataclass(slots=True)
+class Result:
+    """One seed, in a form that another process can send.
+
+    Attributes:
+        error: its failure in words, or "".
+        unproven: why it proves too little, although faults touched the program.
+        untouched: why no fault did, or "".
+        outcome: all of it, unless it has come from another process.
+    """
+
+    seed: int
+    error: str = ""
+    unproven: str = ""
+    untouched: str = ""
+    scripted: bool = False
+    faults: Counter[str] = field(default_factory=Counter)
+    work: Work = field(default_factory=Work)
+    found: dict[str, Level] = field(default_factory=dict)
+    reached: dict[str, bool] = field(default_factory=dict)
+    unfelt: frozenset[str] = frozenset()
+    outcome: Outcome | None = None
+
+    @classmethod
+    def of(cls, outcome: Outcome) -> Result:
+        recording, verdict = outcome.recording, outcome.verdict
+        if outcome.error is not None:
+            return cls(outcome.plan.seed, repr(outcome.error), outcome=outcome)
+        unknown = verdict.validity is Validity.UNKNOWN
+        return cls(
+            seed=outcome.plan.seed,
+            unproven=verdict.reason if unknown and verdict.touching else "",
+            untouched="" if verdict.touching else _why_untouched(outcome),
+            scripted=recording.scripted,
+            faults=Counter(fault.name for fault in recording.faults if fault.effect),
+            work=Work.of(recording, verdict.history),
+            found={found.check: found.first.level for found in verdict.found},
+            reached=outcome.reached,
+            unfelt=outcome.unfelt,
+            outcome=outcome,
+        )
+
+
+def _why_untouched(outcome: Outcome) -> str:
+    if not outcome.recording.faults and not outcome.steps:
+        return (
+            "none was injected while it ran; call await sim.chaos() or a fault such as sim.kill()"
+        )
+    if not any(process.calls for process in outcome.recording.processes):
+        return "no process called the cluster"
+    return "keep it calling the cluster while they last, with the keys that they select"
+
+
+class Tally:
+    """The seeds that have not failed.
+
+    Attributes:
+        passed: those in which a fault touched the program.
+        examples: for each check, the first seed with its gravest finding.
+        found: for each check, the number of seeds with a finding.
+        reached: the same for each name of `sometimes`.
+    """
+
+    def __init__(self) -> None:
+        self.seeds: list[int] = []
+        self.passed = 0
+        self._scripted = True
+        self.faults: Counter[str] = Counter()
+        self.work = Work()
+        self.examples: dict[str, Result] = {}
+        self.found: Counter[str] = Counter()
+        self.reached: Counter[str] = Counter()
+        self.unfelt: frozenset[str] | None = None
+
+    def add(self, result: Result) -> None:
+        self.seeds.append(result.seed)
+        self.passed += not result.untouched
+        self._scripted &= result.scripted
+        self.faults.update(result.faults)
+        self.work.add(result.work)
+        self.found.update(result.found.keys())
+        self.reached.update({name: int(true) for name, true in result.reached.items()})
+        self.unfelt = result.unfelt & (result.unfelt if self.unfelt is None else self.unfelt)
+        for check, level in result.found.items():
+            if check not in self.examples or level < self.examples[check].found[check]:
+                self.examples[check] = result
+
+    def idle(self) -> str:
+        """See `Work.idle`. A test that makes its own calls under its own faults sees them fail."""
+        own_calls = self._scripted and set(self.work.successes) == {"test"}
+        return "" if own_calls else self.work.idle()
+
+    def heading(self) -> str:
+        first, last = self.seeds[0], self.seeds[-1]
+        which = f" ({first} to {last})" if last - first + 1 == len(self.seeds) else ""
+        which = f" ({first})" if len(self.seeds) == 1 else which
+        others = len(self.seeds) - self.passed
+        untouched = f"; no fault touched the program in {others:,} more" * bool(others)
+        return f"{count(self.passed, 'seed')} passed{which}{untouched}."
+
+    def lines(self) -> Iterator[str]:
+        """Yield the summary, without its heading and the findings."""
+        work = self.work
+        faults = ", ".join(f"{name} {times:,}" for name, times in self.faults.most_common())
+        yield f"faults: {faults or 'none'}"
+        calls = f"{work.successes.total():,} succeeded, {work.errors.total():,} failed"
+        yield f"calls: {calls}; writes: {work.writes:,}; locks taken: {work.locks:,}"
+        if idle := [name for name, successes in work.successes.items() if not successes]:
+            yield f"no call succeeded in: {printable(', '.join(idle), 200)}"
+        for name, seeds in self.reached.items():
+            yield f'sometimes "{printable(name, 200)}": true in {count(seeds, "seed")}'
+        if not self.found:
+            yield "findings: none"

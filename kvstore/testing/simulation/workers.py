@@ -1,0 +1,126 @@
+"""Runs seeds in forked processes, and returns their results in the order of the seeds.
+
+So the search ends at the same seed, however many processes it has.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import sys
+import traceback
+import warnings
+from collections import deque
+from collections.abc import Callable, Generator, Iterator
+from dataclasses import dataclass, replace
+from multiprocessing.connection import Connection, Pipe, wait
+from typing import Final, NoReturn
+
+from kvstore.testing.simulation.event_loop import SimulationError
+from kvstore.testing.simulation.tally import Result
+from kvstore.testing.simulation.trial import Plan, Test
+
+FINISH_S: Final = 30.0
+"""Time for a process to finish a seed that is no longer needed, and so to remove its files."""
+
+
+@dataclass(slots=True)
+class _Job:
+    seed: int
+    result: Result | None = None
+
+
+def results(
+    test: Test, seeds: Iterator[int], processes: int, needed: Callable[[], float]
+) -> Generator[Result, None, None]:
+    """Yield a result for each seed. Close the iterator to end the processes.
+
+    Args:
+        needed: returns how many more results the caller wants at least.
+    """
+    if processes == 1:
+        yield from (Result.of(test.run(Plan(seed))) for seed in seeds)
+        return
+    pids: dict[Connection, int] = {}
+    busy: dict[Connection, _Job] = {}
+    started: deque[_Job] = deque()
+    try:
+        while True:
+            while len(busy) < processes and len(started) < needed():
+                if (seed := next(seeds, None)) is None:
+                    break
+                idle = (each for each in pids if each not in busy)
+                worker = next(idle, None) or _fork(test, pids)
+                worker.send(seed)
+                started.append(busy.setdefault(worker, _Job(seed)))
+            if not started:
+                return
+            if (result := started[0].result) is not None:
+                started.popleft()
+                yield result
+                continue
+            ready = wait(list(busy))
+            for worker in [each for each in busy if each in ready]:
+                job = busy.pop(worker)
+                job.result = _receive(worker, job.seed)
+    finally:
+        _end(pids)
+
+
+def _receive(worker: Connection, seed: int) -> Result:
+    try:
+        result: Result | str = worker.recv()
+    except (EOFError, OSError):
+        result = "it has died"
+    if isinstance(result, str):
+        raise SimulationError(f"the process for seed {seed} could not run it: {result}")
+    return result
+
+
+def _fork(test: Test, pids: dict[Connection, int]) -> Connection:
+    ours, theirs = Pipe()
+    sys.stdout.flush()
+    sys.stderr.flush()
+    with warnings.catch_warnings():  # about other threads, none of which the child needs
+        warnings.simplefilter("ignore", DeprecationWarning)
+        pid = os.fork()
+    if not pid:
+        for connection in (ours, *pids):  # so that each child notices the end of the parent
+            connection.close()
+        _serve(test, theirs)
+    theirs.close()
+    pids[ours] = pid
+    return ours
+
+
+def _serve(test: Test, parent: Connection) -> NoReturn:
+    try:
+        with test.watchdog.watching():
+            while (seed := parent.recv()) is not None:
+                parent.send(replace(Result.of(test.run(Plan(seed))), outcome=None))
+    except (EOFError, ConnectionError, KeyboardInterrupt):
+        pass
+    except BaseException:
+        with contextlib.suppress(OSError):
+            parent.send(traceback.format_exc())
+    finally:
+        os._exit(0)  # pytest's clean-up belongs to the parent
+
+
+def _end(pids: dict[Connection, int]) -> None:
+    """Let each child finish its seed, and kill the ones that do not."""
+    try:
+        for worker in pids:
+            with contextlib.suppress(OSError):
+                worker.send(None)
+        for worker in pids:
+            with contextlib.suppress(EOFError, OSError):
+                while worker.poll(FINISH_S):
+                    worker.recv()
+    finally:
+        for worker, pid in pids.items():
+            worker.close()
+            with contextlib.suppress(OSError):  # a program may reap all children
+                os.kill(pid, signal.SIGKILL)
+                os.waitpid(pid, 0)
