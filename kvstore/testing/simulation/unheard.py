@@ -7,6 +7,7 @@ and one that it cancels after the failure.
 from __future__ import annotations
 
 import asyncio
+import gc
 import weakref
 from typing import Any, Final
 
@@ -63,6 +64,11 @@ class Failures:
 
     def unheard(self, *, killed: bool = False) -> BaseException | None:
         """Return an exception that nobody has asked for. A kill excuses the most recent ones."""
+        if self._first_unheard(killed) is not None:
+            gc.collect()  # a future in a cycle has yet to reach the program's own handler
+        return self._first_unheard(killed)
+
+    def _first_unheard(self, killed: bool) -> BaseException | None:
         kept = [(f._exception, at) for f, at in self._futures.items() if f._log_traceback]
         for error, at in (*kept, *self._jobs.values()):
             grace_s = COLLECT_AFTER_FAULT_S if isinstance(error, OF_FAULTS) else COLLECT_S

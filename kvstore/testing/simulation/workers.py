@@ -28,7 +28,8 @@ FINISH_S: Final = 30.0
 @dataclass(slots=True)
 class _Job:
     seed: int
-    result: Result | None = None
+    result: Result | str | None = None
+    """Text says why its process could not run it."""
 
 
 def results(
@@ -57,24 +58,28 @@ def results(
             if not started:
                 return
             if (result := started[0].result) is not None:
-                started.popleft()
+                job = started.popleft()
+                if isinstance(result, str):
+                    raise SimulationError(
+                        f"the process for seed {job.seed} could not run it: {result}"
+                    )
                 yield result
                 continue
             ready = wait(list(busy))
             for worker in [each for each in busy if each in ready]:
                 job = busy.pop(worker)
-                job.result = _receive(worker, job.seed)
+                job.result = _receive(worker)
+                if isinstance(job.result, str):  # the search will end there
+                    seeds = iter(())
     finally:
         _end(pids)
 
 
-def _receive(worker: Connection, seed: int) -> Result:
+def _receive(worker: Connection) -> Result | str:
     try:
         result: Result | str = worker.recv()
     except (EOFError, OSError):
-        result = "it has died"
-    if isinstance(result, str):
-        raise SimulationError(f"the process for seed {seed} could not run it: {result}")
+        return "it has died"
     return result
 
 

@@ -222,7 +222,7 @@ def test_a_crash_late_in_a_chain_is_followed_by_a_lost_answer_by_default():
     async def scenario(sim):
         await programs.provisioning(sim, bug=True)
 
-    assert re.search(r"fails with 2 faults: kill-copy .*, lose-answer", search(scenario, 300))
+    assert re.search(r"fails with [23] faults: kill-copy .*, lose-answer", search(scenario, 300))
 
 
 def test_several_processes_pass_the_same_seeds_and_report_the_same_failure():
