@@ -141,6 +141,12 @@ def test_a_copy_that_is_cut_off_waits_while_the_other_one_works(tmp_path):
         assert bool(during) == (copy.name not in cut.targets)
 
 
+def test_a_named_step_that_the_cluster_cannot_have_is_left_out(tmp_path):
+    options = [*QUICK, "--faults=fail", "--steps=cut@1", "--check=true"]
+    code, output = chaos_here(tmp_path, *options, "--", "bash", "-c", GRPC)
+    assert (code, "left out: cut (it needs two members)" in output) == (3, True), output
+
+
 def test_a_missing_command_is_named_without_the_long_wait(tmp_path):
     script = "until no-such-client get a; do sleep 0.05; done"
     code, output = chaos_here(tmp_path, *QUICK, "--timeout=3000", "--", "bash", "-c", script)

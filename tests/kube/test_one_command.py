@@ -140,3 +140,16 @@ def test_the_twin_passes_lost_answers_and_a_restart_of_the_apiserver(tmp_path):
     assert "under 2 faults of 2 kinds" in output, output
     assert "The check failed" not in output
     assert "omits" not in output
+
+
+def test_a_refused_patch_leaves_no_value_of_a_secret_in_the_report(tmp_path):
+    (patch := tmp_path / "patch.json").write_text('{"stringData": {"pin": 7351900046}}')
+    script = f"""kubectl() {{ {require(KUBECTL)} "$@" >/dev/null 2>&1; }}
+        kubectl create secret generic db; kubectl patch secret db --patch-file {patch}"""
+    words = ("--kubernetes", "--steps=none", "--timeout=120", "--", "bash", "-c", script)
+    variables = os.environ | without_controllers(tmp_path / "assets")
+    code, output = chaos(tmp_path / "out", *words, env=variables)
+    assert code == 1, output
+    for name in ("report.html", "recording.jsonl"):
+        text = (tmp_path / "out" / name).read_text()
+        assert ("secrets/db" in text, "7351900046" in text) == (True, False)

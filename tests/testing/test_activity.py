@@ -57,6 +57,16 @@ def test_a_reset_cuts_the_watch_on_its_connection_and_a_client_only_closes_its_o
     assert (cut.span.key, cut.first, cut.last) == (b"a", revision, revision)
 
 
+def test_a_watch_that_is_cancelled_before_it_is_created_is_closed_by_its_client(etcd, records):
+    create = rpc_pb2.WatchRequest(create_request={"key": b"a", "watch_id": 7})
+    cancel = rpc_pb2.WatchRequest(cancel_request={"watch_id": 7})
+    with open_channel(etcd.endpoints[0]) as channel:
+        stream = Rpcs(channel)["Watch/Watch"](iter([create, cancel]), timeout=60)
+        assert next(stream).created
+        assert next(stream).canceled
+        assert [watch.ending for call in records() for watch in call.watches] == ["closed"]
+
+
 def test_only_a_holders_write_is_stopped_and_it_arrives_when_it_is_released(etcd, records):
     point = aims.before_a_write(lambda write: True)
     release = etcd.calls.stop_at(point, forward=True)

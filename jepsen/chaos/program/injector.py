@@ -57,7 +57,9 @@ class Injector:
             chosen = schedule.chosen(endless, plan.steps)
             if not all(step.name for step in plan.steps):
                 progress.say(steps.unnamed_note(each.step for each in chosen))
-            timed = iter(chosen)
+            unchecked = dict.fromkeys(each.name for each in chosen if each.name not in plan.faults)
+            self._nemesis.available(FOR_PROGRAMS[name] for name in unchecked)
+            timed = (each for each in chosen if each.name not in self._nemesis.left_out)
         paused = False
         for each in timed:
             with contextlib.suppress(TimeoutError):

@@ -71,8 +71,11 @@ class Record:
                 watch.last = watch.first - 1
             if response.events:
                 watch.last = response.events[-1].kv.mod_revision
-            if response.compact_revision or response.canceled:
-                self.end(watch, Ending.COMPACTED if response.compact_revision else Ending.CANCELLED)
+            if response.compact_revision:
+                self.end(watch, Ending.COMPACTED)
+            elif response.canceled:  # without a reason, it confirms the client's own request
+                refused = response.created or response.cancel_reason
+                self.end(watch, Ending.CANCELLED if refused else Ending.CLOSED)
 
     def watch(self, create: Any) -> Watch:
         """Add a watch that the client asks for."""

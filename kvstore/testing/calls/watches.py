@@ -77,11 +77,14 @@ class WatchStream:
             create = request.create_request
             record = self._record.watch(create) if self._record else None
             self._creating.append(Watch(self, (create.key, create.range_end), record))
-        elif request.HasField("cancel_request") and request.cancel_request.watch_id in self._open:
-            watch = self._open[request.cancel_request.watch_id]
-            if self._record and watch.record:
-                self._record.end(watch.record, recorded.Ending.CLOSED)
-            self._release(watch)
+        elif request.HasField("cancel_request"):
+            number = request.cancel_request.watch_id
+            # The member may have ended a silent one already.
+            silent = (each for each in self._silent if each.created.watch_id == number)
+            if (watch := self._open.get(number) or next(silent, None)) is not None:
+                if self._record and watch.record:
+                    self._record.end(watch.record, recorded.Ending.CLOSED)
+                self._release(watch)
 
     def on_response(self, framed: bytes) -> None:
         """Take a response of the member. It becomes ready, is held back, or is dropped."""

@@ -51,7 +51,12 @@ class Verdict:
 def judge(recording: Recording, *, strict: bool = False, allowed: Collection[str] = ()) -> Verdict:
     """Judge by the exits, by the checks if `strict`, and by whether any fault was felt."""
     run = Run(recording)
-    results = [_apply(check, run) for name, check in CHECKS.items() if name not in allowed]
+    results, crashes = [], []
+    for check in (check for name, check in CHECKS.items() if name not in allowed):
+        try:
+            results.append(_apply(check, run))
+        except Exception as error:  # a bug of ours must not cost the rest of the verdict
+            crashes.append(f"the check {check.name} has crashed with {error!r}")
     found = sorted((each for each, _ in results if each), key=lambda each: each.first.level)
     errors = [each for each in found if strict and each.first.level is Level.ERROR]
     callers = [p for p in recording.processes if p.role is not Role.CHECK and p.calls]
@@ -69,10 +74,11 @@ def judge(recording: Recording, *, strict: bool = False, allowed: Collection[str
             reason = f"the checks found {' and '.join(map(_with_fault, errors))}"
         elif not touching:
             validity, reason = Validity.UNKNOWN, "no fault touched it"
-        elif strict and run.blind_spot:
-            validity, reason = Validity.UNKNOWN, _blind_spot(run)
+        elif strict and (crashes or run.blind_spot):
+            validity, reason = Validity.UNKNOWN, crashes[0] if crashes else _blind_spot(run)
         else:
             validity = Validity.VALID
+    notes = _notes(run) if strict and validity is Validity.VALID else []
     return Verdict(
         validity=validity,
         history=run.history,
@@ -81,7 +87,7 @@ def judge(recording: Recording, *, strict: bool = False, allowed: Collection[str
         errors=[each.check for each in errors],
         found=found,
         touching=touching,
-        notes=_notes(run) if strict and validity is Validity.VALID else [],
+        notes=[*notes, *(f"Findings may be missing: {each}." for each in crashes)],
         wait_ns=max((wait for _, wait in results), default=0),
     )
 

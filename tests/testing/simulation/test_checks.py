@@ -170,6 +170,15 @@ def test_nothing_is_concluded_from_events_that_are_missing(name):
     assert name not in names(replace(whole, changes=changes))
 
 
+def test_a_check_that_crashes_is_named_and_fails_only_a_strict_run(monkeypatch):
+    whole = recording_of("key-not-restored")
+    monkeypatch.setitem(CHECKS, "watch-gap", CHECKS["watch-gap"]._replace(find=lambda _: [None]))
+    verdict = judge(whole)
+    assert (verdict.validity, len(verdict.found)) == (Validity.VALID, 1)
+    assert "watch-gap has crashed with AttributeError" in verdict.notes[0]
+    assert judge(whole, strict=True).validity is Validity.UNKNOWN
+
+
 def test_a_strict_run_is_unknown_if_calls_were_dropped_or_cannot_be_attributed():
     whole = recording_of("key-not-restored")
     shared = Process("any copy", whole.processes[-1].calls[:1], role=Role.SHARED)

@@ -1,5 +1,5 @@
 """From 2 s after healing, a process had no successful call, no open call and no message on a
-stream. It is an error if it made calls and all of them failed, and a warning if it fell silent
+stream. It is an error if it made several calls and all failed, and a warning if it fell silent
 after a failure. One healthy thread hides a stuck one.
 
 Look at the last error. The usual causes are a token that is never renewed, a lease that has ended,
@@ -34,7 +34,7 @@ def find(run: Run) -> Iterator[Finding]:
             late = [call for call in failed if call.start > healing + _RECONNECT_NS]
             # A method that has never worked for this program does not fail because of a fault.
             worked = {call.method for call in calls if _good_until(call)}
-            if any(call.method in worked for call in late):
+            if sum(call.method in worked for call in late) > 1:
                 error = printable(late[-1].message or late[-1].code, 200)
                 what = f"All its {count(len(late), 'call')} after healing failed, the last with"
                 yield _finding(run, life, Level.ERROR, failed, f'{what} "{error}".')
