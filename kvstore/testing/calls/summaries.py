@@ -55,7 +55,7 @@ def complete(asked: Operation | Txn, response: Any) -> bool:
         changes = [complete(*each) for each in zip(ran, _inner(response.responses), strict=False)]
         return any(changes)
     if kind == "RangeResponse":
-        asked.count = response.count
+        asked.count, asked.partial = response.count, response.count > len(response.kvs)
         asked.pairs = tuple(
             Pair(pair.key, value_words(pair.key, pair.value), pair.mod_revision)
             for pair in response.kvs[:MAX_PAIRS]

@@ -30,6 +30,7 @@ class Read(NamedTuple):
     revision: int
     action: Action | None
     call: Call
+    partial: bool = False
 
 
 @dataclass(eq=False)
@@ -68,7 +69,8 @@ class Life:
             if call.code == OK and call.read_at:
                 for each in call.operations():
                     if each.action in (Action.GET, Action.COUNT):
-                        yield Read(each.span, each.revision or call.read_at, each.action, call)
+                        revision = each.revision or call.read_at
+                        yield Read(each.span, revision, each.action, call, each.partial)
                 yield from (Read(each.span, call.read_at, None, call) for each in call.compares())
 
 

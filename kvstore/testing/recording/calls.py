@@ -69,6 +69,7 @@ class Operation:
     Attributes:
         revision: the earlier one that a read asks for, or that of a compaction.
         count: the keys that it found or deleted; None without an answer.
+        partial: the answer has left out keys that it found, for a limit or because it only counts.
     """
 
     action: Action
@@ -79,6 +80,7 @@ class Operation:
     revision: int = 0
     count: int | None = None
     pairs: Sequence[Pair] = ()
+    partial: bool = False
 
     @property
     def span(self) -> Span:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator
 from itertools import cycle
@@ -60,10 +61,11 @@ def _found(found: Found, log: Log) -> str:
     level = found.first.level
     style = "invalid" if level is Level.ERROR else "unknown"
     sentences = str(found).partition(": ")[2]
+    advice = re.sub(r"`(.*?)`", r"<code>\1</code>", text(found.advice))
     return (
         f'<div class="finding" id="{found.check}"><p><span class="badge {style}">{level}</span>'
         f" <b>{found.check}</b> {text(sentences)}</p>{log.links(found.first.calls)}"
-        f'<p class="dim">{text(found.advice)} The manual has this in {found.manual}.</p></div>'
+        f'<p class="dim">{advice} The manual has this in {found.manual}.</p></div>'
     )
 
 

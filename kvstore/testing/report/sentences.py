@@ -24,7 +24,9 @@ def describe(call: Call, *, opened: bool = False) -> str:
         return f"{request} opens"
     made = f"revision {call.revision}" if call.revision else ""
     answered = call.code in (OK, OPEN) or bool(call.watches)
-    details = [printable(call.message, 200), printable(got(call), MAX_LINE) * answered]
+    # A client closes the stream of a watch that has broken.
+    message = "" if call.given_up and any(each.broken for each in call.watches) else call.message
+    details = [printable(message, 200), printable(got(call), MAX_LINE) * answered]
     details.append(made if call.code == OK or not made else f"but applied as {made}")
     answer = ": ".join(filter(None, [call.code, ", ".join(filter(None, details))]))
     faults = ", ".join(dict.fromkeys(hit.fault for hit in call.hits))

@@ -26,7 +26,8 @@ async def follower(after_compaction="list", first="list"):
                 await asyncio.Event().wait()
             start = 0
             if how != "from now":
-                start = (await etcd.get("jobs/", prefix=True)).header.revision + 1
+                fields = {"count": {"count_only": True}, "peek": {"limit": 1}}.get(how, {})
+                start = (await etcd.get("jobs/", prefix=True, **fields)).header.revision + 1
             if how == "list, then from now":
                 start = 0
                 await asyncio.sleep(1)

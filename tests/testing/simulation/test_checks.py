@@ -72,7 +72,7 @@ def test_a_mistake_is_named_with_its_facts_and_does_not_fail_the_test(name):
     assert re.search(FACTS[name], sentence)
     report = Path(re.search(rf"calls: (.*)#{name}", text)[1])
     section = report.read_text().partition(f'id="{name}"')[2].partition("<h2")[0]
-    assert CHECKS[name].advice in html.unescape(section)
+    assert CHECKS[name].advice in html.unescape(re.sub("</?code>", "`", section))
     targets = re.findall(r'href="#(entry-\d+)"', section)
     assert targets
     assert all(f'id="{target}"' in report.read_text() for target in targets)
@@ -108,6 +108,16 @@ def test_a_strict_failure_is_shrunk_to_its_fault():
         test()
     assert "fails with 1 fault: compact-watch at" in raised.value.__notes__[0]
     assert re.search(r"KVSTORE_REPLAY=\d+:compact-watch@\d+:", raised.value.__notes__[0])
+
+
+@pytest.mark.parametrize("how", ["count", "peek"])
+def test_a_read_that_only_fetches_the_revision_covers_no_gap(how):
+    @simulate(seeds=[1], strict=True)
+    async def test(sim):
+        await misuse.compacted(sim, after_compaction=how)
+
+    with pytest.raises(AssertionError, match="the checks found watch-gap"):
+        test()
 
 
 def test_repeats_are_counted():

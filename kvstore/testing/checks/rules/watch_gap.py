@@ -1,7 +1,8 @@
 """A watch was cut, compacted or cancelled by the server, and the next one on the same range started
 later. An event between the two was never sent to the process, nor covered by a later read. It is
 only a warning if the process was sent a later event of each such key. The check is wrong about a
-program that wants only new events, as `tail -f` does.
+program that wants only new events, as `tail -f` does. A later list of a part of the range hides
+the bug.
 
 Resume from the last event's revision plus one, and not from "now" or from the revision in the
 header of `created`. If that revision is compacted, list the keys again.
@@ -70,6 +71,8 @@ class _Watches:
                 self._on_key[series.example.span.key].append(series)
         # Clients count one key to learn the revision, which tells them nothing of its value.
         reads = [read for read in life.reads() if read.span.end or read.action is not Action.COUNT]
+        self._peeked = Highest((read.span, read.call.start) for read in reads if read.partial)
+        reads = [read for read in reads if not read.partial]
         self._read = Highest((read.span, read.revision) for read in reads)
         self._listed = Highest((read.span, read.revision) for read in reads if read.span.end)
 
@@ -77,8 +80,11 @@ class _Watches:
         for series in self._all:
             # A program that lists any part of the range again may know that it needs no more.
             known = self._listed.overlapping(series.example.span)
+            peeked = self._peeked.overlapping(series.example.span)
             for old, stream in series.watches:
-                if old.broken and (successor := series.successor(old)):
+                successor = series.successor(old) if old.broken else None
+                # One that goes on to count, or to read the first key, takes events only as hints.
+                if successor and peeked < successor[0].start:
                     skipped = self._run.events(old, max(old.last, known), successor[0].first)
                     lost = [each for each in skipped if not self._knows(series, each)]
                     known = max(known, lost[-1].revision if lost else 0)
