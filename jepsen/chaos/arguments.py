@@ -78,7 +78,7 @@ Exit code: 0 valid, 1 invalid, 2 wrong options or no start, 3 unknown.""",
         "--seconds", type=above_zero, default=60, help="seconds of faults (default 60)"
     )
     made.add_argument("--size", type=whole(1, 9), default=3, help="members, 1 to 9 (default 3)")
-    made.add_argument("--seed", type=int, help="random seed (default: the current time)")
+    made.add_argument("--seed", type=int, help="random seed (default: a new one)")
     made.add_argument(
         "--clients", type=whole(1), default=4, help="clients of each workload (default 4)"
     )

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import argparse
+import secrets
 import shutil
 import signal
 import sys
 import tempfile
-import time
 from collections.abc import Sequence
 from difflib import get_close_matches
 from pathlib import Path
@@ -36,7 +36,7 @@ def main(arguments: Sequence[str]) -> int:
     words, options, command = parse(arguments)
     options.repeats = options.seed is not None
     if options.seed is None:
-        options.seed = int(time.time())
+        options.seed = secrets.randbelow(1_000_000_000)
     ended_by = signal.SIGINT
 
     def end(number: int, _: object) -> None:
