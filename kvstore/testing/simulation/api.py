@@ -93,7 +93,8 @@ class Simulation:
     def always(self, check: Callable[[View], object]) -> None:
         """Call ``check(store)`` now and after every revision, until the test returns.
 
-        The seed fails at once if it raises an exception, or returns something false but None.
+        The seed fails at once if it raises an exception, or returns something false. None passes,
+        unless a lambda that only reads the store returns it.
         `store` has ``value(key)``, ``entry(key)``, ``scan(prefix)`` and ``revision``.
         """
         __tracebackhide__ = True

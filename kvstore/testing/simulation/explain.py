@@ -29,6 +29,14 @@ from kvstore.text.words import count, printable, without_ansi
 REPLAY: Final = "KVSTORE_REPLAY"
 MAX_ROWS: Final = 24
 MAX_COLUMNS: Final = 200
+LEFT_OVER: Final = (
+    "Earlier seeds have passed, and may have left state in a global or in a fixture such as"
+    " tmp_path. tempfile.mkdtemp() gives each seed a directory of its own."
+)
+_SQLITE: Final = (
+    "SQLite waits for a lock in real time, which cannot be simulated: its holder never gets to run."
+    " Do not wait for anything inside a transaction, or retry with timeout=0 and a sleep."
+)
 REMEDY: Final = (
     "The usual causes are state that outlives a run (a global, a fixture or a file) and iterating"
     " over a set."
@@ -42,6 +50,8 @@ def explain(outcome: Outcome, name: str, notes: Sequence[str], *, shrunk_from: i
     sentence = f"Seed {outcome.plan.seed} fails {how if faults else 'without any fault'}."
     if shrunk_from > len(outcome.steps):
         sentence += f" Shrinking has left out {count(shrunk_from - len(outcome.steps), 'other')}."
+    if getattr(outcome.error, "sqlite_errorname", "") == "SQLITE_BUSY":
+        notes = [*notes, _SQLITE]
     if outcome.broken:
         sentence = f"At revision {outcome.broken[1]}, {outcome.broken[0]} does not hold. {sentence}"
     report = _write(outcome, name, Validity.INVALID, sentence, notes)

@@ -131,7 +131,8 @@ class Invariants:
     def _require(self, check: Callable[[View], object]) -> None:
         view, name = View(self._contents), _name(check)
         try:
-            if (result := _plain("always", check(view))) is not None and not result:
+            result = _plain("always", check(view))
+            if not result and (result is not None or _is_a_condition(check)):
                 raise Broken(f"{name} returned {result!r} at revision {view.revision}")
         except BaseException:
             self.broken = self.broken or (name, view.revision, list(view._read))
@@ -144,6 +145,22 @@ def _takes_a_view(function: Callable[..., object]) -> bool:
     except (TypeError, ValueError):
         return False
     return True
+
+
+def _is_a_condition(check: Any) -> bool:
+    """Return whether it is a lambda that only reads the store, whose None is a missing key."""
+    names = {
+        *vars(View),
+        *Entry.__dataclass_fields__,
+        "revision",
+        "int",
+        "len",
+        "all",
+        "any",
+        "sum",
+    }
+    is_lambda = getattr(check, "__name__", "") == "<lambda>"
+    return is_lambda and names.issuperset(check.__code__.co_names)
 
 
 def _without_view(function: Callable[[], object], _: View) -> object:

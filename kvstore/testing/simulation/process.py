@@ -134,7 +134,9 @@ class Process:
     def blame(self, error: BaseException) -> None:
         """Record the error that has ended the run."""
         text = traceback.format_exception_only(error)[0].strip().partition("\n")[0]
-        self.exits.append(Exit(self._world.now_ns, f"failed with {text}", failed=True))
+        raised_at = self._world.now_ns - round(self.loop.life.failures.age_s(error) * 1e9)
+        self.exits.append(Exit(raised_at, f"failed with {text}", failed=True))
+        self.exits.sort(key=lambda end: end.time)
 
     def kill(self, how: str = "was killed") -> None:
         """End the present life at once. What it has sent still arrives."""

@@ -202,6 +202,8 @@ class _Search:
                 " but passes in this one. Seeds that run at the same time may share a file."
             )
         outcome, notes = failure.smallest(self._test, found)
+        if self._tally.seeds and not notes and not any(f.effect for f in outcome.recording.faults):
+            notes.append(explain.LEFT_OVER)
         self._report(outcome, notes, shrunk_from=len(found.steps))
 
     def _report(self, outcome: Outcome, notes: list[str], shrunk_from: int = 0) -> NoReturn:

@@ -18,6 +18,7 @@ from kvstore.text.words import count, printable, quoted
 
 _ROUTINE: Final = ("Check", "Status", "MemberList", "Authenticate")
 """Calls that clients make by themselves."""
+_OF_FAULTS: Final = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED")
 
 
 @dataclass(slots=True)
@@ -25,17 +26,19 @@ class Work:
     """What the program's calls came to.
 
     Attributes:
-        writes: the answered ones, without those of locks' keys.
+        writes: the applied ones, without those of locks' keys.
+        answered_writes, failed_writes: the calls that tried one, whatever their compares said.
         successes: the calls that succeeded, by process.
-        errors: the failed calls, by their methods and messages.
+        errors: the failed calls, by whether a fault may explain them, their methods and messages.
         queued: the locks that it has asked for.
     """
 
     writes: int = 0
+    answered_writes: int = 0
     failed_writes: int = 0
     locks: int = 0
     successes: Counter[str] = field(default_factory=Counter)
-    errors: Counter[tuple[str, str]] = field(default_factory=Counter)
+    errors: Counter[tuple[bool, str, str]] = field(default_factory=Counter)
     queued: set[bytes] = field(default_factory=set)
 
     @classmethod
@@ -50,19 +53,21 @@ class Work:
         return work
 
     def _count(self, who: str, call: Call, lock_keys: set[bytes]) -> None:
-        if call.method in _ROUTINE and not call.failed:
+        if call.method in _ROUTINE and not (call.failed and call.method == "Authenticate"):
             return
         if call.failed:
-            self.errors[call.method, call.message or call.code] += 1
+            of_a_fault = bool(call.hits) or call.code in _OF_FAULTS
+            self.errors[of_a_fault, call.method, call.message or call.code] += 1
         if call.revision or call.heard or (call.code == OK and not call.failed):
             self.successes[who] += 1
         if call.code != OPEN and any(
             each.action in (Action.PUT, Action.DELETE)
             and each.key not in lock_keys
             and lock_of(each.key, each.lease) == each.key
-            for each in call.operations()
+            for each in call.operations(all_branches=True)
         ):
-            self.writes += bool(call.read_at)
+            self.writes += bool(call.revision)
+            self.answered_writes += bool(call.read_at)
             self.failed_writes += not call.read_at
 
     def _count_locks(self, history: KeyHistory) -> set[bytes]:
@@ -82,6 +87,7 @@ class Work:
 
     def add(self, other: Work) -> None:
         self.writes += other.writes
+        self.answered_writes += other.answered_writes
         self.failed_writes += other.failed_writes
         self.locks += other.locks
         self.successes.update(other.successes)
@@ -90,13 +96,14 @@ class Work:
 
     def idle(self) -> str:
         """Say in what way the program never achieved anything; "" if it did."""
-        (method, message), times = next(iter(self.errors.most_common(1)), (("", ""), 0))
+        likeliest = sorted(self.errors.most_common(), key=lambda each: each[0][0])
+        (_, method, message), times = next(iter(likeliest), ((False, "", ""), 0))
         error = f'; {count(times, f"{method} call")} failed with "{printable(message, 200)}"'
         if self.successes and not self.successes.total():
             return f"none of its calls succeeded{error * bool(times)}"
-        if self.failed_writes and not self.writes:
+        if self.failed_writes and not self.answered_writes:
             return f"none of its writes succeeded{error}"
-        if self.queued and not self.locks and not self.writes:
+        if self.queued and not self.locks and not self.answered_writes:
             return f"it never got the lock {quoted(min(self.queued))}"
         return ""
 

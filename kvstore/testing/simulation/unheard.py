@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import weakref
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from kvstore.client import errors
 from kvstore.testing.world.loop import Loop
@@ -31,6 +31,13 @@ def was_raised(error: BaseException | None) -> bool:
     )
 
 
+class _Raised(NamedTuple):
+    """When a future failed: on the world's clock, and on one that stops in pauses."""
+
+    at: float
+    running_at: float
+
+
 class Failures:
     """The failed futures of one life.
 
@@ -41,12 +48,20 @@ class Failures:
     def __init__(self, world: Loop) -> None:
         self._world = world
         self.paused_s = 0.0
-        self._futures: weakref.WeakKeyDictionary[asyncio.Future[Any], float]
+        self._futures: weakref.WeakKeyDictionary[asyncio.Future[Any], _Raised]
         self._futures = weakref.WeakKeyDictionary()
-        self._jobs: dict[object, tuple[BaseException, float]] = {}
+        self._jobs: dict[object, tuple[BaseException, _Raised]] = {}
 
-    def _now(self) -> float:
-        return self._world.now - self.paused_s
+    def _now(self) -> _Raised:
+        return _Raised(self._world.now, self._world.now - self.paused_s)
+
+    def _all(self) -> list[tuple[BaseException | None, _Raised]]:
+        kept = [(f._exception, at) for f, at in self._futures.items() if f._log_traceback]
+        return [*kept, *self._jobs.values()]
+
+    def age_s(self, error: BaseException) -> float:
+        """Return how long ago an unheard exception was raised; 0 for any other."""
+        return next((self._world.now - when.at for each, when in self._all() if each is error), 0.0)
 
     def add(self, future: asyncio.Future[Any]) -> None:
         """Remember a future that is done, if it has failed."""
@@ -69,9 +84,9 @@ class Failures:
         return self._first_unheard(killed)
 
     def _first_unheard(self, killed: bool) -> BaseException | None:
-        kept = [(f._exception, at) for f, at in self._futures.items() if f._log_traceback]
-        for error, at in (*kept, *self._jobs.values()):
+        for error, when in self._all():
             grace_s = COLLECT_AFTER_FAULT_S if isinstance(error, OF_FAULTS) else COLLECT_S
-            if not killed or isinstance(error, AssertionError) or self._now() - at > grace_s:
+            had_time = self._now().running_at - when.running_at > grace_s
+            if not killed or isinstance(error, AssertionError) or had_time:
                 return error
         return None

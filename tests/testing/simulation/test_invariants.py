@@ -69,6 +69,8 @@ def test_a_seed_fails_at_the_first_revision_that_breaks_a_check(how):
 @pytest.mark.parametrize(
     ("wrong", "message"),
     [
+        (lambda sim: sim.always(lambda s: s.value("owner")), "returned None at revision 1"),
+        (lambda sim: sim.always(lambda s: s.value("y") and int(s.value("y"))), "returned None"),
         (lambda sim: sim.always(True), "expected a function that takes the store"),
         (lambda sim: sim.always(lambda: True), "expected a function that takes the store"),
         (lambda sim: sim.always(asyncio.sleep), "must be a plain value"),

@@ -89,7 +89,7 @@ def test_a_pass_says_what_was_tried_and_achieved():
     ("how", "said"),
     [
         ("calls", 'none of its calls succeeded; .* Put calls failed with ".*lease not found"'),
-        ("writes", "none of its writes succeeded"),
+        ("writes", 'none of its writes succeeded; .* Put calls failed with ".*lease not found"'),
         ("lock", 'it never got the lock "billing"'),
     ],
 )
@@ -112,6 +112,42 @@ def test_a_program_that_never_achieves_anything_fails(how, said):
         await sim.chaos(seconds=3, faults=["pause-copy"])
 
     assert re.match(f"FAILED: the program achieved nothing in 2 seeds: {said}", search(scenario, 2))
+
+
+def test_a_write_whose_compare_is_never_true_is_not_a_failed_one():
+    async def scenario(sim):
+        etcd = sim.async_client()
+        await etcd.put("a", "1")
+        sim.spawn("w", misuse.forever, lambda _: etcd.compare_and_swap("a", "0", "2"))
+        await asyncio.sleep(1)
+        with sim.fail("no-leader"):
+            await asyncio.sleep(1)
+
+    assert "; writes: 0;" in search(scenario, [1])
+
+
+def test_a_failure_without_a_fault_after_other_seeds_points_to_what_they_share(tmp_path):
+    async def scenario(sim):
+        assert not (tmp_path / "left").exists()
+        (tmp_path / "left").touch()
+        with sim.fail("no-leader", count=1):
+            await sim.async_client().get("a")
+
+    assert "Earlier seeds have passed, and may have left state" in search(scenario, 2)
+
+
+def test_the_timeline_has_a_forgotten_exception_when_it_was_raised():
+    async def worker():
+        async def boom():
+            await asyncio.sleep(1)
+            raise KeyError("forgotten")
+
+        return [asyncio.create_task(boom()), await asyncio.sleep(5)]
+
+    async def body(sim):
+        await sim.spawn("w", worker)
+
+    assert re.search(r" 1\.\d+ s  w +failed with KeyError", failure(body)[1])
 
 
 def test_a_fault_that_has_used_up_its_count_is_felt():
