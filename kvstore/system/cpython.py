@@ -5,15 +5,25 @@ from __future__ import annotations
 import ctypes
 import gc
 import platform
-from collections.abc import Callable, Iterator
+import sysconfig
+import types
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any, Final, cast
 
 Function = Callable[..., Any]
 Wrap = Callable[[Function], Function]
 """Is given a copy of a function, and returns its replacement."""
 
 _VARARGS_AND_KEYWORDS: Final = 3
+_WORD: Final = ctypes.sizeof(ctypes.c_void_p)
+_FINALIZED: Final = 1
+"""A bit in the word before an object: its finalizer has been called."""
+_IMMUTABLE: Final = 1 << 8
+"""Py_TPFLAGS_IMMUTABLETYPE."""
+_SETATTRO: Final = 69
+"""Py_tp_setattro."""
+_NO_HANDLERS: Final = b""
 
 
 class _Definition(ctypes.Structure):
@@ -81,3 +91,57 @@ def replaced_attribute(owner: type, name: str, value: object) -> Iterator[None]:
     finally:
         namespace[name] = before
         modified(owner)
+
+
+@contextmanager
+def mutable(kind: type) -> Iterator[None]:
+    """Allow assignments to a class in C. Only an assignment changes how attributes are found."""
+    count = cast(Any, type).__basicsize__ // ctypes.sizeof(ctypes.c_ulong)
+    fields = (ctypes.c_ulong * count).from_address(id(kind))
+    place, before = list(fields).index(kind.__flags__), kind.__flags__ & _IMMUTABLE
+    fields[place] &= ~_IMMUTABLE
+    try:
+        yield
+    finally:
+        fields[place] |= before
+
+
+def attribute_setters(kind: type) -> tuple[Function, Function]:
+    """Return a C class's ``__setattr__`` and ``__delattr__``, even once they are replaced."""
+    slot = _api("PyType_GetSlot", ctypes.c_void_p, ctypes.py_object, ctypes.c_int)(kind, _SETATTRO)
+    store = ctypes.PYFUNCTYPE(ctypes.c_int, *[ctypes.py_object] * 3)(slot)
+
+    def set_attribute(instance: object, name: str, value: object) -> None:
+        store(instance, name, ctypes.py_object(value))
+
+    def delete_attribute(instance: object, name: str) -> None:
+        store(instance, name, ctypes.py_object())
+
+    return set_attribute, delete_attribute
+
+
+def skip_finalizers(objects: Iterable[object]) -> None:
+    """Let objects be freed without their finalizers. A free-threaded Python still calls them."""
+    if not sysconfig.get_config_var("Py_GIL_DISABLED"):  # which has another header
+        for each in filter(gc.is_tracked, objects):
+            ctypes.c_size_t.from_address(id(each) - _WORD).value |= _FINALIZED
+            assert gc.is_finalized(each)
+
+
+@contextmanager
+def without_handlers(codes: Iterable[types.CodeType]) -> Iterator[None]:
+    """Let exceptions pass through code as if it had no ``except``, ``finally`` or ``with``."""
+    changed = []
+    try:
+        for code in codes:
+            if table := code.co_exceptiontable:
+                words = (ctypes.c_size_t * (type(code).__basicsize__ // _WORD)).from_address(
+                    id(code)
+                )
+                place = list(words).index(id(table))
+                changed.append((words, place, table))
+                words[place] = id(_NO_HANDLERS)
+        yield
+    finally:
+        for words, place, table in changed:
+            words[place] = id(table)

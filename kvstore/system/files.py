@@ -1,4 +1,4 @@
-"""Syncs, preallocation and paths for open files. All functions raise `OSError`."""
+"""Syncs, preallocation, locks and paths for open files. All functions raise `OSError`."""
 
 from __future__ import annotations
 
@@ -18,6 +18,10 @@ _UNSUPPORTED: Final = frozenset((errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, 
 # From macOS's <sys/fcntl.h>; Python does not export them.
 _F_PREALLOCATE, _F_ALLOCATEALL, _F_PEOFPOSMODE = 42, 4, 3
 _FSTORE: Final = struct.Struct("Iiqqq")
+
+_F_OFD_SETLK: Final[int] = getattr(fcntl, "F_OFD_SETLK", 0)
+HAS_OPEN_FILE_LOCKS: Final = bool(_F_OFD_SETLK)
+"""Whether `lock_range` works. Only Linux has it."""
 
 
 def sync_file(fd: int) -> None:
@@ -148,3 +152,15 @@ def _if_supported() -> Iterator[None]:
     except OSError as error:
         if error.errno not in _UNSUPPORTED:
             raise
+
+
+def lock_range(fd: int, operation: int, length: int = 0, start: int = 0, whence: int = 0) -> None:
+    """Like `fcntl.lockf`, but never wait, and let the lock belong to the open file."""
+    kinds = {
+        fcntl.LOCK_SH: fcntl.F_RDLCK,
+        fcntl.LOCK_EX: fcntl.F_WRLCK,
+        fcntl.LOCK_UN: fcntl.F_UNLCK,
+    }
+    if (kind := kinds.get(operation & ~fcntl.LOCK_NB)) is None:
+        raise ValueError("unrecognized lockf argument")
+    fcntl.fcntl(fd, _F_OFD_SETLK, struct.pack("hhqqi4x", kind, whence, start, length, 0))

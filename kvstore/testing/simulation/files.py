@@ -13,7 +13,6 @@ import gc
 import importlib.util
 import io
 import os
-import struct
 import time
 import weakref
 from collections.abc import Callable
@@ -21,6 +20,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvstore.system.cpython import Function
+from kvstore.system.files import HAS_OPEN_FILE_LOCKS, lock_range
 from kvstore.testing.simulation import patching
 from kvstore.testing.simulation.event_loop import running
 from kvstore.testing.simulation.life import Life
@@ -29,14 +29,6 @@ from kvstore.testing.simulation.patching import Patches, inside
 __tracebackhide__ = True
 
 LOCK_POLL_S: Final = 0.01
-_SET_LOCK: Final[int] = getattr(fcntl, "F_OFD_SETLK", 0)
-"""Linux's kind of `lockf` that belongs to an open file. The usual kind belongs to the real process,
-so simulated processes would not exclude each other."""
-_KINDS: Final = {
-    fcntl.LOCK_SH: fcntl.F_RDLCK,
-    fcntl.LOCK_EX: fcntl.F_WRLCK,
-    fcntl.LOCK_UN: fcntl.F_UNLCK,
-}
 
 
 class _Descriptors(dict[int, tuple[Life, os.stat_result]]):
@@ -96,8 +88,8 @@ def _lose_buffer(file: Any) -> None:
 
 def _unlock(descriptor: int) -> None:
     fcntl.flock(descriptor, fcntl.LOCK_UN)
-    if _SET_LOCK:
-        _lock_range(descriptor, fcntl.LOCK_UN)
+    if HAS_OPEN_FILE_LOCKS:
+        lock_range(descriptor, fcntl.LOCK_UN)
 
 
 def _abandon(database: Any) -> None:
@@ -141,14 +133,6 @@ def _connect(original: Function, *args: Any, **kwargs: Any) -> Any:
     return database
 
 
-def _lock_range(
-    descriptor: int, operation: int, length: int = 0, start: int = 0, whence: int = 0
-) -> None:
-    if (kind := _KINDS.get(operation & ~fcntl.LOCK_NB)) is None:
-        raise ValueError("unrecognized lockf argument")
-    fcntl.fcntl(descriptor, _SET_LOCK, struct.pack("hhqqi4x", kind, whence, start, length, 0))
-
-
 def _lock(attempt: Function, file: Any, operation: int, *where: int) -> None:
     descriptor = file if isinstance(file, int) else file.fileno()
     if operation & fcntl.LOCK_UN:
@@ -182,7 +166,8 @@ def patches() -> Patches:
     yield patching.function(os.open, noting(_open_raw))
     yield patching.function(os.close, inside(_close_raw))
     yield patching.function(fcntl.flock, noting(_lock))
-    lockf = (lambda _, *args: _lock(_lock_range, *args)) if _SET_LOCK else _lock
+    # The usual lockf belongs to the real process, so simulated ones would not exclude each other.
+    lockf = (lambda _, *args: _lock(lock_range, *args)) if HAS_OPEN_FILE_LOCKS else _lock
     yield patching.function(fcntl.lockf, noting(lockf))
     if importlib.util.find_spec("_sqlite3") is not None:
         yield patching.function(importlib.import_module("sqlite3").connect, noting(_connect))

@@ -45,9 +45,7 @@ def _start(text: str) -> int | None:
 
 
 def _jobs(text: str) -> int:
-    if text != "auto":
-        return _whole(text, 1, ", or auto")
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return (os.cpu_count() or 1) if text == "auto" else _whole(text, 1, ", or auto")
 
 
 def _seconds(text: str) -> float:

@@ -7,23 +7,19 @@ So this changes two fields of CPython's objects, and checks each before it does.
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import gc
 import io
 import operator
 import sys
-import sysconfig
 import traceback
 import types
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from itertools import compress
 from typing import Any, Final
 
-_WORD: Final = ctypes.sizeof(ctypes.c_void_p)
-_FINALIZED: Final = 1
-"""A bit in the word before an object: its finalizer has been called."""
+from kvstore.system.cpython import skip_finalizers, without_handlers
+
 _SHARED: Final = (type, types.ModuleType, types.CodeType)
-_NO_HANDLERS: Final = b""
 
 
 def disarm(objects: Iterable[object], shared: object) -> None:
@@ -38,10 +34,7 @@ def disarm(objects: Iterable[object], shared: object) -> None:
     if not all(type(each) is types.CoroutineType for each in armed):
         of_this_run = set(map(id, gc.get_objects()))  # all older objects are frozen
         armed = [each for each in armed if id(each) in of_this_run]
-    if not sysconfig.get_config_var("Py_GIL_DISABLED"):  # which has another header
-        for each in filter(gc.is_tracked, armed):
-            ctypes.c_size_t.from_address(id(each) - _WORD).value |= _FINALIZED
-            assert gc.is_finalized(each)
+    skip_finalizers(armed)
 
 
 def end_greenlets(greenlets: list[Any], shared: object) -> None:
@@ -51,7 +44,7 @@ def end_greenlets(greenlets: list[Any], shared: object) -> None:
     # The subject of a `with` is in no variable. So keep all objects, and see which lose a holder.
     objects = gc.get_objects()
     before = list(map(sys.getrefcount, objects))
-    with _without_handlers(codes.values()):
+    with without_handlers(codes.values()):
         for each in greenlets:
             each.parent = sys.modules["greenlet"].getcurrent()
             with contextlib.suppress(RuntimeError):  # of a task that ends outside its loop
@@ -88,21 +81,3 @@ def _has_finalizer(value: object) -> bool:
     if issubclass(kind, io.IOBase):
         return not issubclass(kind, io.FileIO)
     return isinstance(getattr(kind, "__del__", None), types.FunctionType)
-
-
-@contextlib.contextmanager
-def _without_handlers(codes: Iterable[types.CodeType]) -> Iterator[None]:
-    changed = []
-    try:
-        for code in codes:
-            if table := code.co_exceptiontable:
-                words = (ctypes.c_size_t * (type(code).__basicsize__ // _WORD)).from_address(
-                    id(code)
-                )
-                place = list(words).index(id(table))
-                changed.append((words, place, table))
-                words[place] = id(_NO_HANDLERS)
-        yield
-    finally:
-        for words, place, table in changed:
-            words[place] = id(table)

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import _thread
-import contextlib
-import ctypes
 import gc
 import inspect
 import threading
 import traceback
-from collections.abc import Iterator
-from typing import Any, Final, cast
+from typing import Any, Final
 
-from kvstore.system.cpython import Function
+from kvstore.system.cpython import Function, attribute_setters, mutable
 from kvstore.testing.simulation import fibers, patching
 from kvstore.testing.simulation.escapes import importing
 from kvstore.testing.simulation.event_loop import current, running
@@ -20,17 +17,7 @@ from kvstore.testing.simulation.life import Thread
 from kvstore.testing.simulation.patching import Patches, inside
 
 THREADS_PER_PID: Final = 1 << 20
-_IMMUTABLE: Final = 1 << 8
-"""Py_TPFLAGS_IMMUTABLETYPE."""
-_SETATTRO: Final = 69
-"""Py_tp_setattro."""
-_get_slot: Final = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.py_object, ctypes.c_int)(
-    ("PyType_GetSlot", ctypes.pythonapi)
-)
-_store: Final = ctypes.PYFUNCTYPE(ctypes.c_int, *[ctypes.py_object] * 3)(
-    _get_slot(threading.local, _SETATTRO)
-)
-"""The original ``__setattr__``, whose wrapper refuses to run while it is replaced."""
+_real_set, _real_delete = attribute_setters(threading.local)
 _real_attribute: Final = threading.local.__getattribute__
 
 
@@ -96,14 +83,6 @@ def _is_new(local: object) -> bool:
     )
 
 
-def _real_set(local: object, name: str, value: object) -> None:
-    _store(local, name, ctypes.py_object(value))
-
-
-def _real_delete(local: object, name: str) -> None:
-    _store(local, name, ctypes.py_object())
-
-
 def _get(_: Function, local: Any, name: str) -> Any:
     attributes = _attributes(local)
     if name == "__dict__":
@@ -130,25 +109,12 @@ def _delete(original: Function, local: Any, name: str) -> None:
         raise AttributeError(name)
 
 
-@contextlib.contextmanager
-def _mutable(kind: type) -> Iterator[None]:
-    """Allow assignments to a class in C. Only an assignment changes how attributes are found."""
-    count = cast(Any, type).__basicsize__ // ctypes.sizeof(ctypes.c_ulong)
-    fields = (ctypes.c_ulong * count).from_address(id(kind))
-    place, before = list(fields).index(kind.__flags__), kind.__flags__ & _IMMUTABLE
-    fields[place] &= ~_IMMUTABLE
-    try:
-        yield
-    finally:
-        fields[place] |= before
-
-
 def patches() -> Patches:
     """Yield the replacements in `threading`."""
     for identify in (_thread.get_ident, _thread.get_native_id):
         yield patching.function(identify, _identifying)
     yield patching.function(threading.current_thread, inside(_current_thread))
-    yield _mutable(threading.local)
+    yield mutable(threading.local)
     yield patching.method(threading.local, "__getattribute__", inside(_get))
     yield patching.method(threading.local, "__setattr__", lambda _: inside(_set)(_real_set))
     yield patching.method(threading.local, "__delattr__", lambda _: inside(_delete)(_real_delete))

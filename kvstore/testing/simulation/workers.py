@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import contextlib
 import os
-import signal
-import sys
 import traceback
 import warnings
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass, replace
+from multiprocessing import get_context
 from multiprocessing.connection import Connection, Pipe, wait
+from multiprocessing.process import BaseProcess
 from typing import Final, NoReturn
 
 from kvstore.testing.simulation.event_loop import SimulationError
@@ -43,7 +43,7 @@ def results(
     if processes == 1:
         yield from (Result.of(test.run(Plan(seed))) for seed in seeds)
         return
-    pids: dict[Connection, int] = {}
+    children: dict[Connection, BaseProcess] = {}
     busy: dict[Connection, _Job] = {}
     started: deque[_Job] = deque()
     try:
@@ -51,8 +51,8 @@ def results(
             while len(busy) < processes and len(started) < needed():
                 if (seed := next(seeds, None)) is None:
                     break
-                idle = (each for each in pids if each not in busy)
-                worker = next(idle, None) or _fork(test, pids)
+                idle = (each for each in children if each not in busy)
+                worker = next(idle, None) or _fork(test, children)
                 worker.send(seed)
                 started.append(busy.setdefault(worker, _Job(seed)))
             if not started:
@@ -72,7 +72,7 @@ def results(
                 if isinstance(job.result, str):  # the search will end there
                     seeds = iter(())
     finally:
-        _end(pids)
+        _end(children)
 
 
 def _receive(worker: Connection) -> Result | str:
@@ -83,23 +83,20 @@ def _receive(worker: Connection) -> Result | str:
     return result
 
 
-def _fork(test: Test, pids: dict[Connection, int]) -> Connection:
+def _fork(test: Test, children: dict[Connection, BaseProcess]) -> Connection:
     ours, theirs = Pipe()
-    sys.stdout.flush()
-    sys.stderr.flush()
+    child = get_context("fork").Process(target=_serve, args=(test, theirs, [ours, *children]))
     with warnings.catch_warnings():  # about other threads, none of which the child needs
         warnings.simplefilter("ignore", DeprecationWarning)
-        pid = os.fork()
-    if not pid:
-        for connection in (ours, *pids):  # so that each child notices the end of the parent
-            connection.close()
-        _serve(test, theirs)
+        child.start()
     theirs.close()
-    pids[ours] = pid
+    children[ours] = child
     return ours
 
 
-def _serve(test: Test, parent: Connection) -> NoReturn:
+def _serve(test: Test, parent: Connection, parents_ends: list[Connection]) -> NoReturn:
+    for connection in parents_ends:  # so that each child notices the end of the parent
+        connection.close()
     try:
         with test.watchdog.watching():
             while (seed := parent.recv()) is not None:
@@ -113,19 +110,18 @@ def _serve(test: Test, parent: Connection) -> NoReturn:
         os._exit(0)  # pytest's clean-up belongs to the parent
 
 
-def _end(pids: dict[Connection, int]) -> None:
+def _end(children: dict[Connection, BaseProcess]) -> None:
     """Let each child finish its seed, and kill the ones that do not."""
     try:
-        for worker in pids:
+        for worker in children:
             with contextlib.suppress(OSError):
                 worker.send(None)
-        for worker in pids:
+        for worker in children:
             with contextlib.suppress(EOFError, OSError):
                 while worker.poll(FINISH_S):
                     worker.recv()
     finally:
-        for worker, pid in pids.items():
+        for worker, child in children.items():
             worker.close()
-            with contextlib.suppress(OSError):  # a program may reap all children
-                os.kill(pid, signal.SIGKILL)
-                os.waitpid(pid, 0)
+            child.kill()
+            child.join()
