@@ -126,3 +126,9 @@ def pytest_configure(config: pytest.Config) -> None:
     # Started in the background by a shell they ignore Ctrl-C, and so would all that they start.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_logreport(report: pytest.TestReport) -> None:
+    """The summaries of hundreds of simulated tests would hide the failures."""
+    report.sections[:] = [each for each in report.sections if each[0] != "simulate"]
