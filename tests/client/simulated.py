@@ -50,9 +50,14 @@ def run(test, arguments, runtime):
             }
             test(**{name: made.get(name, value) for name, value in arguments.items()})
 
+    async def write(endpoints):
+        async with AsyncClient(endpoints) as client:
+            await client.put("written", "")
+
     @simulate(seeds=1)
     async def simulated(sim):
         await sim.spawn("program", program, sim.endpoints[:1])
+        await sim.spawn("writer", write, sim.endpoints)  # a run needs a write that succeeds
         with sim.fail("no-leader", count=1):  # a run without a fault does not pass
             await sim.async_client().get("k")
 

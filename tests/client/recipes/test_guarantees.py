@@ -16,7 +16,7 @@ from kvstore.client.kv import AsyncKV
 from kvstore.client.namespace import Namespace
 from kvstore.client.recipes import barrier, queue, registration, semaphore
 from kvstore.testing import simulate
-from kvstore.testing.simulation import search
+from kvstore.testing.simulation import failure
 from tests.client.peers import etcd_binary
 from tests.client.recipes import programs
 from tests.jepsen.programs import chaos_here
@@ -128,7 +128,7 @@ def test_a_broken_recipe_is_caught(mistake, monkeypatch):
     code = f"from __future__ import annotations\n{source.replace(right, wrong)}"
     exec(code, vars(sys.modules[owner.__module__]), made)
     monkeypatch.setattr(owner, method, made[method])
-    monkeypatch.setattr(search, "shrink", lambda outcome, *_: outcome)
+    monkeypatch.setattr(failure, "shrink", lambda outcome, *_: outcome)
     with pytest.raises(BaseException, match=r".") as raised:
         run(name, 60)
     error = raised.value
