@@ -10,8 +10,11 @@ import yaml
 from kvstore.text.field_diff import Verbatim
 
 _STRING: Final = "tag:yaml.org,2002:str"
-_NOT_TEXT_IN_GO: Final = re.compile(r"[yYnN]|0o[0-7]+|[-+]?(\.\d+|\d+\.?\d*)([eE][-+]?\d+)?")
-"""What Go's parser reads as a boolean or a number, although PyYAML does not."""
+_NOT_TEXT_IN_GO: Final = re.compile(
+    r"[yn]|[-+]?(0b[-+]?[01]+|0o[-+]?[0-7]+|0x[0-9a-f]+|(\.\d+|\d+\.?\d*)(e[-+]?\d+)?)",
+    re.IGNORECASE,
+)
+"""What Go's parser reads as a boolean or a number once it has dropped the underscores."""
 _NOT_ASCII: Final = re.compile(r"[^\0-\x7f]")
 
 
@@ -23,7 +26,8 @@ class _Dumper(getattr(yaml, "CSafeDumper", yaml.SafeDumper)):  # type: ignore[mi
 def _string(dumper: Any, text: str) -> Any:
     text = text.encode(errors="backslashreplace").decode()  # JSON can hold half a surrogate pair
     plain = dumper.resolve(yaml.ScalarNode, text, (True, False)) == _STRING
-    style = "|" if "\n" in text else None if plain and not _NOT_TEXT_IN_GO.fullmatch(text) else '"'
+    bare = text.replace("_", "") if text[:1] in "+-.0123456789" else text
+    style = "|" if "\n" in text else None if plain and not _NOT_TEXT_IN_GO.fullmatch(bare) else '"'
     return dumper.represent_scalar(_STRING, text, style if _escaped(text) == text else '"')
 
 

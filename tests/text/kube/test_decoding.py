@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from kvstore.text.kube import schema
 from kvstore.text.kube.changes import compare
 from kvstore.text.kube.objects import decode
+from kvstore.text.kube.yaml_text import dump
 from tests.text.kube.values import DB, WEB, deployment, field, manager, metadata, secret, stored
 
 PASSWORD = "hunter2-hunter2"
@@ -180,3 +181,13 @@ def test_the_table_and_yaml_are_loaded_only_for_an_object():
         sys.exit(bool({"kvstore.text.kube.schema", "yaml"} & set(sys.modules)))
     """
     assert subprocess.run([sys.executable, "-c", script], check=False).returncode == 0
+
+
+@pytest.mark.parametrize("text", ["0X1F", "0B11", "0O17", "-0o17", "1_0e3", "1E3", "+0x_f", "Y"])
+def test_a_string_that_go_would_read_as_another_type_is_quoted(text):
+    assert dump({"a": text}) == f'a: "{text}"\n'
+
+
+@pytest.mark.parametrize("text", ["0XG", "_1", "y_", "v1_0", "e3"])
+def test_a_string_that_only_looks_like_a_number_stays_plain(text):
+    assert dump({"a": text}) == f"a: {text}\n"
