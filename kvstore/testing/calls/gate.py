@@ -1,4 +1,4 @@
-"""Cuts one caller off from all members. As with TCP, what was sent arrives afterwards."""
+"""Cuts one caller off from its servers. As with TCP, what was sent arrives afterwards."""
 
 from __future__ import annotations
 
@@ -27,6 +27,10 @@ class Gate:
         self._closed_by -= 1
         if not self._closed_by:
             self._open.set()
+
+    @property
+    def closed(self) -> bool:
+        return bool(self._closed_by)
 
     async def passable(self) -> None:
         """Wait until it is open."""

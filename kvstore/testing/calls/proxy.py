@@ -11,13 +11,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from kvstore.server.http2.frames import PREFACE
 from kvstore.system.limits import OPEN_MAX, raise_open_files
-from kvstore.system.tcp import reset_on_close
-from kvstore.testing.calls import http1, http2
+from kvstore.testing.calls import connections
 from kvstore.testing.calls.call import Call, Connection
-from kvstore.testing.calls.control import Control, T
+from kvstore.testing.calls.connections import Accepted, Connections
+from kvstore.testing.calls.control import Control
 from kvstore.testing.calls.gate import Gate
+from kvstore.testing.calls.interceptor import T
 from kvstore.testing.calls.streams import Head, Stream
 from kvstore.testing.calls.tls import Contexts
 from kvstore.testing.listener import Listener
@@ -27,7 +27,6 @@ from kvstore.testing.security import Certificates
 
 PROGRAM: Final = "program"
 """The caller on the ports that the members advertise."""
-Accepted = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,9 +47,9 @@ class CallProxy(Control):
         self._ports: list[int] = []
         """Those that the members advertise."""
         self._listeners: list[Listener] = []
-        self._clients: set[asyncio.StreamWriter] = set()
+        self._connections = Connections(self._refresh)  # so that one who dials again is refused
         self._gates: defaultdict[str, Gate] = defaultdict(Gate)
-        self._thread = LoopThread("calls")
+        self.thread = LoopThread("calls")
 
     def listen(self, port: int, name: str, address: Address, accepts: Callable[[], bool]) -> int:
         """Open a port (0: any) for the member at `address`; return it.
@@ -60,13 +59,13 @@ class CallProxy(Control):
         """
         self._members.append(_Member(name, address, accepts))
         self._ports.append(
-            self._thread.call(partial(self._listen, port, self._members[-1], PROGRAM))
+            self.thread.call(partial(self._listen, port, self._members[-1], PROGRAM))
         )
         return self._ports[-1]
 
     def endpoints(self, caller: str) -> list[str]:
         """Open another port for each member, whose calls are recorded under a name."""
-        ports = [self._thread.call(partial(self._listen, 0, m, caller)) for m in self._members]
+        ports = [self.thread.call(partial(self._listen, 0, m, caller)) for m in self._members]
         self._shared.own_endpoints[caller] = {
             b"127.0.0.1:%d" % listed: b"127.0.0.1:%d" % own
             for listed, own in zip(self._ports, ports, strict=True)
@@ -80,31 +79,31 @@ class CallProxy(Control):
 
     def refresh(self) -> None:
         """Notice now, instead of within milliseconds, which members listen."""
-        self._thread.call(self._refresh)
+        self.thread.call(self._refresh)
 
     def reset(self) -> None:
         """Break all connections, and drop what faults hold back."""
-        self._thread.call(self._reset_all)
+        self.thread.call(self._connections.reset)
 
     def close(self) -> None:
         """Close all ports and connections, and end the thread."""
         for listener in self._listeners:
-            self._thread.call(listener.close)
+            self.thread.call(listener.close)
         self.reset()
-        self._thread.close()
+        self.thread.close()
 
     def _call(self, function: Callable[[], T]) -> T:
-        return self._thread.call(function)
+        return self.thread.call(function)
 
     def _heal(self, undo: Callable[[], None]) -> None:
-        if not self._thread.loop.is_closed():
-            self._thread.call(undo)
+        if not self.thread.loop.is_closed():
+            self.thread.call(undo)
 
     # Connections.
 
     def _listen(self, port: int, member: _Member, caller: str) -> int:
         def accepted(sock: socket.socket) -> None:
-            self._thread.spawn(self._serve(sock, member, caller))
+            self.thread.spawn(self._serve(sock, member, caller))
 
         self._listeners.append(Listener(("127.0.0.1", port), member.accepts, accepted))
         return self._listeners[-1].address[1]
@@ -113,58 +112,22 @@ class CallProxy(Control):
         for listener in self._listeners:
             listener.refresh()
 
-    def _reset_all(self) -> None:
-        for client in self._clients:
-            _reset(client)
-
     async def _serve(self, sock: socket.socket, member: _Member, caller: str) -> None:
         with contextlib.suppress(OSError):
-            reader, writer = await self._accept(sock, member)
-            self._clients.add(writer)
-            try:
-                with contextlib.suppress(OSError, EOFError):
-                    await self._relay((reader, writer), member, caller)
-                self._refresh()  # first, so that a client that dials again is refused
-                if not writer.is_closing():  # asyncio's TLS cannot abort after a second close
-                    writer.close()
-                await writer.wait_closed()
-            finally:
-                self._clients.discard(writer)
-                writer.transport.abort()
+            context = self._tls.for_accepting(member.name) if self._tls is not None else None
+            await self._connections.serve(sock, context, partial(self._relay, member, caller))
 
-    async def _relay(self, client: Accepted, member: _Member, caller: str) -> None:
+    async def _relay(self, member: _Member, caller: str, client: Accepted) -> None:
         reader, writer = client
-        connection = Connection(caller, member.name, partial(_reset, writer))
+        connection = Connection(caller, member.name, partial(connections.reset, writer))
 
         def start(head: Head, near: Stream, far: Stream) -> Coroutine[Any, Any, None]:
             return Call(self._shared, connection, head, near, far).run()
 
         session = writer.get_extra_info("ssl_object")
         context = self._tls.for_dialing(session) if self._tls and session else None
-        first = await reader.readexactly(4)
+        first = await reader.readexactly(connections.FIRST_BYTES)
         gate = self._gates[caller]
         await gate.passable()
-        near = gate.around(client)
         far = gate.around(await asyncio.open_connection(*member.address, ssl=context))
-        try:
-            if not PREFACE.startswith(first):
-                await http1.relay(near, far, start, first)
-            elif first + await reader.readexactly(len(PREFACE) - len(first)) == PREFACE:
-                await http2.relay(near, far, start)
-        finally:
-            far[1].transport.abort()
-
-    async def _accept(self, sock: socket.socket, member: _Member) -> Accepted:
-        loop, reader = self._thread.loop, asyncio.StreamReader()
-        transport, protocol = await loop.connect_accepted_socket(
-            lambda: asyncio.StreamReaderProtocol(reader),
-            sock,
-            ssl=self._tls.for_accepting(member.name) if self._tls is not None else None,
-        )
-        return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
-
-
-def _reset(client: asyncio.StreamWriter) -> None:
-    if not client.is_closing():
-        reset_on_close(client.get_extra_info("socket"))
-    client.transport.abort()
+        await connections.relay(reader, first, gate.around(client), far, start)

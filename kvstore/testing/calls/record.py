@@ -97,17 +97,18 @@ class Record:
 
     def finish(self, status: Status) -> None:
         """End the call and its watches, unless it has ended."""
+        # A member also ends a call when the client's own deadline has passed.
+        given_up = status is GAVE_UP or status.code is Code.DEADLINE_EXCEEDED
+        self.finish_with(status.code.name, status.message, given_up=given_up)
+
+    def finish_with(self, code: str, message: str = "", *, given_up: bool = False) -> None:
+        """Like `finish`, for any code."""
         call = self.call
         if call.code == OPEN:
-            # A member also ends a call when the client's own deadline has passed.
-            call.given_up = status is GAVE_UP or status.code is Code.DEADLINE_EXCEEDED
             for watch in call.watches:
-                self.end(watch, Ending.CLOSED if call.given_up else Ending.CUT)
-            call.end, call.code, call.message = (
-                self._recorder.now(),
-                status.code.name,
-                status.message,
-            )
+                self.end(watch, Ending.CLOSED if given_up else Ending.CUT)
+            call.end, call.code, call.message = self._recorder.now(), code, message
+            call.given_up = given_up
 
 
 def _with(items: Any, item: object) -> Any:

@@ -118,7 +118,8 @@ class Rule:
 
     Attributes:
         name: the fault's name in the catalogue.
-        error: a key of `ERRORS`.
+        error: a key of `ERRORS`, or of those of kube-apiserver.
+        caller: if set, the only one that it hits.
         hits: calls that it has selected.
         quota: if set, how many more calls of each caller it may select.
     """
@@ -134,12 +135,13 @@ class Rule:
         *,
         error: str = "",
         delay_s: float = 0.0,
+        caller: str = "",
     ) -> None:
         if count is not None and (not isinstance(count, int) or count < 1):
             raise ValueError(f"count: expected a whole number above 0, not {count!r}")
         if not 0 < rate <= 1:
             raise ValueError(f"rate: expected a share above 0 and at most 1, not {rate!r}")
-        self.name, self.error, self.delay_s = name, error, delay_s
+        self.name, self.error, self.delay_s, self.caller = name, error, delay_s, caller
         self._methods, self._prefix, self._count, self._rate = methods, prefix, count, rate
         self._random = random.Random(seed)
         self.hits = self._holding = 0
@@ -153,7 +155,7 @@ class Rule:
 
     def selects(self, caller: str, method: str, ranges: Iterable[Range]) -> bool:
         """Decide about the next call, and count a hit."""
-        if self.quota is not None and not self.quota[caller]:
+        if self.caller not in ("", caller) or (self.quota is not None and not self.quota[caller]):
             return False
         matches = method in self._methods and touches(ranges, self._prefix)
         hit = matches and self.hits != self._count and self._random.random() < self._rate

@@ -15,7 +15,8 @@ from urllib.parse import quote, unquote
 
 from kvstore.api.errors import Code, Status
 from kvstore.testing.calls.call import Call, Connection
-from kvstore.testing.calls.control import Control, T
+from kvstore.testing.calls.control import Control
+from kvstore.testing.calls.interceptor import T
 from kvstore.testing.calls.record import Record
 from kvstore.testing.calls.streams import End, Head, Part, Reset, Stream
 from kvstore.testing.simulation.event_loop import ProgramLoop

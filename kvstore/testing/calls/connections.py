@@ -1,0 +1,89 @@
+"""Accepts the connections of a proxy's clients, and hands each to the relay for its protocol."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import ssl
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from kvstore.server.http2.frames import PREFACE
+from kvstore.system.tcp import reset_on_close
+from kvstore.testing.calls import http1, http2
+from kvstore.testing.calls.streams import Socket, StartCall
+
+Accepted = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+FIRST_BYTES: Final = 4
+"""They tell HTTP/2 from HTTP/1.1."""
+
+
+class Connections:
+    """The open ones. It belongs to the proxy's event loop.
+
+    Args:
+        ended: called before a client is told that its connection has ended.
+    """
+
+    def __init__(self, ended: Callable[[], None]) -> None:
+        self._ended = ended
+        self._clients: set[asyncio.StreamWriter] = set()
+
+    async def serve(
+        self,
+        sock: socket.socket,
+        context: ssl.SSLContext | None,
+        handle: Callable[[Accepted], Awaitable[None]],
+    ) -> None:
+        """Run `handle` on a new connection, and then close it."""
+        with contextlib.suppress(OSError):
+            reader, writer = await _accept(sock, context)
+            self._clients.add(writer)
+            try:
+                with contextlib.suppress(OSError, EOFError):
+                    await handle((reader, writer))
+                self._ended()
+                if not writer.is_closing():  # asyncio's TLS cannot abort after a second close
+                    writer.close()
+                await writer.wait_closed()
+            finally:
+                self._clients.discard(writer)
+                writer.transport.abort()
+
+    def reset(self) -> None:
+        """Break them all."""
+        for client in self._clients:
+            reset(client)
+
+
+async def _accept(sock: socket.socket, context: ssl.SSLContext | None) -> Accepted:
+    loop, reader = asyncio.get_running_loop(), asyncio.StreamReader()
+    transport, protocol = await loop.connect_accepted_socket(
+        lambda: asyncio.StreamReaderProtocol(reader), sock, ssl=context
+    )
+    return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
+
+
+def is_http2(first: bytes) -> bool:
+    return PREFACE.startswith(first)
+
+
+async def relay(
+    reader: asyncio.StreamReader, first: bytes, near: Socket, far: Socket, start: StartCall
+) -> None:
+    """Relay until one side closes. `reader` is the client's, and `first` was read from it."""
+    try:
+        if not is_http2(first):
+            await http1.relay(near, far, start, first)
+        elif first + await reader.readexactly(len(PREFACE) - len(first)) == PREFACE:
+            await http2.relay(near, far, start)
+    finally:
+        far[1].transport.abort()
+
+
+def reset(client: asyncio.StreamWriter) -> None:
+    """Break a connection."""
+    if not client.is_closing():
+        reset_on_close(client.get_extra_info("socket"))
+    client.transport.abort()

@@ -1,0 +1,78 @@
+"""What the proxies for etcd and for kube-apiserver have in common: records, rules, breakpoints."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Generic, TypeVar
+
+from kvstore.testing.calls.activity import Activity, Breakpoint
+from kvstore.testing.calls.rules import Rule
+from kvstore.testing.recording.recorder import Recorder
+
+
+@dataclass(slots=True)
+class Interception:
+    """What all calls through a proxy share."""
+
+    rules: list[Rule] = field(default_factory=list)
+    activity: Activity | None = None
+    recorder: Recorder | None = None
+
+
+T = TypeVar("T")
+S_co = TypeVar("S_co", bound=Interception, covariant=True)
+
+
+class Interceptor(ABC, Generic[S_co]):
+    """Any thread may call it."""
+
+    def __init__(self, shared: S_co) -> None:
+        self._shared = shared
+
+    @abstractmethod
+    def _call(self, function: Callable[[], T]) -> T:
+        """Call a function in the proxy's event loop."""
+
+    @abstractmethod
+    def _heal(self, undo: Callable[[], None]) -> None:
+        """Like `_call`, but do nothing once the proxy is closed."""
+
+    def follow(self, recorder: Recorder, activity: Activity) -> None:
+        """Record all calls from now on, and show them to an activity."""
+        self._shared.recorder, self._shared.activity = recorder, activity
+
+    def recorded(self, read: Callable[[Recorder], T]) -> T:
+        """Use the recorder while no call changes it."""
+        assert self._shared.recorder is not None
+        return self._call(partial(read, self._shared.recorder))
+
+    def forget(self, caller: str) -> None:
+        """Tell the activity that a caller's process has ended."""
+        if (activity := self._shared.activity) is not None:
+            self._heal(partial(activity.forget, caller))
+
+    def stop_at(self, point: Breakpoint, *, forward: bool) -> Callable[[], None]:
+        """Set a breakpoint; return the function that ends it, and forwards or drops its write."""
+        activity = self._shared.activity
+        assert activity is not None
+
+        def remove() -> None:
+            if point in activity.breakpoints:
+                activity.breakpoints.remove(point)
+                point.release(forward=forward)
+
+        self._call(partial(activity.breakpoints.append, point))
+        return partial(self._heal, remove)
+
+    def add(self, rule: Rule) -> Callable[[], None]:
+        """Put a rule in force; return the function that ends it."""
+
+        def remove() -> None:
+            self._shared.rules.remove(rule)
+            rule.healed.set()
+
+        self._call(partial(self._shared.rules.append, rule))
+        return partial(self._heal, remove)
