@@ -1,13 +1,14 @@
 """Follows what a program does, so that faults can be aimed at it.
 
 A *claim* is a key that a caller has written under a lease: a lock, a seat in an election, a job
-that it has taken. A `Breakpoint` stops one write in the proxy, before any member has seen it.
-Everything here belongs to the proxy's event loop; other threads may only read.
+that it has taken, or a Lease of Kubernetes. A `Breakpoint` stops one write in the proxy, before any
+server has seen it. Everything here belongs to the proxy's event loop; other threads may only read.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
@@ -48,6 +49,7 @@ class Need(StrEnum):
 
 _SHOWN_BY: Final = {
     "Watch": (Need.WATCH,),
+    "watch": (Need.WATCH,),
     "LeaseGrant": (Need.LEASE, Need.WRITE),
     "Authenticate": (Need.LOGIN,),
 }
@@ -160,6 +162,10 @@ class Activity:
         """Return the breakpoint that stops a request, if any."""
         if not self.breakpoints or not (keys := dict(_written(request, None))):
             return None
+        return self.stops_write(caller, method, keys)
+
+    def stops_write(self, caller: str, method: str, keys: dict[bytes, int]) -> Breakpoint | None:
+        """Like `stops`, for the keys that a request writes, each with its lease."""
         claim = self.newest_claim(caller) if self._is_work(keys) else None
         shape, at = self._last_write.get(caller, (None, 0.0))
         previous = shape if time.monotonic() < at + RELATED_S else None
@@ -195,9 +201,19 @@ class Activity:
             key = response.key if call.method == "Lock" else response.leader.key
             self._claim(caller, key, request.lease, response.header.revision)
         elif call.revision:
-            self._on_write(caller, call, dict(_written(request, response)))
+            self.on_write(caller, call, dict(_written(request, response)))
 
-    def _on_write(self, caller: str, call: Call, keys: dict[bytes, int]) -> None:
+    def on_lease(self, caller: str, call: Call) -> None:
+        """Note that a caller has written a Lease of Kubernetes, which then has `call.holder`."""
+        if call.holder and call.ttl:
+            self.shown |= {Need.WRITE, Need.LEASE}
+            self.ttl_s = call.ttl
+            self._claim(caller, call.key, hash((caller, call.holder, call.ttl)), call.revision)
+        elif call.key in self.claims:
+            self.claims.pop(call.key).ended = time.monotonic()
+
+    def on_write(self, caller: str, call: Call, keys: dict[bytes, int]) -> None:
+        """Note the keys that a call has written, each with its lease."""
         now = time.monotonic()
         self.shown.add(Need.WRITE)
         if self._is_work(keys):
@@ -256,6 +272,10 @@ class Activity:
         for claim in claims:
             callers[claim.key.rpartition(b"/")[0]].add(claim.caller)
         return sorted(claims, key=lambda claim: len(callers[claim.key.rpartition(b"/")[0]]))
+
+    def idle_s(self) -> float:
+        """Return the time since any caller last wrote something other than a claim."""
+        return time.monotonic() - max(self._last_work.copy().values(), default=-math.inf)
 
     def taken_over(self, claim: Claim) -> bool:
         """Return whether a claim has ended, and another caller has done some work since."""

@@ -10,8 +10,9 @@ from functools import cached_property
 from itertools import pairwise
 from typing import Final, NamedTuple
 
+from kvstore.testing.kube import selectors
 from kvstore.testing.recording import causes
-from kvstore.testing.recording.calls import OK, Action, Call, Renewal, Span, Watch
+from kvstore.testing.recording.calls import Action, Call, Renewal, Span, Watch
 from kvstore.testing.recording.key_history import KeyHistory
 from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.testing.recording.run import Change, Process, Reach, Recording, Role
@@ -24,7 +25,10 @@ _EVENT_LAG_NS: Final = 2 * NS_PER_S
 
 
 class Read(NamedTuple):
-    """A range, or the key of a compare, whose answer the client got. `action` is None for these."""
+    """A range, or the key of a compare, whose answer the client got.
+
+    `action` is None for a compare, and for a watch that begins with all objects.
+    """
 
     span: Span
     revision: int
@@ -66,7 +70,10 @@ class Life:
     def reads(self) -> Iterator[Read]:
         """Yield all that it has read."""
         for call in self.calls:
-            if call.code == OK and call.read_at:
+            for watch in call.watches:
+                if watch.initial and watch.first:
+                    yield Read(watch.span, watch.first - 1, None, call)
+            if call.read_at and call.answered:
                 for each in call.operations():
                     if each.action in (Action.GET, Action.COUNT):
                         revision = each.revision or call.read_at
@@ -127,8 +134,17 @@ class Run:
             )
         first = bisect_right(changes, after, key=_revision)
         for number in range(first, bisect_left(changes, before, key=_revision)):
-            if wants(watch, changes[number]):
+            if wants(watch, changes[number]) and self._selects(watch, changes[number]):
                 yield changes[number]
+
+    def _selects(self, watch: Watch, change: Change) -> bool:
+        """Return whether a watch's selectors match an object before or after a change."""
+        if not any(watch.selector):
+            return True
+        versions = self.history.versions[change.key]
+        at = bisect_left(versions, change.revision, key=lambda each: each.change.revision)
+        stored = (each.change.stored for each in versions[max(0, at - 1) : at + 1])
+        return any(selectors.matches(*watch.selector, value) for value in stored)
 
     @cached_property
     def _keys(self) -> list[bytes]:

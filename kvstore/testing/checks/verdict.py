@@ -16,6 +16,7 @@ from kvstore.testing.recording.run import Exit, Process, Recording, Role
 from kvstore.text.words import count
 
 CALM_S: Final = CALM_NS / NS_PER_S
+_CALLERS: Final = (Role.PROGRAM, Role.SHARED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,7 +60,7 @@ def judge(recording: Recording, *, strict: bool = False, allowed: Collection[str
             crashes.append(f"the check {check.name} has crashed with {error!r}")
     found = sorted((each for each, _ in results if each), key=lambda each: each.first.level)
     errors = [each for each in found if strict and each.first.level is Level.ERROR]
-    callers = [p for p in recording.processes if p.role is not Role.CHECK and p.calls]
+    callers = [p for p in recording.processes if p.role in _CALLERS and p.calls]
     failures = [(end, p) for p in recording.processes for end in p.exits if end.failed]
     validity, reason, failure = Validity.INVALID, "", ""
     if failures:

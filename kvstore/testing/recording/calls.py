@@ -2,19 +2,25 @@
 
 Keys are whole. Values are shortened, and of a long answer only the first keys are kept. No field
 can hold a password or a token.
+
+A request to kube-apiserver is a call too. Its spans are those of the keys under which
+kube-apiserver stores the objects, and a resourceVersion is a revision.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from typing import Final, NamedTuple
 
 OK: Final = "OK"
 OPEN: Final = "OPEN"
 """The code of a call that has not ended."""
-STREAMS: Final = frozenset({"Watch", "LeaseKeepAlive", "Observe"})
+WRITE_VERBS: Final = frozenset({"create", "update", "patch", "delete", "deletecollection"})
+VERBS: Final = WRITE_VERBS | {"get", "list", "watch"}
+"""The methods of requests to kube-apiserver."""
+STREAMS: Final = frozenset({"Watch", "LeaseKeepAlive", "Observe", "watch"})
 WAITING: Final = STREAMS | {"Lock", "Campaign", "Snapshot"}
 """Methods that take long without any fault, and that clients cancel in ordinary use."""
 _AFTER_ALL_KEYS: Final = b"\xff" * 4096
@@ -127,6 +133,8 @@ class Watch:
     Attributes:
         start_revision: the one that it asked for; 0 for "from now".
         first: 0 until the client is sent `created`.
+        initial: it begins with an event for each object that exists, so it is a read too.
+        selector: its label and field selectors. They may quote anything, so they are never saved.
     """
 
     span: Span
@@ -138,6 +146,8 @@ class Watch:
     last: int = 0
     end: int = 0
     ending: Ending = Ending.OPEN
+    initial: bool = False
+    selector: tuple[str, str] = field(default=("", ""), repr=False)
 
     @property
     def broken(self) -> bool:
@@ -166,12 +176,13 @@ class Call:
     """One call to the cluster.
 
     Attributes:
-        method: such as "Put"; for other HTTP requests, the path.
-        key: the first one in the request.
+        method: such as "Put", or one of `VERBS`; for other HTTP requests, the path.
+        key: the first one in the request, or the path of a resource.
         given_up: its client has ended it, and not the member or a fault.
         revision: the one that it made, even if a fault kept the answer from the client.
         read_at: the revision in the header of the member's answer.
         lease, ttl: of a call on one lease.
+        holder: that of the Lease in an answer of kube-apiserver. `ttl` is then its duration.
         heard: when the client of a stream was last sent a response.
     """
 
@@ -189,6 +200,7 @@ class Call:
     read_at: int = 0
     lease: int = 0
     ttl: int | None = None
+    holder: str = ""
     heard: int = 0
     watches: Sequence[Watch] = ()
     renewals: Sequence[Renewal] = ()
@@ -199,11 +211,17 @@ class Call:
         return self.hits[-1].fault if self.hits else ""
 
     @property
+    def answered(self) -> bool:
+        """Whether it has succeeded, or has learned that an object is missing or exists."""
+        exists = self.method == "create" and self.code.startswith("409")
+        return self.code == OK or self.code.startswith("404") or exists
+
+    @property
     def failed(self) -> bool:
         """Whether it has ended badly for its client. No watch stream ends well by itself."""
         if self.code == OPEN or (self.given_up and self.method in WAITING):
             return False
-        return self.code != OK or self.method == "Watch"
+        return not self.answered or self.method == "Watch"
 
     @property
     def refused(self) -> bool:

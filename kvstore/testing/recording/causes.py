@@ -22,8 +22,13 @@ MAX_TIMES: Final = 3
 _LATE_NS: Final = 3 * NS_PER_S
 """Longest time that a hit or a reconnection may take to show on a busy machine."""
 _ROUNDING_NS: Final = 1000
-_OWN_MISTAKES: Final = ("NOT_FOUND", "INVALID", "PERMISSION", "FAILED_PRE", "OUT_OF", "ALREADY")
-"""How the codes begin that a member gives whether or not it has a fault."""
+_OWN_MISTAKES: Final = (
+    *("NOT_FOUND", "INVALID", "PERMISSION", "FAILED_PRE", "OUT_OF", "ALREADY"),
+    *("40", "415", "422"),
+)
+"""How the codes begin that a server gives whether or not it has a fault."""
+_UNMARKED: Final = (Reach.MEMBERS, Reach.ALARM, Reach.DATA, Reach.WATCHES, Reach.CONNECTIONS)
+"""These can make a call fail without a mark from the proxy."""
 _SHOW_ALARMS: Final = ("Alarm", "Status")
 
 
@@ -49,6 +54,9 @@ class Causes:
         disturbed = _Periods(filter(None, map(_disturbance, calls)))
         alarms = _Periods((c.start, c.end) for c in calls if c.method in _SHOW_ALARMS)
         outages = _Outages(() if self._has_refusals else calls)
+        watches = _Periods((c.start, c.end) for c in calls if c.watches)
+        failures = _Periods((end.time, end.time) for end in process.exits if end.failed)
+        parties = {process.name, *(call.member for call in calls)}
         first_lease = next((call.start for call in calls if call.lease or call.renewals), None)
         for fault in self._faults:
             reach, during = self._reach[fault.name], (fault.start, fault.end + AFTERMATH_NS)
@@ -60,6 +68,11 @@ class Causes:
                 felt = bool(calls) and calls[0].start <= fault.end
             elif reach is Reach.ALARM:
                 felt = disturbed.meet(*during) or alarms.meet(fault.start, fault.end)
+            elif reach is Reach.WATCHES:
+                felt = disturbed.meet(*during) or watches.meet(fault.start, fault.end)
+            elif reach is Reach.CONNECTIONS:
+                shown = disturbed.meet(*during) or outages.show(fault) or failures.meet(*during)
+                felt = shown and not parties.isdisjoint(fault.targets)
             else:
                 felt = reach is Reach.MEMBERS and (disturbed.meet(*during) or outages.show(fault))
             yield fault if felt else None
@@ -79,8 +92,7 @@ class Causes:
         near = [
             fault
             for fault in self._before(time)
-            if self._reach[fault.name] in (Reach.MEMBERS, Reach.ALARM, Reach.DATA)
-            and fault.end + AFTERMATH_NS >= since
+            if self._reach[fault.name] in _UNMARKED and fault.end + AFTERMATH_NS >= since
         ]
         if not near and call.hits and time - _LATE_NS < call.hits[-1].time <= time:
             return self._of_hit(call.hits[-1])

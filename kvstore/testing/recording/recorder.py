@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -47,6 +48,11 @@ class Recorder:
         """Add an event of the store."""
         self._changes.append(change)
 
+    @property
+    def revision(self) -> int:
+        """That of the store's last event so far."""
+        return self._changes[-1].revision if self._changes else 0
+
     def _drop_oldest(self) -> None:
         """Drop about a quarter. What is still open stays, however old it is."""
         everything = [call for calls in self._calls.values() for call in calls]
@@ -69,11 +75,13 @@ class Recorder:
 
     def calls(self) -> dict[str, list[Call]]:
         """Return each caller's calls as they are now. Those that are open end now."""
-        now = self.now()
-        return {
-            caller: [_frozen(call, now) if call.code == OPEN else call for call in calls]
-            for caller, calls in self._calls.items()
-        }
+        return {caller: self.calls_of(caller) for caller in self._calls}
+
+    def calls_of(self, caller: str, since: int = 0) -> list[Call]:
+        """Like `calls`, for those that one caller has begun since a moment."""
+        now, calls = self.now(), self._calls.get(caller, [])
+        later = calls[bisect_left(calls, since, key=lambda call: call.start) :] if since else calls
+        return [_frozen(call, now) if call.code == OPEN else call for call in later]
 
     def recording(
         self,

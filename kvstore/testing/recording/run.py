@@ -57,6 +57,8 @@ class Role(StrEnum):
     """It judges the program, so its calls prove nothing about faults."""
     SHARED = auto()
     """It makes calls for copies of the program that cannot be told apart."""
+    SERVER = auto()
+    """It serves the program, and calls the cluster to do so. Nothing judges its calls."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +83,10 @@ class Reach(StrEnum):
     """Calls fail, slow down, or move to another member."""
     ALARM = auto()
     """The same, and some answers show it."""
+    WATCHES = auto()
+    """The same, and open watches get their events late."""
+    CONNECTIONS = auto()
+    """The connections from or to its target break, and new ones are refused."""
     LEASES = auto()
     DATA = auto()
     """It takes the store back to an earlier revision."""

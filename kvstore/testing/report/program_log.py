@@ -15,7 +15,7 @@ from itertools import groupby
 from typing import Final, TypeVar
 
 from kvstore.testing.checks.finding import Found
-from kvstore.testing.recording.calls import OK, OPEN, STREAMS, Call
+from kvstore.testing.recording.calls import OPEN, STREAMS, Call
 from kvstore.testing.recording.key_history import Notice
 from kvstore.testing.recording.records import NS_PER_S, aim, reigns
 from kvstore.testing.recording.run import Line, Process, Recording
@@ -84,8 +84,8 @@ def style_of(call: Call) -> str:
     """Return "fault", "failed" or "ok". Cancelling is the normal way to end a stream."""
     if call.fault:
         return "fault"
-    ordinary = call.code in (OK, OPEN) or (call.code == "CANCELLED" and call.method in STREAMS)
-    return "ok" if ordinary else "failed"
+    closed = call.code == "CANCELLED" and call.method in STREAMS
+    return "ok" if call.answered or call.code == OPEN or closed else "failed"
 
 
 def stays_open(call: Call) -> bool:

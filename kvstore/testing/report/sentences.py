@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
-from kvstore.testing.recording.calls import OK, OPEN, Action, Call, Operation, Txn, Watch
+from kvstore.testing.recording.calls import OK, OPEN, VERBS, Action, Call, Operation, Txn, Watch
 from kvstore.text.words import count, duration, keys_words, printable, quoted
 
 MAX_LINE: Final = 400
@@ -36,6 +36,8 @@ def describe(call: Call, *, opened: bool = False) -> str:
 
 def asked(call: Call) -> str:
     """Return what a call compares, reads and writes, or "" for other kinds of call."""
+    if call.method in VERBS:
+        return call.key.decode(errors="backslashreplace") + "".join(map(_start, call.watches))
     if call.request is not None:
         return _request(call.request)
     if call.watches:
@@ -48,6 +50,10 @@ def asked(call: Call) -> str:
 
 def got(call: Call) -> str:
     """Return what an answer holds, or "" if it says no more than that the call succeeded."""
+    if call.holder:
+        return f"held by {call.holder} for {call.ttl} s"
+    if call.method == "list" and call.read_at:
+        return f"at revision {call.read_at}"
     if call.method == "LeaseGrant":
         return f"lease {call.lease:x}" * bool(call.lease)
     if call.method == "LeaseTimeToLive" and call.ttl is not None:
@@ -96,8 +102,12 @@ def _result(operation: Operation) -> str:
 
 
 def _watch(watch: Watch) -> str:
-    start = f" from revision {watch.start_revision}" if watch.start_revision else ""
-    return keys_words(*watch.span) + start
+    return keys_words(*watch.span) + _start(watch)
+
+
+def _start(watch: Watch) -> str:
+    selected = " with a selector" * any(watch.selector)
+    return selected + f" from revision {watch.start_revision}" * bool(watch.start_revision)
 
 
 def _sent(watch: Watch) -> str:

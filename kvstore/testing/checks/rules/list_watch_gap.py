@@ -38,7 +38,7 @@ def _in_life(run: Run, life: Life) -> Iterator[Finding]:
         reads.sort(key=lambda read: read.call.end)
     watched_until: dict[Span, int] = defaultdict(int)
     for watch, stream in life.watches:
-        if not watch.first:
+        if not watch.first or watch.initial:
             continue
         reads, earlier_end = lists[watch.span], watched_until[watch.span]
         watched_until[watch.span] = max(earlier_end, watch.end)

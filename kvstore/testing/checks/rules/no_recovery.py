@@ -65,13 +65,14 @@ def _finding(run: Run, life: Life, level: Level, failed: list[Call], what: str) 
     first, fault = failed[0], run.causes.of_call(failed[0], failed[0].end)
     fault = fault or next(reversed(run.causes.touching([life.process], first.end)), None)
     key = f" of {quoted(first.key)}" if first.key else ""
+    article = "An" if first.method[:1].upper() in "AEIOU" else "A"
     return Finding(
         level=level,
         who=life.process.name,
         time=first.end,
         certain_at=run.calm_after(0),
-        text=f"A {first.method}{key} by {life.who} failed {when(first.end, fault)}, and it has not"
-        f" recovered. {what}",
+        text=f"{article} {first.method}{key} by {life.who} failed {when(first.end, fault)}, and it"
+        f" has not recovered. {what}",
         calls=[first, failed[-1]],
         fault=fault,
     )

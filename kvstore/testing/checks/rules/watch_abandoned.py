@@ -1,6 +1,6 @@
 """A watch was cut, compacted or cancelled by the server, and the process never watched or read
-there again. It is only a warning if no event followed. The check is wrong about a program that no
-longer cares, and one unrelated read of the range hides the bug.
+there again, except from a compacted revision. It is only a warning if no event followed. The check
+is wrong about a program that no longer cares, and one unrelated read of the range hides the bug.
 
 Treat the end of a watch as an error, and check that your library reports it. Watch again from the
 last event's revision plus one. After a compaction, list the keys and watch from the list's revision
@@ -17,9 +17,11 @@ from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.run import NEVER, Life, Run, when
 from kvstore.testing.checks.spans import Highest
 from kvstore.testing.recording.calls import Action, Ending, Span, Watch
+from kvstore.testing.recording.records import NS_PER_S
 from kvstore.text.words import duration, keys_words, quoted
 
 LEVEL: Final = Level.ERROR
+_AT_ONCE_NS: Final = NS_PER_S // 2
 
 
 def find(run: Run) -> Iterator[Finding]:
@@ -32,11 +34,19 @@ def _in_life(run: Run, life: Life) -> Iterator[Finding]:
     # Clients count the first key of a watched range to learn the revision.
     prefixes = {Span(watch.span.key) for watch, _ in life.watches if watch.span.end}
     reads = (r for r in life.reads() if r.action is not Action.COUNT or r.span not in prefixes)
-    watching = ((watch.span, _last_use(watch)) for watch, _ in life.watches)
+    watching = ((watch.span, _last_use(watch)) for watch, _ in life.watches if not _too_old(watch))
     last_use = Highest(chain(watching, ((read.span, read.call.start) for read in reads)))
+    last_refused = {watch.span: watch.start for watch, _ in life.watches if _too_old(watch)}
+    reported: set[Span] = set()
     for watch, stream in life.watches:
         if not watch.broken or last_use.overlapping(watch.span) > watch.end:
             continue
+        if watch.span in reported and _too_old(watch):
+            continue
+        reported.add(watch.span)
+        did = "neither watched nor read there"
+        if last_refused.get(watch.span, 0) > watch.end:
+            did = "only asked for compacted revisions there"
         unsent = run.events(watch, watch.last or watch.start_revision - 1)
         missed = next((each for each in unsent if watch.first or each.time > watch.end), None)
         fault = run.causes.of_call(stream, watch.end)
@@ -49,12 +59,18 @@ def _in_life(run: Run, life: Life) -> Iterator[Finding]:
             time=watch.end,
             certain_at=run.calm_after(watch.end),
             text=f"The watch of {life.who} on {keys_words(*watch.span)} was {watch.ending}"
-            f" {when(watch.end, fault)}. In the next {duration(life.end - watch.end)} it neither"
-            f" watched nor read there, and {what}.",
+            f" {when(watch.end, fault)}. In the next {duration(life.end - watch.end)} it {did},"
+            f" and {what}.",
             calls=[stream],
             keys=[missed.key] if missed else [],
             fault=fault,
         )
+
+
+def _too_old(watch: Watch) -> bool:
+    """Return whether it asked for a revision that was compacted already."""
+    at_once = watch.end - watch.start < _AT_ONCE_NS and watch.last < watch.start_revision
+    return at_once and watch.ending is Ending.COMPACTED
 
 
 def _last_use(watch: Watch) -> int:

@@ -62,7 +62,7 @@ class _Watches:
         alike = defaultdict(list)
         for watch, stream in life.watches:
             if watch.first:
-                alike[watch.span, watch.puts, watch.deletes].append((watch, stream))
+                alike[watch.span, watch.puts, watch.deletes, watch.selector].append((watch, stream))
         self._all = [_Series(watches) for watches in alike.values()]
         self._wide = [series for series in self._all if series.example.span.end]
         self._on_key: dict[bytes, list[_Series]] = defaultdict(list)
