@@ -1,0 +1,90 @@
+"""A small client of kube-apiserver, for the control plane's own requests."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import ssl
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+HOST: Final = "127.0.0.1"
+ASK_S: Final = 30.0
+JSON: Final = "application/json"
+APPLY: Final = "application/apply-patch+yaml"
+MERGE: Final = "application/merge-patch+json"
+STRATEGIC: Final = "application/strategic-merge-patch+json"
+_DISCOVERY: Final = f"{JSON};g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,{JSON}"
+
+Object = dict[str, Any]
+
+
+class ApiError(Exception):
+    """A request has failed. `status` is 0 if it got no answer."""
+
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class Api:
+    """An administrator on 127.0.0.1. Its methods raise ApiError, and any thread may call them."""
+
+    def __init__(self, port: int, authority: Path, token: str) -> None:
+        self._port, self._token = port, token
+        self._context = ssl.create_default_context(cafile=authority)
+
+    def request(
+        self, method: str, path: str, body: Object | str | None = None, kind: str = JSON
+    ) -> Object:
+        """Send a body of the media type `kind`, and return the answer."""
+        text = json.dumps(body) if isinstance(body, dict) else body
+        with self._answer(method, path, text, {"Content-Type": kind}) as answer:
+            return dict(json.load(answer))
+
+    def answers(self, path: str) -> bool:
+        """Return whether a GET succeeds. This raises nothing."""
+        with contextlib.suppress(ApiError), self._answer("GET", path, None, {}):
+            return True
+        return False
+
+    def watch(self, path: str) -> Iterator[Object]:
+        """Yield the events of a watch, which must end within `ASK_S`."""
+        with self._answer("GET", path, None, {}) as answer:
+            yield from map(json.loads, answer)
+
+    def resources(self) -> dict[str, list[Object]]:
+        """Return the resources of each apiVersion, as in aggregated discovery."""
+        found = {}
+        for path in ("/api", "/apis"):
+            with self._answer("GET", path, None, {"Accept": _DISCOVERY}) as answer:
+                for group in json.load(answer).get("items", ()):
+                    for version in group["versions"]:
+                        name = f"{group['metadata'].get('name', '')}/{version['version']}"
+                        found[name.lstrip("/")] = version.get("resources", [])
+        return found
+
+    @contextlib.contextmanager
+    def _answer(
+        self, method: str, path: str, body: str | None, headers: dict[str, str]
+    ) -> Iterator[http.client.HTTPResponse]:
+        link = http.client.HTTPSConnection(HOST, self._port, timeout=ASK_S, context=self._context)
+        headers |= {"Authorization": f"Bearer {self._token}", "User-Agent": "kvstore"}
+        try:
+            link.request(method, path, None if body is None else body.encode(), headers)
+            with link.getresponse() as answer:
+                if answer.status >= http.client.MULTIPLE_CHOICES:
+                    raise ApiError(answer.status, _message(answer))
+                yield answer
+        except (OSError, ValueError, http.client.HTTPException) as error:
+            raise ApiError(0, f"kube-apiserver does not answer: {error}") from None
+        finally:
+            link.close()
+
+
+def _message(answer: http.client.HTTPResponse) -> str:
+    with contextlib.suppress(ValueError, KeyError, TypeError):
+        return str(json.load(answer)["message"])
+    return f"{answer.status} {answer.reason}"

@@ -1,0 +1,254 @@
+"""Simulated nodes. Their pods report what a kubelet would, but no container runs.
+
+    python -m kvstore.testing.kube.nodes PORT AUTHORITY COUNT    (the token is in a variable)
+
+One process stands for all their kubelets. It keeps no state but the objects in the cluster.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ipaddress
+import itertools
+import os
+import sys
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+from http import HTTPStatus
+from pathlib import Path
+from typing import Final
+
+from kvstore.testing.kube.api import APPLY, MERGE, STRATEGIC, Api, ApiError, Object
+
+MAX_NODES: Final = 100
+TOKEN_VARIABLE: Final = "KVSTORE_NODES_TOKEN"
+LABEL: Final = "kvstore-simulated"
+HEARTBEAT_S: Final = 10.0
+LEASE_S: Final = 40
+RESOURCES: Final = {"cpu": "64", "memory": "256Gi", "ephemeral-storage": "1Ti", "pods": "110"}
+_RETRY_S: Final = 0.5
+_WATCH_S: Final = 20
+_NODES: Final = "/api/v1/nodes"
+_LEASES: Final = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
+_APPLYING: Final = "?fieldManager=kubelet&force=true"
+_NOT_READY: Final = "node.kubernetes.io/not-ready"
+_POD_NETWORK: Final = ipaddress.IPv4Network("198.18.0.0/16")
+"""It is reserved for tests (RFC 2544). A Service's endpoints cannot be loopback addresses."""
+_NODE_NETWORK: Final = ipaddress.IPv4Network("127.243.0.0/16")
+_NO_PORT: Final = 1
+"""With the usual port, ``kubectl logs`` could reach a real kubelet on this machine."""
+
+
+def names(count: int) -> list[str]:
+    return [f"node-{number}" for number in range(1, count + 1)]
+
+
+def register(api: Api, count: int) -> None:
+    """Make nodes that are ready, and delete those of an earlier start. Raises ApiError."""
+    for node in api.request("GET", f"{_NODES}?labelSelector={LABEL}")["items"]:
+        if (name := node["metadata"]["name"]) not in names(count):
+            api.request("DELETE", f"{_NODES}/{name}")
+    for name in names(count):
+        system = {"hostname": name, "os": "linux", "arch": "amd64"}
+        labels = {LABEL: "true", **{f"kubernetes.io/{key}": v for key, v in system.items()}}
+        node = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": labels}}
+        api.request("PATCH", f"{_NODES}/{name}{_APPLYING}", node, APPLY)
+        _heartbeat(api, name)
+
+
+def _heartbeat(api: Api, name: str) -> None:
+    node, now = api.request("GET", f"{_NODES}/{name}"), _now()
+    spec = {"holderIdentity": name, "leaseDurationSeconds": LEASE_S, "renewTime": _now(micro=True)}
+    owner = {"apiVersion": "v1", "kind": "Node", "name": name, "uid": node["metadata"]["uid"]}
+    lease = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": spec}
+    lease["metadata"] = {"name": name, "ownerReferences": [owner]}
+    api.request("PATCH", f"{_LEASES}/{name}{_APPLYING}", lease, APPLY)
+    if not _conditions(node).get("Ready"):
+        pressures = ("MemoryPressure", "DiskPressure", "PIDPressure")
+        conditions = [_condition("Ready", True), *(_condition(each, False) for each in pressures)]
+        status = {
+            "capacity": RESOURCES,
+            "allocatable": RESOURCES,
+            "addresses": [{"type": "InternalIP", "address": _address(name)}],
+            "daemonEndpoints": {"kubeletEndpoint": {"Port": _NO_PORT}},
+            "conditions": [each | {"lastHeartbeatTime": now} for each in conditions],
+        }
+        node = api.request("PATCH", f"{_NODES}/{name}/status", {"status": status}, STRATEGIC)
+    # The controller manager would remove this taint, but later, and it may not be installed.
+    taints = node["spec"].get("taints", [])
+    if (others := [taint for taint in taints if taint["key"] != _NOT_READY]) != taints:
+        version = {"resourceVersion": node["metadata"]["resourceVersion"]}
+        patch = {"metadata": version, "spec": {"taints": others}}
+        with _unless_outdated():
+            api.request("PATCH", f"{_NODES}/{name}", patch, MERGE)
+
+
+class Kubelets:
+    """Reports on the pods of all simulated nodes."""
+
+    def __init__(self, api: Api, count: int) -> None:
+        self._api, self._nodes = api, names(count)
+        self._addresses: dict[str, str] = {}
+        """Those of the pods, by uid."""
+        self._next_address = map(str, itertools.cycle(_POD_NETWORK.hosts()))
+
+    def beat_forever(self) -> None:
+        while True:
+            for name in self._nodes:
+                with _logged(), _unless_outdated():  # a node that was deleted stays so
+                    _heartbeat(self._api, name)
+            time.sleep(HEARTBEAT_S)
+
+    def follow_forever(self) -> None:
+        while True:
+            with _logged():
+                self._follow()
+
+    def _follow(self) -> None:
+        """List the pods, and watch them until an error."""
+        listed = self._api.request("GET", "/api/v1/pods")
+        version, pods = listed["metadata"]["resourceVersion"], listed["items"]
+        self._addresses = {p["metadata"]["uid"]: p["status"].get("podIP", "") for p in pods}
+        for pod in pods:
+            self._sync(pod)
+        while True:
+            query = f"watch=1&allowWatchBookmarks=1&timeoutSeconds={_WATCH_S}"
+            for event in self._api.watch(f"/api/v1/pods?{query}&resourceVersion={version}"):
+                if event["type"] == "ERROR":
+                    return
+                pod = event["object"]
+                version = pod["metadata"]["resourceVersion"]
+                if event["type"] == "DELETED":
+                    self._addresses.pop(pod["metadata"]["uid"], None)
+                elif event["type"] != "BOOKMARK":
+                    self._sync(pod)
+
+    def _sync(self, pod: Object) -> None:
+        """Take a pod one step further. The event of that write leads to the next one."""
+        metadata, phase = pod["metadata"], pod["status"].get("phase")
+        if pod["spec"].get("nodeName") not in self._nodes:
+            return
+        path = f"/api/v1/namespaces/{metadata['namespace']}/pods/{metadata['name']}"
+        of_job = any(owner["kind"] == "Job" for owner in metadata.get("ownerReferences", ()))
+        deleted, status = "deletionTimestamp" in metadata, None
+        if phase in ("Succeeded", "Failed"):
+            if deleted and metadata.get("deletionGracePeriodSeconds"):
+                options = {"gracePeriodSeconds": 0, "preconditions": {"uid": metadata["uid"]}}
+                with _unless_outdated():
+                    self._api.request("DELETE", path, options)
+        elif deleted or (of_job and phase == "Running"):
+            status = _ended(pod, succeeded=not (deleted and of_job))
+        elif phase != "Running" or _conditions(pod).get("Ready") != _gates_are_open(pod):
+            status = _running(pod, self._address_of(pod))
+        if status is not None:
+            patch = {"metadata": {"resourceVersion": metadata["resourceVersion"]}, "status": status}
+            with _unless_outdated():
+                self._api.request("PATCH", f"{path}/status", patch, STRATEGIC)
+
+    def _address_of(self, pod: Object) -> str:
+        if pod["spec"].get("hostNetwork"):
+            return _address(pod["spec"]["nodeName"])
+        if not self._addresses.get(uid := pod["metadata"]["uid"]):
+            used = set(self._addresses.values())
+            self._addresses[uid] = next(each for each in self._next_address if each not in used)
+        return self._addresses[uid]
+
+
+def _running(pod: Object, address: str) -> Object:
+    spec, since = pod["spec"], pod["status"].get("startTime") or _now()
+    running = {"running": {"startedAt": since}}
+    done = {"terminated": {"exitCode": 0, "reason": "Completed", "finishedAt": since}}
+    passed = ("PodScheduled", "PodReadyToStartContainers", "Initialized", "ContainersReady")
+    conditions = [_condition(kind, True) for kind in passed if not _conditions(pod).get(kind)]
+    return {
+        "phase": "Running",
+        "startTime": since,
+        "hostIP": _address(spec["nodeName"]),
+        "podIP": address,
+        "conditions": [*conditions, _condition("Ready", _gates_are_open(pod))],
+        "initContainerStatuses": [
+            _container(each, running if each.get("restartPolicy") == "Always" else done, ready=True)
+            for each in spec.get("initContainers", ())
+        ],
+        "containerStatuses": [_container(each, running, ready=True) for each in spec["containers"]],
+    }
+
+
+def _ended(pod: Object, *, succeeded: bool) -> Object:
+    how = {"exitCode": 0, "reason": "Completed"} if succeeded else {"exitCode": 143}
+    state = {
+        "terminated": how | {"startedAt": pod["status"].get("startTime"), "finishedAt": _now()}
+    }
+    containers = pod["spec"]["containers"]
+    return {
+        "phase": "Succeeded" if succeeded else "Failed",
+        "conditions": [_condition(kind, False) for kind in ("ContainersReady", "Ready")],
+        "containerStatuses": [_container(each, state, ready=False) for each in containers],
+    }
+
+
+def _container(spec: Object, state: Object, *, ready: bool) -> Object:
+    names = {"name": spec["name"], "image": spec.get("image", ""), "imageID": ""}
+    return names | {
+        "state": state,
+        "ready": ready,
+        "started": "running" in state,
+        "restartCount": 0,
+    }
+
+
+def _gates_are_open(pod: Object) -> bool:
+    conditions = _conditions(pod)
+    return all(conditions.get(g["conditionType"]) for g in pod["spec"].get("readinessGates", ()))
+
+
+def _conditions(thing: Object) -> dict[str, bool]:
+    return {c["type"]: c["status"] == "True" for c in thing["status"].get("conditions", ())}
+
+
+def _condition(kind: str, holds: bool) -> Object:
+    cleared = {"reason": None, "message": None}
+    return {"type": kind, "status": str(holds), "lastTransitionTime": _now(), **cleared}
+
+
+def _address(node: str) -> str:
+    return str(_NODE_NETWORK[int(node.rpartition("-")[2])])
+
+
+def _now(*, micro: bool = False) -> str:
+    return datetime.now(UTC).strftime(f"%Y-%m-%dT%H:%M:%S{'.%f' * micro}Z")
+
+
+@contextlib.contextmanager
+def _unless_outdated() -> Iterator[None]:
+    """Ignore that an object has changed or gone. A refused one must not hold up the others."""
+    try:
+        yield
+    except ApiError as error:
+        if error.status in (HTTPStatus.FORBIDDEN, HTTPStatus.UNPROCESSABLE_ENTITY):
+            print(error, flush=True)
+        elif error.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT):
+            raise
+
+
+@contextlib.contextmanager
+def _logged() -> Iterator[None]:
+    try:
+        yield
+    except ApiError as error:
+        print(error, flush=True)
+        time.sleep(_RETRY_S)
+
+
+def main(arguments: Sequence[str]) -> None:
+    """Run until killed."""
+    port, authority, count = arguments
+    kubelets = Kubelets(Api(int(port), Path(authority), os.environ[TOKEN_VARIABLE]), int(count))
+    threading.Thread(target=kubelets.beat_forever, daemon=True).start()
+    kubelets.follow_forever()
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])
