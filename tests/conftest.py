@@ -35,7 +35,7 @@ settings.register_profile("thorough", settings.get_profile("quick"), max_example
 settings.load_profile("quick")
 FIRST = (
     *("client/test_faults.py", "jepsen/test_chaos.py", "jepsen/test_program.py"),
-    "jepsen/test_strict.py",
+    *("jepsen/test_strict.py", "kube/test_chaos.py", "kube/test_one_command.py"),
     *("kube/test_apiserver.py", "package/test_installed.py", "upgrade/test_upgrade.py"),
 )
 """Modules that take minutes in a long run."""

@@ -11,12 +11,14 @@ from typing import Final
 from jepsen.chaos.faults import (
     ALL_FAULTS,
     FAULTS,
+    FOR_CONTROLLERS,
     FOR_PROGRAMS,
+    IN_FRONT,
     KUBERNETES_MIX,
+    ONLY_KUBERNETES,
     PROGRAM_MIX,
     cluster_options,
 )
-from jepsen.chaos.faults.apiserver import RestartApiserver
 from jepsen.chaos.server_command import TERMS
 from jepsen.options import above_zero, whole
 from jepsen.workloads import WORKLOADS
@@ -25,17 +27,23 @@ from kvstore.testing.checks import rules
 from kvstore.testing.faults import steps
 from kvstore.testing.faults.catalogue import KINDS, defaults
 from kvstore.testing.faults.kind import Mix, Requires
+from kvstore.testing.kube import manifests
+from kvstore.testing.kube.nodes import MAX_NODES
 from kvstore.text.spelling import did_you_mean, meant
 
 MAX_COPIES: Final = 32
 TIMEOUT_S: Final = 30.0
+SECONDS: Final = 60
+KUBERNETES_S: Final = 90
 _FOR_WORKLOADS: Final = ("workloads", "clients", "rate", "network")
 _FOR_PROGRAMS: Final = (
     "allow",
+    "apply",
     "check",
     "copies",
     "kubernetes",
     "loop",
+    "nodes",
     "restartable",
     "timeout",
     "shrink",
@@ -57,7 +65,8 @@ def _described(kinds: Mapping[str, type]) -> str:
 def parser() -> argparse.ArgumentParser:
     """Return the parser of the command line."""
     mix = {name: FOR_PROGRAMS[name] for name in PROGRAM_MIX}
-    others = {name: kind for name, kind in ALL_FAULTS.items() if name not in mix}
+    kubernetes = {name: FOR_CONTROLLERS[name] for name in KUBERNETES_MIX}
+    others = {n: kind for n, kind in ALL_FAULTS.items() if n not in mix and n not in kubernetes}
     made = Parser(
         prog="kvstore chaos",
         usage="%(prog)s [options] [-- COMMAND [ARGUMENT ...]]",
@@ -71,11 +80,16 @@ Without one, run built-in workloads and check the server's guarantees.
 
 Exit code: 0 valid, 1 invalid, 2 wrong options or no start, 3 unknown.""",
         epilog=f"without a command, {TERMS}\nworkloads:\n{_described(WORKLOADS)}\n"
-        f"default faults with a command:\n{_described(mix)}\nother faults:\n{_described(others)}",
+        f"default faults with a command:\n{_described(mix)}\n"
+        f"default faults with --kubernetes:\n{_described(kubernetes)}\n"
+        f"other faults:\n{_described(others)}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     made.add_argument(
-        "--seconds", type=above_zero, default=60, help="seconds of faults (default 60)"
+        "--seconds",
+        type=above_zero,
+        default=SECONDS,
+        help=f"seconds of faults (default {SECONDS}; with --kubernetes, at least {KUBERNETES_S})",
     )
     made.add_argument("--size", type=whole(1, 9), default=3, help="members, 1 to 9 (default 3)")
     made.add_argument("--seed", type=int, help="random seed (default: a new one)")
@@ -161,6 +175,19 @@ def _add_program_options(group: argparse._ArgumentGroup) -> None:
         help="run kube-apiserver on the cluster, and test a client of it; sets KUBECONFIG",
     )
     group.add_argument(
+        "--apply",
+        action="extend",
+        type=_manifests,
+        metavar="FILE",
+        help="with --kubernetes, first install the objects in a file or folder; repeatable",
+    )
+    group.add_argument(
+        "--nodes",
+        type=whole(0, MAX_NODES),
+        default=0,
+        help="with --kubernetes, simulated nodes: pods become ready, but no container runs",
+    )
+    group.add_argument(
         "--loop", action="store_true", help="start the program again whenever it exits with 0"
     )
     group.add_argument(
@@ -197,7 +224,7 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
     if "--" in words:
         at = words.index("--")
         words, command = words[:at], words[at + 1 :]
-    made.set_defaults(faults=(), workloads=())
+    made.set_defaults(faults=(), workloads=(), seconds=None)
     options, unknown = made.parse_known_args(words)
     if unknown:
         hint = "" if unknown[0].startswith("-") else "; write -- before a command"
@@ -207,18 +234,21 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
             made.error(f"--{name} works only with{'' if command is None else 'out'} -- COMMAND")
     options.named_faults = options.faults
     named = [*options.faults, *(step.name for step in options.steps or ())]
-    if RestartApiserver.name in named and not options.kubernetes:
-        made.error(f"the fault {RestartApiserver.name} works only with --kubernetes")
+    needing = [f"the fault {name}" for name in named if name in ONLY_KUBERNETES]
+    needing += [f"--{name}" for name in ("apply", "nodes") if getattr(options, name)]
+    if needing and not options.kubernetes:
+        made.error(f"{needing[0]} works only with --kubernetes")
     if options.kubernetes and options.user:
         made.error("--user does not work with --kubernetes: kube-apiserver sends no password")
-    if options.kubernetes and options.strict:
-        made.error("--strict does not work with --kubernetes: the checks read only calls to etcd")
     if command is None:
         _choose_for_workloads(made, options)
-    elif options.kubernetes:
-        options.faults = options.faults or KUBERNETES_MIX + ("pause-copy",) * (options.copies > 1)
     elif not options.faults:
-        options.faults = PROGRAM_MIX + defaults(Mix.COPIES) * (options.copies > 1)
+        mix = KUBERNETES_MIX if options.kubernetes else PROGRAM_MIX
+        options.faults = mix + defaults(Mix.COPIES) * (options.copies > 1)
+    # One fault can take a whole Lease, so a fixed time might not suffice for all.
+    open_ended = options.kubernetes and not options.seconds and not options.named_faults
+    options.owed = [name for name in options.faults if open_ended and name in IN_FRONT]
+    options.seconds = options.seconds or (KUBERNETES_S if options.kubernetes else SECONDS)
     if options.restartable:
         options.faults += tuple(n for n in defaults(Mix.RESTARTABLE) if n not in options.faults)
     return words, options, command
@@ -252,6 +282,13 @@ def _steps(text: str) -> tuple[steps.Step, ...]:
 def _checks(text: str) -> list[str]:
     try:
         return sorted(rules.known(text.replace(",", " ").split() or [text]))
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _manifests(path: str) -> list[manifests.Manifest]:
+    try:
+        return manifests.read(path)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 

@@ -22,6 +22,7 @@ from jepsen.verdict import Finding, Verdict
 from kvstore.api import errors
 from kvstore.server.storage.errors import StorageError
 from kvstore.testing import Cluster, FaultMissed, MemberEnded, NotInTime
+from kvstore.testing.kube.programs import ControlPlaneError
 from kvstore.testing.namespaces import NamespaceError
 from kvstore.testing.processes import POLL_S
 from kvstore.testing.recording import records
@@ -37,6 +38,7 @@ _NOT_DONE: Final = (
     NotInTime,
     MemberEnded,
     FaultMissed,
+    ControlPlaneError,
     RuntimeError,
     OSError,
     StorageError,
@@ -74,6 +76,7 @@ class Nemesis:
 
     Attributes:
         done: what each fault did.
+        injected: the record of each, with `current`, the one that has not ended, if any.
         ended: findings about members that ended by themselves.
         left_out: fault -> why it cannot be injected here.
         errors: fault -> why it last failed to begin or end.
@@ -89,6 +92,8 @@ class Nemesis:
     ) -> None:
         """Args: on_change: called whenever a fault may have added or removed members."""
         self.done: list[Done] = []
+        self.injected: list[records.Fault] = []
+        self.current: records.Fault | None = None
         self.ended: list[Finding] = []
         self.left_out: dict[str, str] = {}
         self.errors: dict[str, str] = {}
@@ -115,7 +120,8 @@ class Nemesis:
         Returns its record, at once if there was nothing to hit.
         """
         self._look_for_ends()
-        record = self._recorder.fault(fault.name, [])
+        self.current = record = self._recorder.fault(fault.name, [])
+        self.injected.append(record)
         record.may_miss = fault.may_miss
         done = Done([])
         self._progress.fault(fault.name)
@@ -139,7 +145,7 @@ class Nemesis:
         finally:
             fault.abandon()
             record.end, record.effect = self._recorder.now(), done.effect
-            record.detail = done.detail
+            record.detail, self.current = done.detail, None
             self._progress.fault("")
         self._on_change()
         self.done.append(done)

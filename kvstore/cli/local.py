@@ -31,6 +31,7 @@ from kvstore.cli.local_cluster.ports import DEFAULT_BASE_PORT, MAX_PORT, check_p
 from kvstore.cli.local_cluster.supervisor import StartFailed, Supervisor
 from kvstore.cli.parser import Parser
 from kvstore.testing.certs import DEFAULT_HOSTS, MAX_YEARS, CertsError, Folder, make_certificates
+from kvstore.testing.kube.nodes import MAX_NODES
 from kvstore.testing.kube.programs import APISERVER, ControlPlaneError, require
 from kvstore.testing.security import ROOT
 
@@ -76,6 +77,12 @@ def parser() -> Parser:
         action="store_true",
         help="also run kube-apiserver, and its controllers if they are installed; implies --tls",
     )
+    parser.add_argument(
+        "--nodes",
+        type=int,
+        default=0,
+        help="with --kubernetes, simulated nodes: pods become ready, but no container runs (0)",
+    )
     parser.add_argument("--logs", action="store_true", help="also show the members' logs here")
     parser.add_argument(
         "--faults",
@@ -94,6 +101,10 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
     options = (used := parser()).parse_args(arguments)
     if not 0 <= options.ui_port <= MAX_PORT:
         used.error(f"--ui-port must be 0 to {MAX_PORT} (set to {options.ui_port})")
+    if options.nodes and not options.kubernetes:
+        used.error("--nodes works only with --kubernetes; --size sets the number of members")
+    if not 0 <= options.nodes <= MAX_NODES:
+        used.error(f"--nodes must be 0 to {MAX_NODES} (set to {options.nodes})")
     options.tls |= options.kubernetes
     options.data_dir = options.data_dir or (DEFAULT_TLS_DIR if options.tls else DEFAULT_DATA_DIR)
     if not 1 <= options.size <= MAX_SIZE:
@@ -128,7 +139,9 @@ def _run(options: argparse.Namespace, printer: Printer) -> None:
         if not options.no_ui:
             dashboard = LocalDashboard(cluster, options.ui_port, faults=server is not None)
             stack.callback(dashboard.close)
-        plane = stack.enter_context(LocalControlPlane(cluster)) if options.kubernetes else None
+        plane = None
+        if options.kubernetes:
+            plane = stack.enter_context(LocalControlPlane(cluster, options.nodes))
         supervisor = Supervisor(
             cluster, printer, show_logs=options.logs, dashboard=dashboard, plane=plane
         )

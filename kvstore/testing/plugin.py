@@ -6,7 +6,9 @@ sets their options::
 
     @pytest.mark.etcd(size=5, flags=["--quota-backend-bytes=1000000"])
 
-``control_plane`` is Kubernetes on a new cluster of three.
+``control_plane`` is Kubernetes on a new cluster of three. It has a marker too::
+
+    @pytest.mark.control_plane(nodes=2)
 
 During the test, etcdctl's variables lead to its cluster, unless the marker has
 ``environment=False``.
@@ -62,6 +64,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(simulation)
     config.addinivalue_line("markers", f"etcd({', '.join(OPTIONS)}): options of the etcd fixtures")
+    config.addinivalue_line("markers", "control_plane(nodes): options of the fixture control_plane")
 
 
 @pytest.hookimpl(hookwrapper=True, tryfirst=True)  # outermost, so it sees xfail's verdict
@@ -112,14 +115,17 @@ def shared_etcd_cluster(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Ite
 def control_plane(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[ControlPlane]:
-    """Kubernetes on three members, with KUBECONFIG set. ``control_plane.etcd`` takes the faults."""
+    """Kubernetes on three members, with KUBECONFIG set. Its methods inject faults."""
     from kvstore.testing.kube import programs
     from kvstore.testing.kube.control_plane import ControlPlane
 
     programs.require(programs.APISERVER)
+    marker = request.node.get_closest_marker("control_plane") or pytest.mark.control_plane.mark
+    if marker.args or set(marker.kwargs) - {"nodes"}:
+        raise pytest.UsageError("@pytest.mark.control_plane takes only nodes, such as nodes=2")
     with (
         contextlib.contextmanager(_serving)(request, tmp_path, 3, call_faults=True) as cluster,
-        ControlPlane(cluster) as plane,
+        ControlPlane(cluster, request_faults=True, **marker.kwargs) as plane,
     ):
         plane.start()
         for name, value in plane.environment.items():

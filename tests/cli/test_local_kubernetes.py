@@ -57,6 +57,9 @@ def test_ctrl_c_ends_an_apiserver_that_is_still_starting(tmp_path, apiserver):
     [
         (["--faults=restart-apiserver", "--", "true"], "works only with --kubernetes"),
         (["--kubernetes", "--user=a:b", "--", "true"], "sends no password"),
+        (["--faults=refuse-copy", "--", "true"], "works only with --kubernetes"),
+        (["--nodes=1", "--", "true"], "--nodes works only with --kubernetes"),
+        (["--kubernetes", "--apply=crds", "--", "true"], "--apply: crds: No such file"),
         (["--kubernetes"], "works only with -- COMMAND"),
     ],
 )

@@ -5,7 +5,15 @@ from __future__ import annotations
 import argparse
 from collections.abc import Mapping
 
-from jepsen.chaos.faults import ALL_FAULTS, FAULTS, KUBERNETES_MIX, PROGRAM_MIX
+from jepsen.chaos.faults import (
+    ALL_FAULTS,
+    FAULTS,
+    FOR_CONTROLLERS,
+    IN_FRONT,
+    KUBERNETES_MIX,
+    ONLY_KUBERNETES,
+    PROGRAM_MIX,
+)
 from jepsen.workloads import WORKLOADS
 from kvstore.cli import fault_options
 from kvstore.testing.faults.catalogue import CATALOGUE, defaults
@@ -47,6 +55,17 @@ it tests a [program](../chaos.md), with which options, and when it tests a
 |:--|:--|:--|
 {faults}
 
+## Faults with `--kubernetes`
+
+These [test a controller](../kubernetes.md#test-a-controller). All but `etcd-cut-watch` come by
+default; `pause-holder` needs `--copies`. `--copies` and `--restartable` also add their faults from
+the table above, whose other faults can be named too. `rollback` stops kube-apiserver, and
+[restores](../kubernetes.md#restore) with a bumped revision.
+
+| Fault | Effect |
+|:--|:--|
+{kubernetes}
+
 ## Workloads
 
 | Workload | What clients do |
@@ -58,10 +77,14 @@ it tests a [program](../chaos.md), with which options, and when it tests a
 def render() -> str:
     """Return the page."""
     catalogue = "\n\n".join(map(_section, CATALOGUE))
-    faults = "\n".join(
-        f"| `{name}` | {_default(name)} | {_summary(kind)} |" for name, kind in ALL_FAULTS.items()
+    plain = {name: kind for name, kind in ALL_FAULTS.items() if name not in ONLY_KUBERNETES}
+    names = dict.fromkeys([*IN_FRONT, *KUBERNETES_MIX, *ONLY_KUBERNETES])
+    return _PAGE.format(
+        catalogue=catalogue,
+        faults="\n".join(f"| `{n}` | {_default(n)} | {_summary(k)} |" for n, k in plain.items()),
+        kubernetes=_rows({name: FOR_CONTROLLERS[name] for name in names}),
+        workloads=_rows(WORKLOADS),
     )
-    return _PAGE.format(catalogue=catalogue, faults=faults, workloads=_rows(WORKLOADS))
 
 
 def _section(name: str) -> str:
@@ -81,7 +104,6 @@ def _default(name: str) -> str:
         "program": PROGRAM_MIX,
         "`--copies`": defaults(Mix.COPIES),
         "`--restartable`": defaults(Mix.RESTARTABLE),
-        "`--kubernetes`": KUBERNETES_MIX,
         "`simulate`": defaults(Mix.SIMULATION),
         "server": FAULTS,
     }

@@ -80,9 +80,11 @@ def test_local_serves_kubectl_ends_all_its_programs_and_continues(tmp_path, monk
 
     for name, value in without_controllers(tmp_path / "assets").items():
         monkeypatch.setenv(name, value)
-    with local(tmp_path, *options, port=running.port) as again:
+    with local(tmp_path, *options, "--nodes=2", port=running.port) as again:
         again.read_until("Ctrl-C")
         assert f"{url}, with kube-apiserver.\n" in again.printed
+        assert "on 2 simulated nodes; no container runs" in again.printed
+        assert shell(running, tmp_path, "kubectl get nodes").count(" Ready ") == 2
         script = "kubectl get deployment web -o jsonpath={.spec.replicas}"
         assert shell(running, tmp_path, script) == "7"
     assert not (tmp_path / "home").exists()
@@ -99,12 +101,20 @@ def imported_client(tmp_path, monkeypatch):
     return module
 
 
-def test_the_fixture_loses_an_answer_beneath_the_apiserver(imported_client, control_plane):
+@pytest.mark.control_plane(nodes=1)
+def test_the_fixture_loses_answers_on_both_sides(imported_client, control_plane, monkeypatch):
     assert os.environ["KUBECONFIG"] == str(control_plane.kubeconfig)
     assert os.environ["KUBECONFIG"] == imported_client.KUBE_CONFIG_DEFAULT_LOCATION
+    monkeypatch.setenv("PATH", os.path.dirname(require(KUBECTL)), prepend=os.pathsep)
     manual = {}
     exec(blocks("docs/kubernetes.md", "python")[0], manual)
     manual["test_a_write_that_fails_may_have_been_applied"](control_plane)
+    beneath = control_plane.etcd.lose_answer(prefix="/registry/secrets/default/a", count=1)
+    with beneath, pytest.raises(AssertionError, match="timed out"):
+        control_plane.kubectl("create", "secret", "generic", "a")
+    control_plane.kill_apiserver()
+    control_plane.start()
+    assert control_plane.kubectl("get", "secrets,nodes", "-oname") == "secret/a\nnode/node-1\n"
     control_plane.kubectl("run", "once", "--image=nginx")
     pod = json.loads(control_plane.kubectl("get", "pod", "once", "-o", "json"))
     assert pod["status"]["phase"] == "Pending"
@@ -124,11 +134,11 @@ def test_chaos_finds_the_second_child_after_a_lost_answer(tmp_path):
     code, output = controller(tmp_path, "bug", "--faults=lose-answer", "--seconds=180", 200)
     assert code == 1, output
     assert re.search(r"order-\w+ has \d receipts", output)
-    assert "touched it or kube-apiserver: " in output
+    assert "Faults that had touched it: lose-answer" in output
     report = html.unescape((tmp_path / "out/report.html").read_text())
     for expected in ("/api/v1/namespaces/default/configmaps", "kind: ConfigMap", '"new" → "done"'):
         assert expected in report
-    assert re.search(r"→ 50\d [A-Z][a-z]+ ", report)
+    assert re.search(r"→ (50\d|UNAVAILABLE).* but applied as revision \d+, hit by lose", report)
 
 
 def test_the_twin_passes_lost_answers_and_a_restart_of_the_apiserver(tmp_path):
@@ -145,7 +155,8 @@ def test_the_twin_passes_lost_answers_and_a_restart_of_the_apiserver(tmp_path):
 def test_a_refused_patch_leaves_no_value_of_a_secret_in_the_report(tmp_path):
     (patch := tmp_path / "patch.json").write_text('{"stringData": {"pin": 7351900046}}')
     script = f"""kubectl() {{ {require(KUBECTL)} "$@" >/dev/null 2>&1; }}
-        kubectl create secret generic db; kubectl patch secret db --patch-file {patch}"""
+        kubectl create secret generic db; kubectl get secrets -l pin=$(tr -cd 0-9 <{patch})
+        kubectl patch secret db --patch-file {patch}"""
     words = ("--kubernetes", "--steps=none", "--timeout=120", "--", "bash", "-c", script)
     variables = os.environ | without_controllers(tmp_path / "assets")
     code, output = chaos(tmp_path / "out", *words, env=variables)

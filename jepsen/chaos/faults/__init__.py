@@ -21,6 +21,7 @@ from jepsen.chaos.faults import (
     snapshots,
 )
 from jepsen.chaos.faults.base import Done, Fault
+from kvstore.testing.faults import kubernetes_kinds
 from kvstore.testing.faults.catalogue import defaults
 from kvstore.testing.faults.kind import Mix
 
@@ -71,16 +72,26 @@ between the workloads and the HTTP/2 server that they test."""
 
 PROGRAM_MIX = defaults(Mix.PROGRAM)
 """The default mix for a command: the whole catalogue except rollback, which discards data."""
-KUBERNETES_MIX = ("kill-leader", *defaults(Mix.KUBERNETES), apiserver.RestartApiserver.name)
+IN_FRONT = tuple(kind.name for kind in kubernetes_kinds.IN_FRONT)
+"""The faults between a program and kube-apiserver."""
+KUBERNETES_MIX = (
+    *(name for name, kind in kubernetes_kinds.KINDS.items() if kind.mixes & Mix.KUBERNETES),
+    *("kill-leader", "pause", "slow", apiserver.RestartApiserver.name),
+)
 """The default mix with ``--kubernetes``: what a client of kube-apiserver can feel."""
+ONLY_KUBERNETES: dict[str, type[Fault]] = {
+    apiserver.RestartApiserver.name: apiserver.RestartApiserver,
+    **{name: k for name, k in catalogue.ON_KUBERNETES.items() if name not in catalogue.SCRIPTED},
+}
 
-_ON_REQUEST = (members.Rejoin, apiserver.RestartApiserver)
 ALL_FAULTS: Mapping[str, type[Fault]] = ChainMap(
-    FAULTS, {**catalogue.SCRIPTED, **{kind.name: kind for kind in _ON_REQUEST}}
+    FAULTS, {**catalogue.SCRIPTED, members.Rejoin.name: members.Rejoin, **ONLY_KUBERNETES}
 )
 """Includes faults that a caller adds to `FAULTS`."""
 FOR_PROGRAMS: Mapping[str, type[Fault]] = ChainMap(catalogue.SCRIPTED, ALL_FAULTS)  # type: ignore[arg-type]
 """The same names. A program gets the catalogue's kill and pause, as in the simulation."""
+FOR_CONTROLLERS: Mapping[str, type[Fault]] = ChainMap(catalogue.ON_KUBERNETES, FOR_PROGRAMS)  # type: ignore[arg-type]
+"""The same names with ``--kubernetes``."""
 
 
 def cluster_options(kinds: Iterable[type[Fault]]) -> dict[str, Any]:

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from jepsen.chaos.faults.base import Done, Fault
 from kvstore.testing.kube.control_plane import ControlPlane
-from kvstore.testing.kube.programs import APISERVER, ControlPlaneError
+from kvstore.testing.kube.programs import APISERVER
 from kvstore.testing.recording.run import Reach
 
 
 class RestartApiserver(Fault):
-    """Kill kube-apiserver and start it again. It needs --kubernetes."""
+    """Kill kube-apiserver, and start it again at the end of the fault."""
 
     name = "restart-apiserver"
-    length = 0.0
-    _reach = Reach.PROCESSES
+    _reach = Reach.CONNECTIONS
     plane: ControlPlane
     """The trial sets it."""
 
@@ -22,7 +21,4 @@ class RestartApiserver(Fault):
         return Done([APISERVER], effect=1)
 
     def end(self, done: Done) -> None:
-        try:
-            self.plane.start()
-        except ControlPlaneError as error:
-            raise RuntimeError(str(error)) from None
+        self.plane.start()

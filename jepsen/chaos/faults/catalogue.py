@@ -11,6 +11,7 @@ from typing import ClassVar, Final
 from jepsen.chaos.faults.base import Done, Fault, NothingToHit
 from jepsen.chaos.faults.links import LinkFault, cannot_delay
 from kvstore.testing import Cluster, FaultMissed, Injection
+from kvstore.testing.faults import kubernetes_kinds
 from kvstore.testing.faults.catalogue import KINDS
 from kvstore.testing.faults.kind import Kind, Requires, Scene, Script
 from kvstore.testing.recording.run import Reach
@@ -91,6 +92,11 @@ class CallFault(Scripted):
     """A fault that needs the proxy for calls."""
 
 
+def kind_of(fault: type[Fault]) -> Kind | None:
+    """Return None for a fault that is made for testing the server."""
+    return fault.kind if issubclass(fault, Scripted) else None
+
+
 def _adapt(kind: Kind) -> type[Fault]:
     shared = ("name", "ends_members", "misleads", "needs", "felt_with", "length", "outlasts_leases")
     attributes = {name: getattr(kind, name) for name in shared}
@@ -101,3 +107,4 @@ def _adapt(kind: Kind) -> type[Fault]:
 
 
 SCRIPTED: Final = {name: _adapt(kind) for name, kind in KINDS.items()}
+ON_KUBERNETES: Final = {name: _adapt(kind) for name, kind in kubernetes_kinds.KINDS.items()}

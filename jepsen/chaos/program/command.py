@@ -15,11 +15,10 @@ from pathlib import Path
 from typing import Final
 
 from jepsen.chaos.arguments import TIMEOUT_S
-from jepsen.chaos.faults import FOR_PROGRAMS
 from jepsen.chaos.invocation import REPORT, Invocation, UsageError
 from jepsen.chaos.program import shrink, trial
 from jepsen.chaos.program.copies import LOG_BYTES, CannotStart
-from jepsen.chaos.program.outcome import Outcome, judge, with_need
+from jepsen.chaos.program.outcome import Outcome, judge
 from jepsen.chaos.program.plan import Plan
 from jepsen.chaos.progress import LinesOnly, Progress
 from jepsen.report import html
@@ -33,6 +32,9 @@ from kvstore.testing.report.program_run import ProgramRun, Shrunk
 from kvstore.text.words import count, printable, without_ansi
 
 LAST_LINES: Final = 10
+MAX_STEP_DOWNS: Final = 5
+_OUTPUT_NS: Final = NS_PER_S // 4
+"""Time after an exit in which its last output arrives."""
 MAX_SPELLED: Final = 60
 """The command that repeats a run with more steps than this has only its seed."""
 OTHER_FAULTS: Final = (
@@ -68,11 +70,14 @@ def execute(invocation: Invocation) -> Validity:
         copies=options.copies,
         loop=options.loop,
         kubernetes=options.kubernetes,
+        nodes=options.nodes,
+        manifests=options.apply or (),
         strict=options.strict,
         allowed=options.allow or (),
         seed=options.seed,
         faults=options.faults,
         named_faults=options.named_faults,
+        owed=options.owed,
         steps=options.steps,
         seconds=options.seconds,
         fault_s=options.fault_seconds,
@@ -189,7 +194,7 @@ def _report(
         notes=[*verdict.notes, *notes],
         facts=invocation.facts(),
         left_out=outcome.left_out,
-        explain=lambda name: (FOR_PROGRAMS[name].__doc__ or "").partition("\n")[0],
+        explain=lambda name: (outcome.catalogue[name].__doc__ or "").partition("\n")[0],
     )
 
 
@@ -221,11 +226,20 @@ def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[
         unfelt = [
             f"{name} (needs {need})" for name, need in outcome.unfelt.items() if name not in hit
         ]
-        if missed := dict.fromkeys([*map(with_need, outcome.missed), *unfelt]):
+        if missed := dict.fromkeys([*map(outcome.with_need, outcome.missed), *unfelt]):
             notes.append(f"Nothing to hit while they lasted: {', '.join(missed)}.")
         tried = {step.name for step, _ in outcome.steps} | {*outcome.left_out, *outcome.unfelt}
         if untried := [name for name in faults if name not in tried]:
             notes.append(f"The run ended before these faults came: {', '.join(untried)}.")
+    for copy, end in outcome.stepped_down[:MAX_STEP_DOWNS]:
+        before = (line.text for line in reversed(copy.output) if line.time < end.time + _OUTPUT_NS)
+        last = printable(without_ansi(next(before, "")), 200)
+        notes.append(
+            f"At {end.time / NS_PER_S:.1f} s, {copy.name} {end.text} after it had lost its Lease,"
+            f" and was started again.{f' Its last line was: {last}' * bool(last)}"
+        )
+    if more := len(outcome.stepped_down[MAX_STEP_DOWNS:]):
+        notes.append(f"The report has {count(more, 'more such exit')}.")
     if whole_from := outcome.recording.whole_from:
         notes.append(f"The report omits the calls of the first {whole_from / NS_PER_S:.0f} s.")
     for copy in outcome.processes:

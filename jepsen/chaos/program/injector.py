@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from random import Random
 from typing import Final
 
-from jepsen.chaos.faults import FOR_PROGRAMS, Fault
+from jepsen.chaos.faults import Fault
 from jepsen.chaos.faults.apiserver import RestartApiserver
-from jepsen.chaos.faults.catalogue import Scripted
+from jepsen.chaos.faults.catalogue import Scripted, kind_of
 from jepsen.chaos.nemesis import Nemesis
 from jepsen.chaos.program import schedule
 from jepsen.chaos.program.outcome import Outcome
@@ -22,7 +22,6 @@ from kvstore.testing import Cluster
 from kvstore.testing.calls.activity import Activity
 from kvstore.testing.faults import steps
 from kvstore.testing.faults.backend import Copy
-from kvstore.testing.faults.catalogue import KINDS
 from kvstore.testing.kube.control_plane import ControlPlane
 
 CLOSING_SHARE: Final = 0.25
@@ -45,12 +44,18 @@ class Injector:
         self._plan, self._cluster, self._plane, self._nemesis = plan, cluster, plane, nemesis
         self._activity, self._copies, self._outcome = activity, copies, outcome
 
-    async def run(self, end: float, progress: Progress) -> None:
-        """Inject faults until a time on the monotonic clock, or the steps that the plan names."""
-        plan, over = self._plan, self._nemesis.stop
+    async def run(
+        self, end: float, progress: Progress, ready: Callable[[], Awaitable[None]] | None
+    ) -> None:
+        """Inject faults until a time on the monotonic clock, or the steps that the plan names.
+
+        Args:
+            ready: returns once the program can take the next fault.
+        """
+        plan, over, catalogue = self._plan, self._nemesis.stop, self._plan.catalogue
         progress.phase("injecting faults", None if plan.steps else plan.seconds)
-        names = [k.name for k in self._nemesis.available(FOR_PROGRAMS[n] for n in plan.faults)]
-        endless = schedule.steps(plan.seed, names, plan.fault_s, plan.pause_s)
+        names = [k.name for k in self._nemesis.available(catalogue[n] for n in plan.faults)]
+        endless = schedule.steps(plan.seed, names, plan.fault_s, plan.pause_s, catalogue)
         if plan.steps is None:
             timed: Iterator[Timed] = self._until(end, endless, names)
         else:
@@ -58,12 +63,14 @@ class Injector:
             if not all(step.name for step in plan.steps):
                 progress.say(steps.unnamed_note(each.step for each in chosen))
             unchecked = dict.fromkeys(each.name for each in chosen if each.name not in plan.faults)
-            self._nemesis.available(FOR_PROGRAMS[name] for name in unchecked)
+            self._nemesis.available(catalogue[name] for name in unchecked)
             timed = (each for each in chosen if each.name not in self._nemesis.left_out)
         paused = False
         for each in timed:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(over.wait(), 0 if paused else each.pause_s)
+            if ready is not None:
+                await ready()
             if over.is_set():
                 return
             if not (paused := self._skips(each.name)):
@@ -72,41 +79,46 @@ class Injector:
                     self._outcome.steps.append((each.step, record))
 
     def _until(self, end: float, endless: Iterator[Timed], names: Sequence[str]) -> Iterator[Timed]:
-        plan, closing = self._plan, [] if self._plan.loop else schedule.closing(names)
-        owed = set(plan.named_faults).intersection(names)
+        plan = self._plan
+        closing = [] if plan.loop else schedule.closing(names, plan.catalogue)
+        named = set(plan.named_faults).intersection(names)
         while names:
             felt = [kind for kind in closing if not kind.lacking(self._activity)]
             kept_s = min(len(felt) * (plan.pause_s + plan.fault_s), CLOSING_SHARE * plan.seconds)
-            if time.monotonic() >= end - (0 if owed else kept_s):
+            if time.monotonic() >= end - (0 if named else kept_s):
                 break
-            owed.discard((each := next(endless)).name)
+            named.discard((each := next(endless)).name)
             yield each
-        for kind in () if owed else closing:
+        for name in plan.owed:
+            if all(step.name != name for step, _ in self._outcome.steps):
+                yield next(endless)._replace(name=name)
+        for kind in () if named else closing:
             if not kind.lacking(self._activity):
                 yield next(endless)._replace(name=kind.name)
 
     def _skips(self, name: str) -> bool:
         """Spend no time on a default fault that the program has shown no way to feel."""
-        plan = self._plan
-        # kube-apiserver has opened its watches before the trial began.
-        if name in plan.named_faults or plan.steps or plan.kubernetes or name not in KINDS:
+        plan, kind = self._plan, kind_of(self._plan.catalogue[name])
+        if name in plan.named_faults or plan.steps or kind is None:
             return False
-        if need := KINDS[name].lacking(self._activity):
+        if need := kind.lacking(self._activity):
             self._outcome.unfelt[name] = need
         return bool(need)
 
     def _seconds(self, each: Timed, end: float) -> float:
-        if (kind := KINDS.get(each.name)) is None:
-            return each.usual_s * FOR_PROGRAMS[each.name].length
+        if (kind := kind_of(fault := self._plan.catalogue[each.name])) is None:
+            return each.usual_s * fault.length
         left_s = end - time.monotonic() if self._plan.steps is None else float("inf")
         return kind.seconds(each.usual_s, left_s, self._activity)
 
     def _fault(self, each: Timed) -> Fault:
-        fault = FOR_PROGRAMS[each.name](self._cluster, Random(f"{self._plan.seed}/{each.number}"))
+        random = Random(f"{self._plan.seed}/{each.number}")
+        fault = self._plan.catalogue[each.name](self._cluster, random)
         fault.used, fault.stopped = self._activity.member, self._nemesis.stop.is_set
         if isinstance(fault, RestartApiserver) and self._plane:
             fault.plane = self._plane
         if isinstance(fault, Scripted):
             fault.scene.activity, fault.scene.copies = self._activity, self._copies
-            fault.scene.may_revoke = "expire-lease" in self._plan.faults
+            fault.scene.plane = self._plane
+            fault.scene.may_revoke = "expire-lease" in self._plan.faults and not self._plane
         return fault

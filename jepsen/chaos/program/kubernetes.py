@@ -1,94 +1,104 @@
-"""The control plane of ``kvstore chaos --kubernetes``, and the program's calls to it.
-
-Each copy is a user of its own, so kube-apiserver's audit log tells what it asked and got.
-"""
+"""The control plane of ``kvstore chaos --kubernetes``, and how it starts copies of a controller."""
 
 from __future__ import annotations
 
 import asyncio
-import json
+import contextlib
 import time
-from collections.abc import Callable, Sequence
-from datetime import datetime
-from http import HTTPStatus
-from typing import Any, Final
+from collections.abc import Callable, Iterator
+from typing import Final
 
+from jepsen.chaos.nemesis import Nemesis
+from jepsen.chaos.program.copies import Copy
+from jepsen.chaos.program.plan import Plan
+from jepsen.chaos.progress import Progress
 from kvstore.testing import Cluster
+from kvstore.testing.calls.activity import MAX_START_S, Activity, Need
+from kvstore.testing.faults.kubernetes_kinds import past_lease_s
+from kvstore.testing.kube import faults, leadership, manifests
 from kvstore.testing.kube.control_plane import ControlPlane, store_flags
 from kvstore.testing.kube.programs import APISERVER
-from kvstore.testing.recording.calls import OK, Call
+from kvstore.testing.recording.recorder import Recorder
+from kvstore.testing.recording.run import Reach
 
-POLL_S: Final = 0.05
-
-
-class AuditedControlPlane(ControlPlane):
-    """A control plane whose calls to the cluster are those of the caller "kube-apiserver"."""
-
-    def __init__(self, cluster: Cluster, callers: Sequence[str]) -> None:
-        assert cluster.calls is not None
-        self._audit_log = cluster.directory.absolute() / "audit.log"
-        self._audit_log.write_bytes(b"")
-        self._read = 0
-        policy = self._audit_log.with_name("audit-policy.json")
-        rule = {"level": "Metadata", "users": list(callers), "omitStages": ["RequestReceived"]}
-        document = {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [rule]}
-        policy.write_text(json.dumps(document))
-        super().__init__(
-            cluster,
-            flags=[
-                f"--audit-policy-file={policy}",
-                f"--audit-log-path={self._audit_log}",
-                "--audit-log-maxsize=1000000",  # megabytes: it must not be rotated
-            ],
-            _store=store_flags(cluster.calls.endpoints(APISERVER), cluster.tls),
-            _users=callers,
-        )
-
-    def environment_of(self, caller: str) -> dict[str, str]:
-        """Return the variables of one copy."""
-        path = self._directory / f"kubeconfig-{caller.replace(' ', '-')}"
-        self._credentials.write_kubeconfig(path, self.url, caller)
-        return self.environment | {"KUBECONFIG": str(path)}
-
-    async def follow(self, now: Callable[[], int], take: Callable[[str, Call], None]) -> None:
-        """Pass on the program's calls until cancelled, and then the last ones."""
-        try:
-            while True:
-                self._read_on(now, take)
-                await asyncio.sleep(POLL_S)
-        finally:
-            self._read_on(now, take)
-
-    def _read_on(self, now: Callable[[], int], take: Callable[[str, Call], None]) -> None:
-        with self._audit_log.open("rb") as log:
-            log.seek(self._read)
-            whole, end, _ = log.read().rpartition(b"\n")
-        self._read += len(whole + end)
-        for line in whole.splitlines():
-            try:
-                event = json.loads(line)
-            except ValueError:  # kube-apiserver was killed in the middle of it
-                continue
-            if (event["stage"] == "ResponseStarted") == (event["verb"] == "watch"):
-                take(event["user"]["username"], _call(event, now()))
+SET_UP_S: Final = 1.5
+"""Time without faults after a copy's first request. Many operators exit if their discovery fails,
+and leave it to their Deployment to start them again."""
+_POLL_S: Final = 0.02
 
 
-def _call(event: dict[str, Any], now: int) -> Call:
-    """Return a call to kube-apiserver. Its failure is named by the HTTP status."""
-    offset = now - time.time_ns()
-    start, end = (
-        round(datetime.fromisoformat(event[name]).timestamp() * 1e9) + offset
-        for name in ("requestReceivedTimestamp", "stageTimestamp")
-    )
-    number = event.get("responseStatus", {}).get("code", 500)
-    path, name = event["requestURI"], event.get("objectRef", {}).get("name")
-    if event["verb"] not in ("list", "watch"):
-        path = path.partition("?")[0]
-    key = (f"{path} {name}" if name and f"/{name}" not in path else path).encode()
-    status, failed = f"{number} {_phrase(number)}", number >= HTTPStatus.BAD_REQUEST
-    # kube-apiserver's own message can quote a Secret's values.
-    return Call(start, end, event["verb"], key, APISERVER, *((status,) if failed else (OK, status)))
+@contextlib.contextmanager
+def control_plane(plan: Plan, cluster: Cluster, progress: Progress) -> Iterator[ControlPlane]:
+    """Run Kubernetes with the objects of --apply. Raises ControlPlaneError."""
+    assert cluster.calls is not None
+    progress.phase("starting Kubernetes")
+    store = store_flags(cluster.calls.endpoints(APISERVER), cluster.tls)
+    with ControlPlane(cluster, nodes=plan.nodes, request_faults=True, _store=store) as plane:
+        plane.start()
+        for sentence in plane._lacking() if plan.nodes else ():
+            progress.say(sentence)
+        progress.phase("applying the objects")
+        manifests.install(plane._api, plan.manifests)
+        yield plane
 
 
-def _phrase(number: int) -> str:
-    return next((status.phrase for status in HTTPStatus if status == number), "")
+class Deployment:
+    """Decides when a copy starts again, and keeps faults away while it sets itself up."""
+
+    def __init__(
+        self,
+        plan: Plan,
+        plane: ControlPlane,
+        nemesis: Nemesis,
+        recorder: Recorder,
+        activity: Activity,
+    ) -> None:
+        self._plan, self._nemesis, self._recorder = plan, nemesis, recorder
+        self._activity, self._proxy = activity, faults.proxy(plane)
+        self._proxy.follow(recorder, activity)
+        self._starting = 0
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def has_lost_lease(self, copy: Copy, healing: int | None) -> bool:
+        """Return whether that explains the exit that a copy has just made."""
+        if Need.LEASE not in self._activity.shown:
+            return False
+        began, now = copy.exits[-2].time if copy.exits[1:] else 0, copy.exits[-1].time
+        outages = [
+            (fault.start, now if fault is self._nemesis.current else fault.end)
+            for fault in self._nemesis.injected
+            if self._plan.catalogue[fault.name]._reach in (Reach.PROCESSES, Reach.CONNECTIONS)
+            and {copy.name, APISERVER}.intersection(fault.targets)
+        ]
+        calls = self._proxy.recorded(lambda recorder: recorder.calls_of(copy.name, began))
+        return leadership.has_lost_lease(calls, outages, now, now if healing is None else healing)
+
+    async def before_start(self, copy: Copy) -> None:
+        """Wait for the end of the present fault. The next one waits until the copy is at work."""
+        self._starting += 1
+        while self._nemesis.current is not None:
+            await asyncio.sleep(_POLL_S)
+        task = asyncio.create_task(self._await_work(copy, self._recorder.counts[copy.name]))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _await_work(self, copy: Copy, earlier_calls: int) -> None:
+        activity, counts, exits = self._activity, self._recorder.counts, len(copy.exits)
+
+        def ended() -> bool:
+            return len(copy.exits) > exits
+
+        await self._until(lambda: counts[copy.name] > earlier_calls or ended(), MAX_START_S)
+        if exits and activity.ttl_s:  # nobody works until the Lease of its last life has expired
+            await self._until(lambda: activity.claims or ended(), past_lease_s(activity.ttl_s))
+        await self._until(ended, SET_UP_S)
+        self._starting -= 1
+
+    async def at_work(self) -> None:
+        """Wait until no copy is starting."""
+        await self._until(lambda: not self._starting, float("inf"))
+
+    async def _until(self, condition: Callable[[], object], seconds: float) -> None:
+        end = time.monotonic() + seconds
+        while not (condition() or self._nemesis.stop.is_set()) and time.monotonic() < end:
+            await asyncio.sleep(_POLL_S)

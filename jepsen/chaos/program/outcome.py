@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from jepsen.chaos.faults import FOR_PROGRAMS
+from jepsen.chaos.faults import Fault
 from jepsen.chaos.program.copies import Copy
 from kvstore.testing.checks import verdict
 from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.faults.steps import Step
 from kvstore.testing.recording import records
 from kvstore.testing.recording.records import Validity
-from kvstore.testing.recording.run import Recording
+from kvstore.testing.recording.run import Exit, Recording
 from kvstore.text.words import count
 
 
@@ -24,16 +24,19 @@ class Outcome:
         call_count: all calls of the program, including those that the recording has dropped.
         culprit: the process whose output explains the failure.
         hung: it has failed by not exiting.
+        stepped_down: the exits with an error that followed the loss of a Lease.
         untested: why the run says nothing about the program, as a clause.
         unfelt: the faults that were skipped, with what the program lacked.
     """
 
+    catalogue: Mapping[str, type[Fault]]
     recording: Recording = field(default_factory=Recording)
     processes: list[Copy] = field(default_factory=list)
     steps: list[tuple[Step, records.Fault]] = field(default_factory=list)
     call_count: int = 0
     culprit: Copy | None = None
     hung: bool = False
+    stepped_down: list[tuple[Copy, Exit]] = field(default_factory=list)
     untested: str = ""
     unfelt: dict[str, str] = field(default_factory=dict)
     left_out: dict[str, str] = field(default_factory=dict)
@@ -50,6 +53,11 @@ class Outcome:
         """The kinds of faults that were tried and never had an effect."""
         hit = {fault.name for _, fault in self.hits}
         return list(dict.fromkeys(step.name for step, _ in self.steps if step.name not in hit))
+
+    def with_need(self, name: str) -> str:
+        """Return a fault's name, with what it needs from the program."""
+        needs = self.catalogue[name].needs
+        return f"{name} (needs {needs})" if needs else name
 
 
 def judge(
@@ -73,12 +81,12 @@ def judge(
 def _unproven(outcome: Outcome, named: Sequence[str], judged: Verdict) -> str:
     """Say why a run without a failure proves too little; "" if it proves enough."""
     for name in outcome.missed:
-        kind = FOR_PROGRAMS[name]
+        kind = outcome.catalogue[name]
         if name in outcome.errors:
             return f"{name} did not work: {outcome.errors[name]}"
         # A default fault may find nothing to hit in a program, but never nothing in the cluster.
         if (name in named or not kind.needs) and not kind.may_miss:
-            return f"{with_need(name)} had no effect"
+            return f"{outcome.with_need(name)} had no effect"
     if impossible := [name for name in named if name in outcome.left_out]:
         return f"{impossible[0]} is not possible here: {outcome.left_out[impossible[0]]}"
     tried = {step.name for step, _ in outcome.steps}
@@ -87,9 +95,3 @@ def _unproven(outcome: Outcome, named: Sequence[str], judged: Verdict) -> str:
     if not judged.touching:
         return f"{judged.reason}; keep it calling the cluster while they last, or pass --loop"
     return judged.reason
-
-
-def with_need(name: str) -> str:
-    """Return a fault's name, with what it needs from the program."""
-    needs = FOR_PROGRAMS[name].needs
-    return f"{name} (needs {needs})" if needs else name

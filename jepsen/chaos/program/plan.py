@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from jepsen.chaos.faults import FOR_CONTROLLERS, FOR_PROGRAMS, Fault
 from kvstore.testing import Cluster
 from kvstore.testing.calls.proxy import PROGRAM
 from kvstore.testing.faults.steps import Step
+from kvstore.testing.kube.manifests import Manifest
 from kvstore.testing.variables import OF_A_CLUSTER
 
 
@@ -20,6 +22,8 @@ class Plan:
     """``kvstore chaos --help`` explains the settings.
 
     Attributes:
+        manifests: the objects of --apply.
+        owed: the faults that come once even if `seconds` are over.
         steps: the only ones to run; None for all that fit into `seconds`.
         may_take_s: with `strict`, how long after healing the program may still exit by itself.
         cluster: arguments for `Cluster`.
@@ -30,11 +34,14 @@ class Plan:
     copies: int
     loop: bool
     kubernetes: bool = False
+    nodes: int = 0
+    manifests: Sequence[Manifest] = ()
     strict: bool = False
     allowed: Collection[str] = ()
     seed: int
     faults: Sequence[str]
     named_faults: Sequence[str] = ()
+    owed: Sequence[str] = ()
     steps: Sequence[Step] | None
     seconds: float
     fault_s: float
@@ -45,6 +52,11 @@ class Plan:
     user: str
     cluster: dict[str, Any]
     directory: Path
+
+    @property
+    def catalogue(self) -> Mapping[str, type[Fault]]:
+        """All faults by name."""
+        return FOR_CONTROLLERS if self.kubernetes else FOR_PROGRAMS
 
     @property
     def names(self) -> list[str]:

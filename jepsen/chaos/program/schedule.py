@@ -6,15 +6,16 @@ Each step has its own random numbers, so it stays the same when `--steps` leaves
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from random import Random
 from typing import Final, NamedTuple
 
-from jepsen.chaos.faults import FOR_PROGRAMS
-from kvstore.testing.faults.catalogue import KINDS
+from jepsen.chaos.faults import FOR_CONTROLLERS, FOR_PROGRAMS, IN_FRONT, Fault
+from jepsen.chaos.faults.catalogue import kind_of
 from kvstore.testing.faults.kind import Kind
 from kvstore.testing.faults.steps import Step
 
+Catalogue = Mapping[str, type[Fault]]
 AIMED_EVERY: Final = 3
 """Other faults between two aimed ones of a kind."""
 EARLY: Final = 0.25
@@ -34,21 +35,27 @@ class Timed(NamedTuple):
         return Step(self.number, self.name)
 
 
-def steps(seed: int, names: Sequence[str], fault_s: float, pause_s: float) -> Iterator[Timed]:
+def steps(
+    seed: int,
+    names: Sequence[str],
+    fault_s: float,
+    pause_s: float,
+    catalogue: Catalogue = FOR_PROGRAMS,
+) -> Iterator[Timed]:
     """Yield steps without end, numbered from 1.
 
     Every kind comes once before any is repeated. Only the aimed ones come more often, since each
     tries one place in the program. Those that hit calls, watches and leases tend to come early:
-    the others often leave a program untouched.
+    the others often leave a program untouched. Those in front of kube-apiserver always do.
     """
     random, numbers = Random(seed), itertools.count(1)
-    aimed = [kind.name for kind in _kinds(names) if kind.aimed]
+    aimed = [kind.name for kind in _kinds(names, catalogue) if kind.aimed]
     others = [name for name in names if name not in aimed]
     while names:
-        order = sorted(
-            others, key=lambda n: random.uniform(0, EARLY if FOR_PROGRAMS[n].needs else 1)
-        )
-        for kind in _kinds(others):
+        order = sorted(others, key=lambda n: random.uniform(0, EARLY if catalogue[n].needs else 1))
+        if catalogue is FOR_CONTROLLERS:
+            order.sort(key=lambda name: name not in IN_FRONT)
+        for kind in _kinds(others, catalogue):
             if kind.after in order[(at := order.index(kind.name)) :]:
                 order.remove(kind.after)
                 order.insert(at, kind.after)
@@ -69,16 +76,16 @@ def chosen(all_steps: Iterable[Timed], wanted: Sequence[Step]) -> list[Timed]:
     return [s._replace(name=names[s.number] or s.name) for s in first if s.number in names]
 
 
-def closing(names: Sequence[str]) -> list[Kind]:
+def closing(names: Sequence[str], catalogue: Catalogue = FOR_PROGRAMS) -> list[Kind]:
     """Return the kinds that come once more at the end, in an order in which none repairs another.
 
     What they break can last for good, and a check can only say so if no later fault mends it.
     """
-    kinds = _kinds(names)
+    kinds = _kinds(names, catalogue)
     last = sorted((kind for kind in kinds if kind.closing), key=lambda kind: kind.closing)
     return last if any(kind.repairs for kind in kinds) and len(kinds) > 1 else []
 
 
-def _kinds(names: Iterable[str]) -> list[Kind]:
+def _kinds(names: Iterable[str], catalogue: Catalogue) -> list[Kind]:
     """Leave out the faults that are made for testing the server."""
-    return [KINDS[name] for name in names if name in KINDS]
+    return [kind for name in names if (kind := kind_of(catalogue[name]))]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import aclosing
 from typing import Final
 
 from kvstore.client import ClientError, RolledBack
@@ -21,12 +22,16 @@ async def follow(cluster: Cluster, now: Callable[[], int], take: Callable[[Chang
     async with cluster.async_client(endpoints=endpoints) as client:
         while True:
             try:
-                async for response in client.watch(b"", prefix=True, start_revision=revision):
-                    for event in response.events:
-                        revision = event.kv.mod_revision + 1
-                        take(Change.of(now(), event.kv, deleted=event.type != Event.PUT))
-                    if response.compact_revision:  # the report will lack some events
-                        revision = response.compact_revision
+                async with aclosing(
+                    client.watch(b"", prefix=True, start_revision=revision)
+                ) as watch:
+                    async for response in watch:
+                        for event in response.events:
+                            revision = event.kv.mod_revision + 1
+                            take(Change.of(now(), event.kv, deleted=event.type != Event.PUT))
+                        if response.compact_revision:  # the report will lack some events
+                            revision = response.compact_revision
+                            break  # or the client would log a warning
             except RolledBack:
                 revision = 0
             except ClientError:

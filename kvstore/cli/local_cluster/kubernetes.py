@@ -7,15 +7,16 @@ import shlex
 import shutil
 
 from kvstore.cli.local_cluster.cluster import LocalCluster
-from kvstore.testing.kube.control_plane import ControlPlane
-from kvstore.testing.kube.programs import CONTROLLER_MANAGER, KUBECTL, find
+from kvstore.testing.kube.control_plane import NODES, ControlPlane
+from kvstore.testing.kube.programs import KUBECTL, find
+from kvstore.text.words import count
 
 
 class LocalControlPlane(ControlPlane):
     """A control plane that says what happens to it."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
-        super().__init__(cluster)
+    def __init__(self, cluster: LocalCluster, nodes: int) -> None:
+        super().__init__(cluster, nodes=nodes)
         self._cluster = cluster
         self._expected: list[str] = []
 
@@ -27,12 +28,13 @@ class LocalControlPlane(ControlPlane):
         self._expected = list(self._components)
         exports = " ".join(f"{name}={shlex.quote(path)}" for name, path in self.environment.items())
         kubectl = find(KUBECTL)
-        lines = [
-            f"Kubernetes runs at {self.url}, with {', '.join(self._components)}.",
-            "There are no nodes, so pods stay pending.",
-        ]
-        if CONTROLLER_MANAGER not in self._components:
-            lines += [f"Without {CONTROLLER_MANAGER}, a Deployment gets no pods at all."]
+        nodes = "There are no nodes, so pods stay pending. --nodes adds simulated ones."
+        if self._nodes:
+            nodes = (
+                f"Pods become ready on {count(self._nodes, 'simulated node')}; no container runs."
+            )
+        programs = ", ".join(name for name in self._components if name != NODES)
+        lines = [f"Kubernetes runs at {self.url}, with {programs}.", nodes, *self._lacking()]
         if kubectl is None:
             lines += ["kubectl is not installed; conda-forge has it in kubernetes-client."]
         word = KUBECTL if kubectl is None or shutil.which(KUBECTL) else shlex.quote(kubectl)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import Final
+from typing import Any, Final, TypeVar
 
 from kvstore.testing.calls.activity import Need
 from kvstore.testing.faults import calls, links, members, store
@@ -13,6 +13,8 @@ from kvstore.testing.faults.injection import FaultMissed, Injection
 from kvstore.testing.faults.kind import Mix, Requires, Scene, Script, Wait, kind
 from kvstore.testing.faults.rollback import rollback as rollback_method
 from kvstore.testing.recording.run import Reach
+
+T = TypeVar("T")
 
 RATE: Final = 0.5
 """Share of the calls that a fault hits. The others let a program get further into its work."""
@@ -40,7 +42,8 @@ def _member(scene: Scene) -> int:
     return number
 
 
-def _soon(inject: Callable[[], Injection]) -> Generator[Wait, None, Injection]:
+def soon(inject: Callable[[], T]) -> Generator[Wait, None, T]:
+    """Inject a fault as soon as it has something to hit. Raises FaultMissed."""
     for _ in range(LOOKS):
         with contextlib.suppress(FaultMissed):
             return inject()
@@ -52,7 +55,7 @@ def _await_leader(scene: Scene) -> Script:
     yield Wait(ELECTION_S, lambda: scene.cluster.leader_now() is not None)
 
 
-def _seed(scene: Scene) -> int:
+def draw_seed(scene: Scene) -> int:
     return scene.random.getrandbits(16)
 
 
@@ -107,28 +110,28 @@ def slow(scene: Scene) -> Script:
 def lose_answer(scene: Scene) -> Script:
     """Apply half of the writes, but answer them with a timeout or a broken connection."""
     error = scene.random.choice(["timeout", "timeout", "reset"])
-    yield calls.lose_answer(scene.cluster, error=error, rate=RATE, seed=_seed(scene))
+    yield calls.lose_answer(scene.cluster, error=error, rate=RATE, seed=draw_seed(scene))
 
 
 @_on_calls(method=calls.fail, mixes=_EVERY_MIX, needs=Need.CALL)
 def fail(scene: Scene) -> Script:
     """Answer half of the calls with one of etcd's temporary errors."""
     error = scene.random.choice(["no-leader", "leader-changed", "timeout", "too-many-requests"])
-    yield calls.fail(scene.cluster, error, rate=RATE, seed=_seed(scene))
+    yield calls.fail(scene.cluster, error, rate=RATE, seed=draw_seed(scene))
 
 
 @_on_calls(method=calls.delay, mixes=_EVERY_MIX, needs=Need.CALL)
 def delay(scene: Scene) -> Script:
     """Delay half of the answers by 0.5 to 2 s."""
     delay_s = scene.random.randint(5, 20) / 10
-    yield calls.delay(scene.cluster, delay_s, rate=RATE, seed=_seed(scene))
+    yield calls.delay(scene.cluster, delay_s, rate=RATE, seed=draw_seed(scene))
 
 
 # A program cannot tell a short silence from an election.
 @_on_calls(method=calls.silence_watch, mixes=_EVERY_MIX, needs=Need.WATCH, length=5)
 def silence_watch(scene: Scene) -> Script:
     """Silence all open watches, for five times as long as other faults last."""
-    yield (yield from _soon(partial(calls.silence_watch, scene.cluster)))
+    yield (yield from soon(partial(calls.silence_watch, scene.cluster)))
 
 
 @_on_calls(
@@ -146,7 +149,7 @@ def silence_watch(scene: Scene) -> Script:
 def compact_watch(scene: Scene) -> Script:
     """Let all open watches fall behind, then compact the events that they missed."""
     behind = calls.FallingBehind(scene.cluster, "")
-    yield (yield from _soon(behind.begin))
+    yield (yield from soon(behind.begin))
     yield from _await_leader(scene)
     with contextlib.suppress(FaultMissed):  # the program has closed its watches
         behind.compact()
@@ -157,7 +160,7 @@ def cut_watch(scene: Scene) -> Script:
     """Let all open watches fall behind, end their streams, and the next just after `created`."""
     delay_s = scene.random.randint(7, 15) / 10
     cutting = partial(calls.cut_watch, scene.cluster, delay_s=delay_s, again=1)
-    yield (injection := (yield from _soon(cutting)))
+    yield (injection := (yield from soon(cutting)))
     yield Wait(delay_s + RECONNECT_S, lambda: not injection.active)
 
 
@@ -175,7 +178,7 @@ def cut_watch(scene: Scene) -> Script:
 def expire_lease(scene: Scene) -> Script:
     """Expire all leases."""
     yield from _await_leader(scene)
-    yield (yield from _soon(partial(store.expire_lease, scene.cluster)))
+    yield (yield from soon(partial(store.expire_lease, scene.cluster)))
 
 
 @_on_calls(method=calls.fail_release, needs=Need.RELEASE, closing=5)
@@ -188,7 +191,7 @@ def fail_release(scene: Scene) -> Script:
 @_on_calls(method=calls.expire_tokens, instant=True, needs=Need.LOGIN, length=0, closing=2)
 def expire_tokens(scene: Scene) -> Script:
     """Expire all tokens."""
-    yield (yield from _soon(partial(calls.expire_tokens, scene.cluster)))
+    yield (yield from soon(partial(calls.expire_tokens, scene.cluster)))
 
 
 @kind(Reach.ALARM, method=store.nospace, as_root=True, felt_with=Need.WRITE, weight=0.5)
@@ -201,10 +204,15 @@ def nospace(scene: Scene) -> Script:
 @kind(Reach.DATA, method=rollback_method, instant=True, ends_members=True, mixes=Mix.NONE)
 def rollback(scene: Scene) -> Script:
     """Take a snapshot, and restore it at the end of the fault. Writes in between are lost."""
+    return roll_back(scene, scene.cluster.rollback)
+
+
+def roll_back(scene: Scene, restore: Callable[[Any], Injection]) -> Script:
+    """The script of rollback, with any way to restore a snapshot."""
     cluster, hits = scene.cluster, 0
     snapshot = cluster.snapshot()
     if any(fault.name == "nospace" for fault in cluster.faults):
         raise FaultMissed("the snapshot would bring back an alarm that nothing disarms")
     scene.targets += [cluster.members[number].name for number in cluster.numbers]
     yield Injection("rollback", scene.targets, "", "member", lambda: hits, None, None)
-    hits = cluster.rollback(snapshot).hits
+    hits = restore(snapshot).hits

@@ -13,13 +13,16 @@ from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, Flag, auto
 from random import Random
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvstore.testing.calls.activity import Activity, Need
 from kvstore.testing.calls.aims import MAX_LEASE_S
 from kvstore.testing.faults.backend import Backend, Copy
 from kvstore.testing.faults.injection import Injection
 from kvstore.testing.recording.run import Reach
+
+if TYPE_CHECKING:
+    from kvstore.testing.kube.control_plane import ControlPlane
 
 LEASE_MARGIN_S: Final = 1.0
 
@@ -59,6 +62,7 @@ class Scene:
         copies: returns the processes of the program that run.
         may_revoke: whether the run's faults include expire-lease.
         exact: what only the simulation can do, where faults are cheap and runs repeat.
+        plane: the Kubernetes whose client the program is, if it is one.
         targets: the names of the members that the script has chosen so far.
     """
 
@@ -69,6 +73,7 @@ class Scene:
     copies: Callable[[], Sequence[Copy]] = list
     may_revoke: bool = False
     exact: Exact | None = None
+    plane: ControlPlane | None = None
     targets: list[str] = field(default_factory=list)
 
 

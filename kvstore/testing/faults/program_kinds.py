@@ -9,6 +9,7 @@ from typing import Final
 
 from kvstore.testing.calls import aims
 from kvstore.testing.calls.activity import MAX_START_S, Claim, Need, Write
+from kvstore.testing.calls.interceptor import Interception, Interceptor
 from kvstore.testing.faults import calls, store
 from kvstore.testing.faults.backend import Copy
 from kvstore.testing.faults.injection import FaultMissed, Injection
@@ -98,6 +99,16 @@ def cut_copy(scene: Scene) -> Script:
 )
 def pause_holder(scene: Scene) -> Script:
     """Freeze the holder of a lock or leased key at its next write, until it is replaced."""
+    return freeze_holder(scene, lambda ttl_s: ttl_s + EXPIRY_S)
+
+
+def _proxy(scene: Scene) -> Interceptor[Interception]:
+    """Return the one that the program's writes pass."""
+    return (scene.plane and scene.plane._proxy) or calls.proxy(scene.cluster)
+
+
+def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:
+    """The script of pause-holder. `expiry_s` returns the longest wait for the end of a TTL."""
     activity, paused = scene.activity, list[tuple[Injection, Claim]]()
 
     def pause(claim: Claim | None, remark: str = "") -> bool:
@@ -117,7 +128,7 @@ def pause_holder(scene: Scene) -> Script:
     point = aims.before_a_write(
         lambda write: not paused and pause(write.claim), skip=scene.chance.randrange(PLACES)
     )
-    release = calls.proxy(scene.cluster).stop_at(point, forward=True)
+    release = _proxy(scene).stop_at(point, forward=True)
     try:
         yield Wait(HOLDER_AIM_S if activity.works_under_claims else AIM_S, lambda: paused)
         if point.hit is None:
@@ -132,7 +143,7 @@ def pause_holder(scene: Scene) -> Script:
             with contextlib.suppress(FaultMissed):
                 call = partial(scene.cluster._admin.call, require_leader(scene.cluster))
                 injection.detail += ", which is expired early" * store.revoke(call, claim.lease)
-        yield Wait(claim.ttl_s + EXPIRY_S, lambda: claim.ended)
+        yield Wait(expiry_s(claim.ttl_s), lambda: claim.ended)
         yield Wait(TAKEOVER_S, lambda: activity.taken_over(claim))
         yield Wait(SETTLE_S)
     finally:
@@ -143,6 +154,11 @@ def pause_holder(scene: Scene) -> Script:
 @_on_copies(mixes=Mix.RESTARTABLE | Mix.SIMULATION, aimed=True, length=0.25, weight=4)
 def kill_copy(scene: Scene) -> Script:
     """Kill a copy, mostly between two writes if it makes any, and start it again."""
+    return kill_at_write(scene, bool)
+
+
+def kill_at_write(scene: Scene, at_work: Callable[[], bool]) -> Script:
+    """The script of kill-copy. It waits longer for a write while `at_work` returns True."""
     activity, killed = scene.activity, list[Injection]()
     recovering = scene.exact is not None and scene.exact.recovering
 
@@ -165,9 +181,11 @@ def kill_copy(scene: Scene) -> Script:
     if scene.random.random() < AIMED_KILLS and may_chain:
         places = scene.random.choice(FAR_PLACES) if scene.exact and not recovering else PLACES
         point = aims.between_writes(at_write, skip=scene.chance.randrange(places))
-        drop = calls.proxy(scene.cluster).stop_at(point, forward=False)
+        drop = _proxy(scene).stop_at(point, forward=False)
         try:
             yield Wait(AIM_S if places == PLACES else HOLDER_AIM_S, lambda: point.hit)
+            if point.hit is None and at_work():
+                yield Wait(HOLDER_AIM_S, lambda: point.hit or not at_work())
         finally:
             drop()
     if not killed:

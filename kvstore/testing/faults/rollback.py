@@ -46,27 +46,32 @@ def rollback(self: Cluster, snapshot: Path) -> Injection:
     Args:
         snapshot: a file from `snapshot()`, `kvstore snapshot save` or `etcdctl snapshot save`.
     """
+    return restore(self, snapshot, ())
+
+
+def restore(cluster: Cluster, snapshot: Path, flags: Sequence[str]) -> Injection:
+    """Like `rollback`, with more flags for ``snapshot restore``."""
     snapshot = Path(snapshot).absolute()
     if not snapshot.is_file():
         raise ValueError(f"snapshot: there is no file {snapshot}")
-    members = [self.members[number] for number in self.numbers]
-    with tempfile.TemporaryDirectory(prefix="restoring-", dir=self.directory) as restored:
-        for number in self.numbers:  # first, so that a bad file leaves the cluster untouched
-            _restore(self, number, snapshot, Path(restored))
+    members = [cluster.members[number] for number in cluster.numbers]
+    with tempfile.TemporaryDirectory(prefix="restoring-", dir=cluster.directory) as restored:
+        for number in cluster.numbers:  # first, so that a bad file leaves the cluster untouched
+            _restore(cluster, number, snapshot, Path(restored), flags)
         kill_together(members)
-        for number in self.numbers:
-            require_silence(self, number, "SIGKILL")
+        for number in cluster.numbers:
+            require_silence(cluster, number, "SIGKILL")
         prefix = time.strftime("backup-%Y%m%d-%H%M%S-")
-        backup = Path(tempfile.mkdtemp(prefix=prefix, dir=self.directory))
+        backup = Path(tempfile.mkdtemp(prefix=prefix, dir=cluster.directory))
         _swap(members, Path(restored), backup)
     for member in members:
         member.learner = False
     detail = f"to {snapshot.name}; the previous data is in {backup}"
-    injection = self._injections.add(
+    injection = cluster._injections.add(
         "rollback", [], detail, unit="member", hits=lambda: len(members)
     )
     try:
-        start_again(self, self.numbers)
+        start_again(cluster, cluster.numbers)
     except AssertionError as error:
         raise type(error)(f"{error}\nThe previous data is in {backup}") from error
     return injection
@@ -83,13 +88,15 @@ def _swap(members: Sequence[Member], restored: Path, backup: Path) -> None:
         undo.pop_all()
 
 
-def _restore(cluster: Cluster, number: int, snapshot: Path, directory: Path) -> None:
+def _restore(
+    cluster: Cluster, number: int, snapshot: Path, directory: Path, more: Sequence[str]
+) -> None:
     member, peers = cluster.members[number], [cluster.members[i] for i in cluster.numbers]
     flags = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     flags.add_argument("--initial-cluster-token", dest="token", default="etcd-cluster")
     command = [
         *_restore_tool(member, member.program or cluster.program),
-        *("snapshot", "restore", str(snapshot)),
+        *("snapshot", "restore", str(snapshot), *more),
         f"--name={member.name}",
         f"--data-dir={directory / member.name}",
         f"--initial-advertise-peer-urls={member.peer_url}",

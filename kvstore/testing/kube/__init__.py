@@ -1,1 +1,1 @@
-"""Kubernetes' control plane on a cluster of ours."""
+"""Kubernetes' control plane on a cluster of ours, and faults between it and its clients."""

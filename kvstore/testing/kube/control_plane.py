@@ -1,22 +1,25 @@
-"""kube-apiserver, and the controller manager and scheduler if they are installed."""
+"""kube-apiserver, the controller manager and scheduler if they are installed, and the nodes."""
 
 from __future__ import annotations
 
 import contextlib
-import http.client
 import os
+import re
 import shlex
-import signal
 import socket
-import ssl
 import subprocess
-from collections import deque
-from collections.abc import Callable, Sequence
+import sys
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, Self
 
 from kvstore.client import Tls
+from kvstore.testing.calls.proxy import PROGRAM
 from kvstore.testing.cluster import Cluster
+from kvstore.testing.kube import faults, manifests
+from kvstore.testing.kube import nodes as simulated
+from kvstore.testing.kube.api import HOST, Api, ApiError
+from kvstore.testing.kube.components import LOG_TAIL_LINES, Component
 from kvstore.testing.kube.credentials import Credentials
 from kvstore.testing.kube.programs import (
     APISERVER,
@@ -27,46 +30,17 @@ from kvstore.testing.kube.programs import (
     find,
     require,
 )
-from kvstore.testing.process_group import ProcessGroup
+from kvstore.testing.kube.proxy.ports import RequestProxy
 from kvstore.testing.processes import NotInTime, free_ports, wait_until
+from kvstore.testing.recording.recorder import Recorder
+from kvstore.testing.report.sentences import describe
 
-HOST: Final = "127.0.0.1"
+NODES: Final = "nodes"
+DIRECT_VARIABLE: Final = "KVSTORE_DIRECT_KUBECONFIG"
 START_S: Final = 180.0
 KUBECTL_S: Final = 120.0
-LOG_TAIL_LINES: Final = 10
-_ASK_S: Final = 10.0
 _POLL_S: Final = 0.3
 """Each poll is a TLS handshake, which takes CPU time from the starting kube-apiserver."""
-
-
-class Component:
-    """One program of the control plane. It keeps no data, so it is always ended by SIGKILL."""
-
-    def __init__(self, name: str, command: Sequence[str], log_path: Path) -> None:
-        self.name, self.command, self.log_path = name, list(command), log_path
-        self.process: ProcessGroup | None = None
-
-    @property
-    def running(self) -> bool:
-        return self.process is not None and self.process.poll() is None
-
-    def start(self) -> None:
-        try:
-            self.process = ProcessGroup(self.command, self.log_path, os.environ)
-        except OSError as error:
-            raise ControlPlaneError(f"cannot run {self.command[0]}: {error}") from None
-
-    def kill(self) -> None:
-        if self.process is not None:
-            self.process.send_signal(signal.SIGKILL)
-            self.process.wait()
-
-    def log_tail(self) -> str:
-        """Return the log's path and its last lines."""
-        lines: Sequence[str] = ()
-        with contextlib.suppress(OSError), self.log_path.open(errors="replace") as log:
-            lines = deque(log, LOG_TAIL_LINES)
-        return "  ".join([f"last lines of {self.log_path}:\n", *lines]).rstrip()
 
 
 def store_flags(endpoints: Sequence[str], tls: Tls | None) -> list[str]:
@@ -77,13 +51,14 @@ def store_flags(endpoints: Sequence[str], tls: Tls | None) -> list[str]:
 
 
 class ControlPlane:
-    """Kubernetes without nodes, on 127.0.0.1. Leaving the context ends its programs.
+    """Kubernetes on 127.0.0.1. Leaving the context ends its programs.
 
     Attributes:
-        etcd: the cluster that stores its objects.
-        url: kube-apiserver's.
-        kubeconfig: the path of an administrator's configuration.
-        environment: the variables that lead kubectl and client libraries to it.
+        etcd: the cluster that stores its objects. Its `heal` and `faults` include those here.
+        url: that of kube-apiserver, or with `request_faults` that of the proxy.
+        kubeconfig: the path of an administrator's configuration for `url`.
+        direct_kubeconfig: one that leads past the proxy and its faults.
+        environment: the variables that lead kubectl and client libraries to `url`.
     """
 
     def __init__(
@@ -92,39 +67,64 @@ class ControlPlane:
         *,
         flags: Sequence[str] = (),
         controllers: bool = True,
+        nodes: int = 0,
+        request_faults: bool = False,
         _store: Sequence[str] | None = None,
-        _users: Sequence[str] = (),
     ) -> None:
-        """Write its files into the cluster's directory. Raises ControlPlaneError.
+        """Write its files into the cluster's directory. Raises ControlPlaneError, ValueError.
 
         Args:
             flags: for kube-apiserver.
             controllers: run the controller manager and the scheduler, if they are installed.
+            nodes: the number of simulated nodes. Their pods become ready, but no container runs.
+            request_faults: put a proxy in front of kube-apiserver, for the faults of this class.
         """
         apiserver = require(APISERVER)
+        if type(nodes) is not int or not 0 <= nodes <= simulated.MAX_NODES:
+            raise ValueError(f"nodes: {nodes!r} is not in 0..{simulated.MAX_NODES}")
         if etcd.root_password and _store is None:
             raise ControlPlaneError(f"{APISERVER} has no password for a cluster with users")
-        self.etcd = etcd
+        self.etcd, self._nodes, self._registered = etcd, nodes, False
         self._directory = directory = etcd.directory.absolute() / "kubernetes"
-        self._credentials = credentials = Credentials(directory, _users)
+        self._credentials = credentials = Credentials(directory)
         self._port = _port(directory / "port", etcd)
+        self._api = Api(self._port, credentials.authority, credentials.token)
         self.url = f"https://{HOST}:{self._port}"
+        self.direct_kubeconfig = directory / "direct-kubeconfig"
+        credentials.write_kubeconfig(self.direct_kubeconfig, self.url)
+        self._copies: dict[str, Component] = {}
+        self._proxy: RequestProxy | None = None
         self.kubeconfig = directory.with_name("kubeconfig")
-        credentials.write_kubeconfig(self.kubeconfig, self.url)
         # Without the second one, kubectl would write into ~/.kube.
         self.environment = {
             "KUBECONFIG": str(self.kubeconfig),
             "KUBECACHEDIR": str(directory / "cache"),
         }
+        if request_faults:
+            files = credentials.authority, credentials.serving
+            thread = etcd.calls.thread if etcd.calls else None
+            self._proxy = RequestProxy((HOST, self._port), *files, thread)
+            self.url = f"https://{HOST}:{self._proxy.port(PROGRAM)}"
+            self.environment[DIRECT_VARIABLE] = str(self.direct_kubeconfig)
+        credentials.write_kubeconfig(self.kubeconfig, self.url)
         found = {name: find(name) for name in (CONTROLLER_MANAGER, SCHEDULER) if controllers}
         commands = {name: [path, *self._flags(name)] for name, path in found.items() if path}
         self._has_accounts = CONTROLLER_MANAGER in commands
         store = store_flags(etcd.endpoints, etcd.tls) if _store is None else _store
         commands = {APISERVER: [apiserver, *store, *self._flags(APISERVER), *flags], **commands}
-        self._components = {
-            name: Component(name, command, directory.with_name(f"{name}.log"))
-            for name, command in commands.items()
-        }
+        self._components = {name: self._component(name, words) for name, words in commands.items()}
+        if nodes:
+            program = [sys.executable, "-P", "-m", simulated.__name__]
+            program += map(str, (self._port, credentials.authority, nodes))
+            variables = {"PYTHONPATH": os.pathsep.join(sys.path)}
+            variables[simulated.TOKEN_VARIABLE] = credentials.token
+            self._components[NODES] = self._component(NODES, program, variables)
+
+    def _component(
+        self, name: str, command: Sequence[str], variables: Mapping[str, str] | None = None
+    ) -> Component:
+        log = self._directory.with_name(f"{name.replace(' ', '-')}.log")
+        return Component(name, command, log, variables)
 
     def _flags(self, name: str) -> list[str]:
         if name == APISERVER:
@@ -139,7 +139,8 @@ class ControlPlane:
                 *["--disable-admission-plugins=ServiceAccount"] * (not self._has_accounts),
             ]
         # With a leader election, they would end whenever a fault outlasts their lease.
-        flags = [f"--kubeconfig={self.kubeconfig}", "--secure-port=0", "--leader-elect=false"]
+        flags = [f"--kubeconfig={self.direct_kubeconfig}", "--secure-port=0"]
+        flags += ["--leader-elect=false"]
         if name == CONTROLLER_MANAGER:
             flags += [
                 f"--service-account-private-key-file={self._credentials.signing_key}",
@@ -154,13 +155,16 @@ class ControlPlane:
 
     def _start(self, stopped: Callable[[], bool]) -> None:
         apiserver, *others = self._components.values()
-        if not apiserver.running:
-            apiserver.start()
+        apiserver.start()
         # kubectl validates objects with the second one, which comes late.
         for path in ("/readyz", "/openapi/v2", "/api/v1/namespaces/default"):
             self._wait_for(path, [apiserver], stopped)
+        if self._proxy is not None:
+            self._proxy.refresh()
+        if not self._registered:
+            self._register_nodes(stopped)
         for component in others:
-            if not component.running and not stopped():
+            if not stopped():
                 component.start()
         if self._has_accounts:
             account = "/api/v1/namespaces/default/serviceaccounts/default"
@@ -171,38 +175,84 @@ class ControlPlane:
             for component in needed:
                 if not component.running and not stopped():
                     raise ControlPlaneError(f"{component.name} has ended; {component.log_tail()}")
-            return stopped() or self._answers(path)
+            return stopped() or self._api.answers(path)
 
         try:
-            wait_until(served, START_S, f"{self.url}{path} answers", _POLL_S)
+            wait_until(served, START_S, f"{APISERVER} answers {path}", _POLL_S)
         except NotInTime as error:
             raise ControlPlaneError(f"{error}; {needed[0].log_tail()}") from None
 
-    def _answers(self, path: str) -> bool:
-        context = ssl.create_default_context(cafile=self._credentials.authority)
-        connection = http.client.HTTPSConnection(HOST, self._port, timeout=_ASK_S, context=context)
-        headers = {"Authorization": f"Bearer {self._credentials.token()}"}
-        with (
-            contextlib.closing(connection),
-            contextlib.suppress(OSError, http.client.HTTPException),
-        ):
-            connection.request("GET", path, headers=headers)
-            return connection.getresponse().status == http.client.OK
-        return False
+    def _register_nodes(self, stopped: Callable[[], bool]) -> None:
+        apiserver = self._components[APISERVER]
+        self._wait_for("/api/v1/namespaces/kube-node-lease", [apiserver], stopped)
+        try:
+            if not stopped():
+                simulated.register(self._api, self._nodes)
+                self._registered = True
+        except ApiError as error:
+            raise ControlPlaneError(f"the nodes cannot be registered: {error}") from None
+
+    def _lacking(self) -> list[str]:
+        """Say what does not work without the programs that do not run."""
+        without = {CONTROLLER_MANAGER: "a Deployment gets no pods at all"}
+        without |= {SCHEDULER: "a pod needs a nodeName"} if self._nodes else {}
+        return [f"Without {k}, {what}." for k, what in without.items() if k not in self._components]
+
+    def apply(self, *paths: str | os.PathLike[str]) -> None:
+        """Install the objects in files or folders, and wait until their new kinds are served.
+
+        Raises ValueError for a file that cannot be read, and ControlPlaneError.
+        """
+        manifests.install(self._api, [each for path in paths for each in manifests.read(path)])
+
+    def environment_of(self, name: str) -> dict[str, str]:
+        """Return `environment` with a port of its own, so that a fault can hit this copy alone."""
+        if not re.fullmatch(r"\w[\w .-]*", name):
+            raise ValueError(
+                f"name: expected letters, digits, spaces, dots or dashes, not {name!r}"
+            )
+        port = faults.proxy(self).port(name)
+        path = self._directory / f"kubeconfig-{port}"
+        self._credentials.write_kubeconfig(path, f"https://{HOST}:{port}")
+        return self.environment | {"KUBECONFIG": str(path)}
+
+    def start_copy(self, *command: str | os.PathLike[str]) -> Component:
+        """Start a program as "copy 1", "copy 2" ... with `environment_of` and KVSTORE_COPY.
+
+        It ends with the control plane. If it exits earlier, its `start` runs it again.
+        """
+        if not command or not all(isinstance(word, str | os.PathLike) for word in command):
+            raise ValueError('expected the words of a command: start_copy("python", "main.py")')
+        name = f"copy {(number := len(self._copies) + 1)}"
+        variables = self.environment_of(name) | {"KVSTORE_COPY": str(number)}
+        words = [os.fspath(word) for word in command]
+        copy = self._component(name, words, variables | {"PYTHONUNBUFFERED": "1"})
+        copy.start()
+        self._copies[name] = copy
+        return copy
+
+    lose_answer, fail, delay = faults.lose_answer, faults.fail, faults.delay
+    silence_watch, cut_watch = faults.silence_watch, faults.cut_watch
+    compact_watch, rollback = faults.compact_watch, faults.rollback
+    cut_copy, refuse_copy, kill_copy = faults.cut_copy, faults.refuse_copy, faults.kill_copy
+    pause_copy, pause_holder = faults.pause_copy, faults.pause_holder
 
     def kill_apiserver(self) -> None:
         """End kube-apiserver at once. `start` brings it back on the same port."""
         self._components[APISERVER].kill()
+        if self._proxy is not None:
+            self._proxy.refresh()
 
     def kubectl(self, *arguments: str, stdin: str | None = None) -> str:
-        """Run kubectl and return its output. Raises ControlPlaneError if it fails."""
+        """Run kubectl past the proxy; return its output. Raises ControlPlaneError if it fails."""
+        direct = {"KUBECONFIG": str(self.direct_kubeconfig)} if self._proxy else {}
         done = subprocess.run(
             [require(KUBECTL), *arguments],
             input=stdin or "",
             capture_output=True,
             text=True,
             timeout=KUBECTL_S,
-            env=os.environ | self.environment,
+            env=os.environ | self.environment | direct,
             check=False,
         )
         if done.returncode:
@@ -210,13 +260,21 @@ class ControlPlane:
         return done.stdout
 
     def report(self) -> str:
-        """Return the end of each program's log."""
-        return "\n".join(component.log_tail() for component in self._components.values())
+        """Return the end of each program's log, and the last requests of each copy."""
+        programs = (*self._components.values(), *self._copies.values())
+        parts = [*(self._lacking() if self._nodes else ()), *(p.log_tail() for p in programs)]
+        for name, calls in (self._proxy.recorded(Recorder.calls) if self._proxy else {}).items():
+            last = map(describe, calls[-LOG_TAIL_LINES:])
+            parts.append("\n  ".join([f"last requests of {name}:", *last]))
+        return "\n".join(parts)
 
     def close(self) -> None:
         """End all its programs. The objects stay in the cluster."""
-        for component in reversed(self._components.values()):
+        copies, self._copies = self._copies, {}
+        for component in (*copies.values(), *reversed(self._components.values())):
             component.kill()
+        if self._proxy is not None:
+            self._proxy.close()
 
     def __enter__(self) -> Self:
         return self

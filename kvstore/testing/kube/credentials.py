@@ -7,7 +7,6 @@ import hmac
 import json
 import os
 import secrets
-from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
@@ -26,34 +25,31 @@ _SIGNER: Final = "service-accounts"
 
 
 class Credentials:
-    """Every user is an administrator.
+    """The only user is an administrator.
 
     Attributes:
         authority: the certificate that signs kube-apiserver's.
+        serving: that certificate and its key.
         signing_key: the key for the tokens of service accounts.
     """
 
-    def __init__(self, directory: Path, users: Sequence[str]) -> None:
+    def __init__(self, directory: Path) -> None:
         """Make the files in a private directory. Raises CertsError, OSError."""
         folder = Folder(directory)
         make_certificates(folder, DEFAULT_HOSTS, [_SIGNER], datetime.now(UTC), years=MAX_YEARS)
         self.authority, self._signer = folder.files(AUTHORITY)[0], folder.of_user(_SIGNER)
         self.signing_key = self._signer.key
-        self._serving, self._tokens = folder.files(SERVER), directory / "tokens.csv"
+        self.serving, self._tokens = folder.files(SERVER), directory / "tokens.csv"
         secret = directory / "secret"
         if not secret.exists():
             _write_private(secret, secrets.token_hex())
-        self._secret = secret.read_bytes()
-        rows = (f"{self.token(user)},{user},{user},system:masters\n" for user in (ADMIN, *users))
-        _write_private(self._tokens, "".join(rows))
-
-    def token(self, user: str = ADMIN) -> str:
-        return hmac.digest(self._secret, user.encode(), "sha256").hex()
+        self.token = hmac.digest(secret.read_bytes(), ADMIN.encode(), "sha256").hex()
+        _write_private(self._tokens, f"{self.token},{ADMIN},{ADMIN},system:masters\n")
 
     def apiserver_flags(self) -> list[str]:
         return [
-            f"--tls-cert-file={self._serving[0]}",
-            f"--tls-private-key-file={self._serving[1]}",
+            f"--tls-cert-file={self.serving[0]}",
+            f"--tls-private-key-file={self.serving[1]}",
             f"--token-auth-file={self._tokens}",
             "--anonymous-auth=false",
             "--authorization-mode=Node,RBAC",
@@ -62,7 +58,7 @@ class Credentials:
             f"--service-account-signing-key-file={self.signing_key}",
         ]
 
-    def write_kubeconfig(self, path: Path, url: str, user: str = ADMIN) -> None:
+    def write_kubeconfig(self, path: Path, url: str) -> None:
         """Write a file that names no other file, so that it can be copied."""
         authority = base64.b64encode(self.authority.read_bytes()).decode()
         server = {"server": url, "certificate-authority-data": authority}
@@ -71,8 +67,8 @@ class Credentials:
             "kind": "Config",
             "current-context": "kvstore",
             "clusters": [{"name": "kvstore", "cluster": server}],
-            "users": [{"name": user, "user": {"token": self.token(user)}}],
-            "contexts": [{"name": "kvstore", "context": {"cluster": "kvstore", "user": user}}],
+            "users": [{"name": ADMIN, "user": {"token": self.token}}],
+            "contexts": [{"name": "kvstore", "context": {"cluster": "kvstore", "user": ADMIN}}],
         }
         _write_private(path, json.dumps(config, indent=2) + "\n")
 

@@ -49,6 +49,12 @@ def envelope(data: bytes) -> tuple[str, str, bytes]:
     return _string(names.f1), _string(names.f2), outer.f2
 
 
+def first_field(data: bytes, number: int) -> Any:
+    """Return a field of any message as bytes or as a number, or b"". Raises DecodeError."""
+    fields: Any = UnknownFieldSet(_parse((), data))
+    return next((each.data for each in fields if each.field_number == number), b"")
+
+
 def to_json(message: str, data: bytes) -> Any:
     """Decode a message of the table. Raises DecodeError, ValueError or OverflowError."""
     fields = fields_of(message)

@@ -1,0 +1,351 @@
+"""Faults between kube-apiserver and its clients. They are methods of `ControlPlane`."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import signal
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from kvstore.testing.calls import aims
+from kvstore.testing.calls.activity import Breakpoint, Write
+from kvstore.testing.calls.proxy import PROGRAM
+from kvstore.testing.calls.rules import HANG, RESET, Rule
+from kvstore.testing.faults import rollback as restoring
+from kvstore.testing.faults.injection import FaultMissed, FaultUnavailable, Injection
+from kvstore.testing.kube.api import ApiError
+from kvstore.testing.kube.components import Component
+from kvstore.testing.kube.proxy.ports import RequestProxy, Selects
+from kvstore.testing.kube.proxy.watches import OpenWatch
+from kvstore.testing.recording.calls import VERBS, WRITE_VERBS
+from kvstore.text.spelling import did_you_mean, meant
+
+if TYPE_CHECKING:
+    from kvstore.testing.kube.control_plane import ControlPlane
+
+Copy = Component | str
+"""One that `start_copy` has returned, or a name of `environment_of`."""
+
+BUMP: Final = 1_000_000_000
+"""What a rollback adds to the revision."""
+_UNKNOWN_OUTCOMES: Final = ("500", "504", RESET, HANG)
+_ANSWERED_ONCE: Final = VERBS - {"watch"}
+
+
+class NoRequestFaults(FaultUnavailable):
+    """The control plane has no proxy."""
+
+    def __str__(self) -> str:
+        return f"the fault needs a proxy: pass {self.option}=True to ControlPlane"
+
+
+def lose_answer(
+    self: ControlPlane,
+    *,
+    verb: str = "",
+    resource: str = "",
+    copy: Copy = "",
+    count: int | None = None,
+    rate: float = 1.0,
+    seed: int = 0,
+    error: int | str = 504,
+) -> Injection:
+    """Apply writes, but give the client an error instead of the answer.
+
+    Args:
+        verb: such as create or update,patch.
+        resource: such as pods, which includes its subresources, or pods/status.
+        copy: hit only this one.
+        count: stop after this many requests.
+        rate: the share of the requests to hit, up to 1.
+        seed: for the random choice of those requests.
+        error: 500, 504, "reset" (break the connection) or "hang" (do not answer).
+    """
+    selection = (_verbs(verb, WRITE_VERBS), resource, copy, count, rate, seed)
+    return _add(self, "lose-answer", verb, *selection, error=_error(error, _UNKNOWN_OUTCOMES))
+
+
+def fail(
+    self: ControlPlane,
+    error: int | str,
+    *,
+    verb: str = "",
+    resource: str = "",
+    copy: Copy = "",
+    count: int | None = None,
+    rate: float = 1.0,
+    seed: int = 0,
+) -> Injection:
+    """Answer requests with an error, without applying them. `lose_answer` explains the arguments.
+
+    Args:
+        error: 429, or any error of `lose_answer`. A watch cannot time out with 504.
+    """
+    error = _error(error, ("429", *_UNKNOWN_OUTCOMES))
+    verbs = _verbs(verb, _ANSWERED_ONCE if error in ("504", HANG) else VERBS)
+    return _add(self, "fail", verb, verbs, resource, copy, count, rate, seed, error=error)
+
+
+def delay(
+    self: ControlPlane,
+    delay_s: float,
+    *,
+    verb: str = "",
+    resource: str = "",
+    copy: Copy = "",
+    count: int | None = None,
+    rate: float = 1.0,
+    seed: int = 0,
+) -> Injection:
+    """Apply requests at once, but delay their answers. `lose_answer` explains the arguments."""
+    if isinstance(delay_s, str) or not 0 < delay_s < math.inf:
+        raise ValueError(f"the delay must be a number of seconds above 0, not {delay_s!r}")
+    selection = (_verbs(verb, _ANSWERED_ONCE), resource, copy, count, rate, seed)
+    return _add(self, "delay", verb, *selection, delay_s=delay_s)
+
+
+def silence_watch(self: ControlPlane, *, resource: str = "", copy: Copy = "") -> Injection:
+    """Hold back the events of open watches, so that caches grow stale. Healing delivers them."""
+    return fall_behind(self, "silence-watch", resource, copy)[0]
+
+
+def fall_behind(
+    plane: ControlPlane, name: str, resource: str = "", copy: Copy = ""
+) -> tuple[Injection, list[OpenWatch]]:
+    """Silence watches under the name of any fault."""
+    selects, words = _watches(plane, resource, copy)
+    watches, resume = proxy(plane).silence(selects, name)
+    return _on_watches(plane, name, words, len(watches), resume), watches
+
+
+def cut_watch(
+    self: ControlPlane, *, resource: str = "", copy: Copy = "", reset: bool = False
+) -> Injection:
+    """End open watches, without the events that `silence_watch` holds back.
+
+    Args:
+        reset: break their connections instead.
+    """
+    selects, words = _watches(self, resource, copy)
+    return _on_watches(self, "cut-watch", words, proxy(self).cut(selects, reset=reset))
+
+
+def compact_watch(self: ControlPlane, *, resource: str = "", copy: Copy = "") -> Injection:
+    """Like `cut_watch`, but a client that resumes where it was gets 410 until it lists again."""
+    selects, words = _watches(self, resource, copy)
+    return _on_watches(self, "compact-watch", words, proxy(self).compact(selects))
+
+
+def cut_copy(self: ControlPlane, copy: Copy = PROGRAM) -> Injection:
+    """Let all requests and watches of one copy hang. Healing delivers those that still wait."""
+    hits, deliver = proxy(self).hang(name := _name(self, copy) or PROGRAM)
+    injection = self.etcd._injections.add("cut-copy", [], unit="request", hits=hits, undo=deliver)
+    injection.targets = [name]
+    return injection
+
+
+def refuse_copy(self: ControlPlane, copy: Copy = PROGRAM) -> Injection:
+    """Break the connections of one copy, and refuse its new ones."""
+    reopen = proxy(self).refuse(name := _name(self, copy) or PROGRAM, "refuse-copy")
+    return self.etcd._injections.on_processes("refuse-copy", [name], reopen)
+
+
+def pause_copy(self: ControlPlane, copy: Copy) -> Injection:
+    """Freeze a copy that `start_copy` has started."""
+    if (process := _processes(self, copy)[0]).running:
+        process.signal(signal.SIGSTOP)
+        resume = partial(process.signal, signal.SIGCONT)
+        return self.etcd._injections.on_processes("pause-copy", [process.name], resume)
+    raise FaultMissed(f"{process.name} does not run; {process.log_tail()}")
+
+
+def pause_holder(self: ControlPlane) -> Injection:
+    """Freeze the holder of a Lease at its next write, which arrives only when it is healed.
+
+    The holder must be a copy that `start_copy` has started. Leases and Events do not count.
+    """
+
+    def resume(process: Component) -> None:
+        process.signal(signal.SIGCONT)
+
+    return _at_a_write(self, "", aims.before_a_write, signal.SIGSTOP, resume, forward=True)
+
+
+def kill_copy(
+    self: ControlPlane, copy: Copy = "", *, verb: str = "", resource: str = ""
+) -> Injection:
+    """Kill a copy that `start_copy` has started at its next write, which is lost.
+
+    Healing starts it again. Leases and Events do not count. `lose_answer` explains the arguments.
+    """
+    verbs, prefix = _verbs(verb, WRITE_VERBS), _target(self, resource)
+
+    def place(write: Write) -> object:
+        method, keys = write.shape
+        chosen = method in verbs and any(key.startswith(prefix) for key in keys)
+        return object() if chosen else None  # no place counts as tried
+
+    def restart(process: Component) -> None:
+        process.kill()
+        proxy(self).forget(process.name)
+        if process.name in self._copies:  # or the control plane is closed
+            process.start()
+
+    aim = partial(Breakpoint, "kill-copy", place)
+    return _at_a_write(self, copy, aim, signal.SIGKILL, restart, forward=False)
+
+
+def _at_a_write(
+    plane: ControlPlane,
+    copy: Copy,
+    aim: Callable[[Callable[[Write], bool]], Breakpoint],
+    number: signal.Signals,
+    undo: Callable[[Component], None],
+    *,
+    forward: bool,
+) -> Injection:
+    _processes(plane, copy)
+    name, hit, targets = _name(plane, copy), list[Component](), list[str]()
+
+    def on_hit(write: Write) -> bool:
+        if name in ("", write.caller) and (process := plane._copies.get(write.caller)):
+            process.signal(number)
+            targets.append(process.name)
+            hit.append(process)
+        return bool(hit)
+
+    def heal() -> None:
+        release()
+        for process in hit:
+            undo(process)
+
+    release = proxy(plane).stop_at(point := aim(on_hit), forward=forward)
+    injection = plane.etcd._injections.add(
+        point.name, [], unit="write", hits=hit.__len__, undo=heal
+    )
+    injection.targets = targets
+    return injection
+
+
+def rollback(self: ControlPlane, snapshot: Path) -> Injection:
+    """Restore a file of ``etcd.snapshot()`` as the manual says: later writes are lost.
+
+    kube-apiserver is stopped meanwhile, the revision is bumped, and the history is compacted.
+    """
+    flags = [f"--bump-revision={BUMP}", "--mark-compacted"]
+    self.kill_apiserver()
+    try:
+        return restoring.restore(self.etcd, snapshot, flags)
+    finally:
+        if any(member.running for member in self.etcd.members):
+            self.start()
+
+
+def proxy(plane: ControlPlane) -> RequestProxy:
+    """Return the proxy. Raises FaultUnavailable."""
+    if plane._proxy is None:
+        raise NoRequestFaults("request_faults")
+    return plane._proxy
+
+
+def _add(
+    plane: ControlPlane,
+    name: str,
+    verb: str,
+    verbs: frozenset[str],
+    resource: str,
+    copy: Copy,
+    count: int | None,
+    rate: float,
+    seed: int,
+    *,
+    error: str = "",
+    delay_s: float = 0.0,
+) -> Injection:
+    caller, prefix = _name(plane, copy), _target(plane, resource)
+    rule = Rule(name, verbs, prefix, count, rate, seed, error=error, delay_s=delay_s, caller=caller)
+    words = [
+        verb,
+        _selection(resource, caller),
+        f"with {error}" if error else f"by {delay_s:g} s",
+        f"for {rate * 100:g}% of requests" if rate < 1 else "",
+        f"at most {count} time{'s' * (count > 1)}" if count else "",
+    ]
+    return plane.etcd._injections.add(
+        name,
+        [],
+        " ".join(filter(None, words)),
+        unit="request",
+        hits=lambda: rule.hits,
+        undo=proxy(plane).add(rule),
+        lasts=lambda: rule.active,
+    )
+
+
+def _watches(plane: ControlPlane, resource: str, copy: Copy) -> tuple[Selects, str]:
+    caller, prefix = _name(plane, copy), _target(plane, resource)
+
+    def selects(watch: OpenWatch) -> bool:
+        return caller in ("", watch.connection.caller) and watch.request.target.startswith(prefix)
+
+    return selects, _selection(resource, caller)
+
+
+def _on_watches(
+    plane: ControlPlane, name: str, words: str, hits: int, undo: Callable[[], None] | None = None
+) -> Injection:
+    if not hits:
+        raise FaultMissed(f"no client has an open watch {words}".rstrip())
+    return plane.etcd._injections.add(name, [], words, unit="watch", hits=lambda: hits, undo=undo)
+
+
+def _selection(resource: str, caller: str) -> str:
+    return " ".join([f"on {resource}"] * bool(resource) + [f"of {caller}"] * bool(caller))
+
+
+def _error(error: int | str, known: tuple[str, ...]) -> str:
+    if str(error) not in known:
+        raise ValueError(f"error: expected one of {', '.join(known)}, not {error!r}")
+    return str(error)
+
+
+def _verbs(text: str, possible: frozenset[str]) -> frozenset[str]:
+    if not isinstance(text, str):
+        raise ValueError(f"verb: expected text such as 'create,patch', not {text!r}")
+    for word in (named := text.lower().replace(",", " ").split()):
+        if word not in possible:
+            raise ValueError(f"verb: this fault hits {', '.join(sorted(possible))}, not {word!r}")
+    return frozenset(named) or possible
+
+
+def _target(plane: ControlPlane, resource: str) -> bytes:
+    """Return the prefix of `Request.target`. Any of kubectl's names for a resource will do."""
+    if not isinstance(resource, str):
+        raise ValueError(f"resource: expected text such as 'pods', not {resource!r}")
+    qualified, slash, subresource = resource.lower().strip("/").partition("/")
+    name, known = qualified.partition(".")[0], dict[str, str]()
+    with contextlib.suppress(ApiError):
+        groups = plane._api.resources().values() if name else ()
+        for each in (each for group in groups for each in group):
+            for other in (each["singularResource"], *each.get("shortNames", ())):
+                known.setdefault(other, each["resource"])
+    # An unknown one may be a custom resource that the program is going to define.
+    return f"{known.get(name, name)}{slash}{subresource}/".encode() if name else b""
+
+
+def _name(plane: ControlPlane, copy: Copy) -> str:
+    name, known = copy.name if isinstance(copy, Component) else copy, proxy(plane).callers
+    if name and name not in known:
+        close = did_you_mean(meant(str(name), known))
+        raise ValueError(f"copy: {name!r} is not one of {', '.join(known)}{close}")
+    return name
+
+
+def _processes(plane: ControlPlane, copy: Copy) -> list[Component]:
+    name = _name(plane, copy)
+    if found := [each for each in plane._copies.values() if name in ("", each.name)]:
+        return found
+    raise ValueError("this fault needs a process: start the program with start_copy")

@@ -1,0 +1,254 @@
+"""Forwards one request to kube-apiserver, and applies the faults that select it."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from typing import Final
+
+from kvstore.testing.calls.activity import Activity
+from kvstore.testing.calls.call import Connection
+from kvstore.testing.calls.gate import Gate
+from kvstore.testing.calls.interceptor import Interception
+from kvstore.testing.calls.record import GAVE_UP, Record
+from kvstore.testing.calls.rules import HANG, RESET, Rule
+from kvstore.testing.calls.streams import End, Head, Part, Reset, Stream, is_last
+from kvstore.testing.kube.proxy import bodies, requests, watches
+from kvstore.testing.kube.proxy.watches import OpenWatch, status_words
+from kvstore.testing.recording.calls import OK, Action, Ending, Operation
+from kvstore.testing.recording.recorder import Recorder
+
+MAX_BODY_BYTES: Final = 8 * 1024 * 1024
+"""No more of a request is held in memory. kube-apiserver refuses one of over 3 MiB."""
+MAX_NAME: Final = 253
+BROKEN: Final = "UNAVAILABLE"
+
+
+@dataclass(slots=True)
+class Shared(Interception):
+    """What all requests through the proxy share.
+
+    Attributes:
+        held: the number of each caller's requests that its gate has stopped.
+        oldest: for a caller and the prefix of a resource, the oldest revision to watch from.
+    """
+
+    activity: Activity = field(default_factory=Activity)
+    recorder: Recorder = field(kw_only=True)
+    watches: dict[OpenWatch, None] = field(default_factory=dict)
+    gates: defaultdict[str, Gate] = field(default_factory=lambda: defaultdict(Gate))
+    held: Counter[str] = field(default_factory=Counter)
+    oldest: dict[tuple[str, bytes], int] = field(default_factory=dict)
+
+
+class Exchange:
+    """See the module docstring."""
+
+    def __init__(
+        self, shared: Shared, connection: Connection, head: Head, client: Stream, server: Stream
+    ) -> None:
+        self._shared, self._connection, self._caller = shared, connection, connection.caller
+        self._client, self._server = client, server
+        method = head.get(b":method").decode("latin-1")
+        self._request = requests.parse(method, head.get(b":path").decode(errors="replace"))
+        self._began, self._revision = time.monotonic(), shared.recorder.revision
+        self._was_held = False
+        fields = [each for each in head.fields if each[0].lower() != b"accept-encoding"]
+        # HTTP/2 sends a head as soon as a later stream opens, so that alone must not be a write.
+        server.request = Head(fields, last=head.last and not self._request.is_write)
+
+    async def run(self) -> None:
+        """Forward the request, and then the answer."""
+        request, shared = self._request, self._shared
+        method = request.verb or request.path
+        self._record = record = Record(
+            shared.recorder, self._caller, self._connection.member, method
+        )
+        record.call.key = request.path.encode() * bool(request.verb)
+        if request.verb == "watch":
+            record.call.watches = [watches.recorded(request, record.call.start)]
+        shared.activity.on_request(self._caller, self._connection.member, method)
+        self._connection.records[record] = None
+        try:
+            with contextlib.suppress(OSError):  # the relay notices it too, and ends the connection
+                await self._forward()
+        finally:
+            del self._connection.records[record]
+            record.finish(GAVE_UP)
+
+    async def _forward(self) -> None:
+        body, last = await _read(self._client, MAX_BODY_BYTES)
+        if isinstance(last, Reset):
+            return None
+        request = self._request
+        name = request.name or bodies.facts(body).name[:MAX_NAME]
+        self._name(name)
+        await self._pass_gate()
+        if (rule := self._select("fail")) is not None:
+            return await self._end_with(rule)
+        oldest = self._shared.oldest.get((self._caller, request.prefix), 0)
+        if request.verb == "watch" and 0 < request.resumes_at < oldest:
+            return await self._expire(oldest)
+        if not await self._pass_breakpoints(name):
+            return None
+        with contextlib.suppress(OSError):  # it may have answered before it closed
+            await self._server.send(body)
+            while isinstance(last, bytes):
+                await self._server.send(last)
+                last = await self._client.receive()
+            await self._server.send(last)
+        return await self._forward_answer()
+
+    def _name(self, name: str) -> None:
+        """A request that creates an object is recorded under the object's path."""
+        if self._request.verb == "create" and not self._request.name and name:
+            self._record.call.key = f"{self._request.path}/{name}".encode(errors="replace")
+
+    async def _pass_gate(self) -> None:
+        gate = self._shared.gates[self._caller]
+        if gate.closed:
+            self._record.hit("cut-copy")
+            self._shared.held[self._caller] += not self._was_held
+            self._was_held = True
+            await gate.passable()
+
+    def _select(self, fault: str) -> Rule | None:
+        ranges = [(self._request.target, b"")]
+        for rule in self._shared.rules:
+            if rule.name == fault and rule.selects(self._caller, self._request.verb, ranges):
+                self._record.hit(fault)
+                return rule
+        return None
+
+    def _is_work(self) -> bool:
+        return self._request.is_work and self._record.call.key not in self._shared.activity.claims
+
+    async def _pass_breakpoints(self, name: str) -> bool:
+        """Return False if one drops the request."""
+        activity, request = self._shared.activity, self._request
+        if not (activity.breakpoints and self._is_work()):
+            return True
+        if not (
+            point := activity.stops_write(self._caller, request.verb, {request.shape(name): 0})
+        ):
+            return True
+        self._record.hit(point.name)
+        return await point.hold()
+
+    async def _forward_answer(self) -> None:
+        head = await self._server.receive()
+        while isinstance(head, Head) and head.get(b":status").startswith(b"1"):
+            head = await self._server.receive()
+        if not isinstance(head, Head):
+            return await self._finish([], head, 0)
+        status, request = int(head.get(b":status")), self._request
+        if head.last:
+            return await self._finish([], head, status)
+        if request.verb == "watch" and status == HTTPStatus.OK:
+            return await self._finish([], await self._forward_watch(head), status)
+        if request.is_streamed:
+            part: Part = head
+            while not is_last(part):
+                await self._send([part])
+                part = await self._server.receive()
+            return await self._finish([], part, status)
+        body, last = await _read(self._server, None)
+        if isinstance(last, End):
+            self._learn(status, body)
+            applied = request.is_write and status < HTTPStatus.MULTIPLE_CHOICES
+            if applied and (rule := self._select("lose-answer")) is not None:
+                return await self._end_with(rule)
+            if (rule := self._select("delay")) is not None:
+                await rule.hold(rule.delay_s)
+        return await self._finish([head, body], last, status)
+
+    async def _forward_watch(self, head: Head) -> Part:
+        shared = self._shared
+        watch = OpenWatch(self._connection, self._request, self._record, self._server)
+        shared.watches[watch] = None
+        try:
+            revision = shared.recorder.revision
+            return await watch.forward(head, revision, lambda p: self._send([p]), self._began)
+        finally:
+            del shared.watches[watch]
+
+    def _learn(self, status: int, body: bytes) -> None:
+        """Note kube-apiserver's answer, even if a fault keeps it from the client."""
+        request, call, shared = self._request, self._record.call, self._shared
+        succeeded = status < HTTPStatus.MULTIPLE_CHOICES
+        facts = bodies.facts(body) if succeeded else bodies.Facts()
+        self._name(facts.name)
+        lease = bodies.lease(request.resource, body) if succeeded and facts.name else None
+        if lease is not None and request.verb != "delete":
+            call.holder, call.ttl = lease[0][:MAX_NAME], lease[1]
+        if request.verb == "get":
+            call.request = Operation(Action.GET, *request.span)
+            call.read_at = max(facts.revision, shared.recorder.revision)
+        elif request.verb == "list" and facts.revision:
+            call.request = Operation(Action.GET, *request.span, partial=facts.partial)
+            call.read_at = facts.revision
+            if (key := (self._caller, request.prefix)) in shared.oldest:
+                shared.oldest[key] = min(shared.oldest[key], facts.revision)
+        elif request.is_write and succeeded:
+            # A write that changes nothing returns the revision of an earlier one.
+            call.revision = facts.revision * (facts.revision > self._revision)
+            if lease is not None or call.key in shared.activity.claims:
+                shared.activity.on_lease(self._caller, call)
+            elif request.is_work:
+                shape = request.shape(facts.name or request.name)
+                shared.activity.on_write(self._caller, call, {shape: 0})
+
+    async def _finish(self, parts: list[Part], last: Part, status: int) -> None:
+        await self._pass_gate()
+        if isinstance(last, Reset):
+            self._record.finish_with(BROKEN, "the connection to kube-apiserver ended")
+        elif status < HTTPStatus.BAD_REQUEST:
+            self._record.finish_with(OK, status_words(status))
+        else:
+            self._record.finish_with(status_words(status))
+        await self._send([*parts, last])
+
+    async def _expire(self, oldest: int) -> None:
+        self._server.cancel()
+        self._record.hit("compact-watch")
+        self._record.end(self._record.call.watches[0], Ending.COMPACTED)
+        self._record.finish_with(watches.GONE)
+        await self._send(bodies.expired(self._request.resumes_at, oldest))
+
+    async def _end_with(self, rule: Rule) -> None:
+        self._server.cancel()
+        if rule.error == HANG:
+            await rule.hold(None)
+        self._record.hit(rule.name)
+        if rule.error == RESET:
+            return break_off(self._connection, rule.name)
+        *parts, last = bodies.error(status := "504" if rule.error == HANG else rule.error)
+        return await self._finish(parts, last, int(status))
+
+    async def _send(self, parts: Iterable[Part]) -> None:
+        for part in parts:
+            await self._pass_gate()
+            if part:
+                await self._client.send(part)
+
+
+def break_off(connection: Connection, fault: str) -> None:
+    """Reset a connection, and record why its requests have ended."""
+    for record in connection.records:
+        record.hit(fault)
+        record.finish_with(BROKEN, "the connection was reset")
+    connection.reset()
+
+
+async def _read(stream: Stream, limit: int | None) -> tuple[bytes, Part]:
+    """Return a body and its last part, which is empty bytes if the limit has come first."""
+    body = bytearray()
+    while isinstance(part := await stream.receive(), bytes):
+        body += part
+        if limit is not None and len(body) > limit:
+            return bytes(body), b""
+    return bytes(body), part

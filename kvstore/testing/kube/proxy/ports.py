@@ -1,0 +1,194 @@
+"""The ports of the proxy, one for each caller, and the state that faults change."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+import time
+from collections import Counter
+from collections.abc import Callable, Coroutine
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from kvstore.system.limits import OPEN_MAX, raise_open_files
+from kvstore.testing.calls import connections
+from kvstore.testing.calls.activity import Activity
+from kvstore.testing.calls.call import Connection
+from kvstore.testing.calls.connections import Accepted, Connections
+from kvstore.testing.calls.interceptor import Interceptor, T
+from kvstore.testing.calls.streams import Head, Stream
+from kvstore.testing.kube.programs import APISERVER
+from kvstore.testing.kube.proxy.exchange import Exchange, Shared, break_off
+from kvstore.testing.kube.proxy.watches import OpenWatch
+from kvstore.testing.listener import Listener, Probe
+from kvstore.testing.loop_thread import LoopThread
+from kvstore.testing.owners import Address
+from kvstore.testing.recording.calls import Ending
+from kvstore.testing.recording.recorder import Recorder
+
+REMEMBERED: Final = 1000
+"""Requests, unless `follow` names another recorder."""
+_PROTOCOLS: Final = ("h2", "http/1.1")
+Selects = Callable[[OpenWatch], bool]
+
+
+class RequestProxy(Interceptor[Shared]):
+    """All public methods may be called from any other thread."""
+
+    def __init__(
+        self,
+        server: Address,
+        authority: Path,
+        serving: tuple[Path, Path],
+        thread: LoopThread | None,
+    ) -> None:
+        """Args:
+        serving: kube-apiserver's certificate and key, with which the proxy answers in its place.
+        thread: that of etcd's proxy, if there is one, so that both can use one recorder.
+        """
+        raise_open_files(OPEN_MAX)  # each connection takes two
+        began = time.monotonic_ns()
+        recorder = Recorder(lambda: time.monotonic_ns() - began, REMEMBERED)
+        super().__init__(Shared(recorder=recorder))
+        self._server, self._probe = server, Probe(server)
+        self._accepting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self._accepting.load_cert_chain(*serving)
+        self._accepting.set_alpn_protocols(_PROTOCOLS)
+        self._dialing = {name: ssl.create_default_context(cafile=authority) for name in _PROTOCOLS}
+        for name, context in self._dialing.items():
+            context.set_alpn_protocols([name])
+        self._listeners: dict[str, Listener] = {}
+        self._connections = Connections(self._refresh)  # so that one who dials again is refused
+        self._open: dict[int, Connection] = {}
+        self._refused = Counter[str]()
+        self._owns_thread, self._thread = thread is None, thread or LoopThread("requests")
+
+    @property
+    def activity(self) -> Activity:
+        return self._shared.activity
+
+    @property
+    def callers(self) -> list[str]:
+        """Those that have a port."""
+        return list(self._listeners)
+
+    def port(self, caller: str) -> int:
+        """Return the port whose requests are recorded under a name. It opens at the first call."""
+        return self._call(partial(self._listen, caller))
+
+    def refresh(self) -> None:
+        """Notice now, instead of within milliseconds, whether kube-apiserver listens."""
+        self._heal(self._refresh)
+
+    def hang(self, caller: str) -> tuple[Callable[[], int], Callable[[], None]]:
+        """Hold back a caller's requests and answers; return their count, and what delivers them."""
+        held = self._shared.held
+        before, reopen = self._call(lambda: (held[caller], self._shared.gates[caller].close()))
+        return lambda: held[caller] - before, partial(self._heal, reopen)
+
+    def refuse(self, caller: str, fault: str) -> Callable[[], None]:
+        """Close a caller's port and break its connections; return what opens the port again."""
+
+        def change(by: int) -> None:
+            self._refused[caller] += by
+            self._refresh()
+            for connection in self._open.values():
+                if self._refused[connection.caller] and connection.caller == caller:
+                    break_off(connection, fault)
+
+        self._call(partial(change, 1))
+        return partial(self._heal, partial(change, -1))
+
+    def silence(self, selects: Selects, name: str) -> tuple[list[OpenWatch], Callable[[], None]]:
+        """Silence open watches; return them and the function that resumes them."""
+        fault = object()
+
+        def resume() -> None:
+            for watch in watches:
+                if watch in self._shared.watches:
+                    watch.resume(fault)
+
+        watches = self._each(selects, lambda watch: watch.silence(fault, name))
+        return watches, partial(self._heal, resume)
+
+    def cut(self, selects: Selects, *, reset: bool) -> int:
+        """End open watches, or with `reset` their connections; return how many."""
+
+        def cut(watch: OpenWatch) -> None:
+            watch.end("cut-watch", Ending.CUT)
+            if reset:
+                break_off(watch.connection, "cut-watch")
+
+        return len(self._each(selects, cut))
+
+    def compact(self, selects: Selects) -> int:
+        """End open watches, and refuse to resume them where they were; return how many."""
+
+        def compact(watch: OpenWatch) -> None:
+            oldest, key = self._shared.oldest, (watch.connection.caller, watch.request.prefix)
+            oldest[key] = max(oldest.get(key, 0), watch.withheld, watch.sent + 1)
+            watch.end("compact-watch", Ending.COMPACTED)
+
+        return len(self._each(selects, compact))
+
+    def close(self) -> None:
+        """Close all ports and connections."""
+        for listener in self._listeners.values():
+            self._heal(listener.close)
+        self._heal(self._connections.reset)
+        if self._owns_thread and not self._thread.loop.is_closed():
+            self._thread.close()
+
+    def _each(self, selects: Selects, act: Callable[[OpenWatch], None]) -> list[OpenWatch]:
+        def each() -> list[OpenWatch]:
+            chosen = [w for w in self._shared.watches if not w.ending and selects(w)]
+            for watch in chosen:
+                act(watch)
+            return chosen
+
+        return self._call(each)
+
+    def _call(self, function: Callable[[], T]) -> T:
+        return self._thread.call(function)
+
+    def _heal(self, undo: Callable[[], None]) -> None:
+        if not self._thread.loop.is_closed():
+            self._thread.call(undo)
+
+    # Connections.
+
+    def _listen(self, caller: str) -> int:
+        def accepted(sock: socket.socket) -> None:
+            relay = partial(self._relay, caller)
+            self._thread.spawn(self._connections.serve(sock, self._accepting, relay))
+
+        def wanted() -> bool:
+            return not self._refused[caller] and self._probe()
+
+        if caller not in self._listeners:
+            self._listeners[caller] = Listener((self._server[0], 0), wanted, accepted)
+        return self._listeners[caller].address[1]
+
+    def _refresh(self) -> None:
+        for listener in self._listeners.values():
+            listener.refresh()
+
+    async def _relay(self, caller: str, client: Accepted) -> None:
+        reader, writer = client
+        connection = Connection(caller, APISERVER, partial(connections.reset, writer))
+
+        def start(head: Head, near: Stream, far: Stream) -> Coroutine[Any, Any, None]:
+            return Exchange(self._shared, connection, head, near, far).run()
+
+        if self._refused[caller]:  # since its handshake began
+            return connection.reset()
+        self._open[id(connection)] = connection
+        try:
+            first = await reader.readexactly(connections.FIRST_BYTES)
+            context = self._dialing["h2" if connections.is_http2(first) else "http/1.1"]
+            far = await asyncio.open_connection(*self._server, ssl=context)
+            return await connections.relay(reader, first, client, far, start)
+        finally:
+            del self._open[id(connection)]

@@ -1,0 +1,138 @@
+"""Reads a request's method and URL as kube-apiserver does."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from typing import Final
+from urllib.parse import parse_qsl, unquote
+
+from kvstore.client import prefix_end
+from kvstore.testing.recording.calls import WRITE_VERBS, Span
+
+_VERBS: Final = {
+    "GET": ("list", "get"),
+    "HEAD": ("list", "get"),
+    "POST": ("create", "create"),
+    "PUT": ("update", "update"),
+    "PATCH": ("patch", "patch"),
+    "DELETE": ("deletecollection", "delete"),
+}
+"""Without and with a name."""
+_STREAMED: Final = ("attach", "exec", "log", "portforward", "proxy")
+"""Subresources whose answers are not objects."""
+_BUILT_IN: Final = re.compile(
+    r"|apps|autoscaling|batch|policy|(admissionregistration|certificates|coordination|discovery"
+    r"|events|flowcontrol\.apiserver|networking|node|rbac\.authorization|resource|scheduling"
+    r"|storage)\.k8s\.io"
+)
+"""The groups that are not part of their objects' keys."""
+_STORED_AS: Final = {
+    "endpoints": "services/endpoints",
+    "ingresses": "ingress",
+    "nodes": "minions",
+    "replicationcontrollers": "controllers",
+    "services": "services/specs",
+}
+_GENERATED: Final = re.compile(r"-[bcdfghjklmnpqrstvwxz2456789]{5,10}(?![^-.])")
+"""What Kubernetes appends to a generated name."""
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """One request. Only those on resources have a verb.
+
+    Attributes:
+        path: without the parts that may carry a secret, such as the query.
+    """
+
+    path: str
+    verb: str = ""
+    group: str = ""
+    namespace: str = ""
+    resource: str = ""
+    name: str = ""
+    subresource: str = ""
+    query: dict[str, str] = field(default_factory=dict, repr=False)
+
+    @property
+    def is_streamed(self) -> bool:
+        """Whether its answer is something other than objects."""
+        return not self.verb or self.subresource in _STREAMED
+
+    @property
+    def is_write(self) -> bool:
+        """Whether it is meant to change what is stored."""
+        asks = self.resource.endswith("reviews") or self.subresource == "token"
+        tries = "dryRun" in self.query
+        return self.verb in WRITE_VERBS and not (asks or tries or self.is_streamed)
+
+    @property
+    def is_work(self) -> bool:
+        """Whether it is a write of the program's own logic, and not one that runs beside it."""
+        return self.is_write and self.resource not in ("leases", "events")
+
+    @property
+    def target(self) -> bytes:
+        """What a fault selects it by: "pods/" or "pods/status/"."""
+        return "".join(f"{part}/" for part in (self.resource, self.subresource) if part).encode()
+
+    def shape(self, name: str) -> bytes:
+        """Return what stands for a place in the program that writes an object of this name."""
+        return self.target + _GENERATED.sub("", name).encode(errors="replace")
+
+    @property
+    def prefix(self) -> bytes:
+        """That of the keys of all objects of its resource."""
+        built_in = _BUILT_IN.fullmatch(self.group)
+        stored = _STORED_AS.get(self.resource, self.resource)
+        return f"/registry/{stored if built_in else f'{self.group}/{self.resource}'}/".encode()
+
+    @property
+    def span(self) -> Span:
+        """The keys of the objects that it names."""
+        prefix = self.prefix + f"{self.namespace}/".encode() * bool(self.namespace)
+        return Span(prefix + self.name.encode()) if self.name else Span(prefix, prefix_end(prefix))
+
+    def number(self, parameter: str) -> int:
+        """Return a number of the query, or 0."""
+        return as_number(self.query.get(parameter, ""))
+
+    @property
+    def resumes_at(self) -> int:
+        """The revision after which a watch begins, or 0 if it begins with all objects."""
+        return 0 if self.flag("sendInitialEvents") else self.number("resourceVersion")
+
+    def flag(self, parameter: str) -> bool:
+        return _is_set(self.query, parameter)
+
+
+def parse(method: str, url: str) -> Request:
+    """Return a request. Any text is accepted."""
+    path, _, rest = url.partition("?")
+    query = dict(reversed(parse_qsl(rest, keep_blank_values=True)))  # the first value counts
+    parts = unquote(path).strip("/").split("/")
+    root = {"api": 2, "apis": 3}.get(parts[0], len(parts))
+    group, words = parts[1] if root == 3 and parts[1:] else "", parts[root:]
+    watches = words[:1] == ["watch"]  # an old form
+    words = words[watches:]
+    if not words or method not in _VERBS:
+        return Request("/" + "/".join(parts[:3]))
+    namespace = ""
+    if words[0] == "namespaces" and words[2:] and words[2] not in ("status", "finalize"):
+        namespace, words = words[1], words[2:]
+    resource, name, subresource = [*words, "", ""][:3]
+    verb = _VERBS[method][bool(name)]
+    if watches or (verb == "list" and _is_set(query, "watch")):
+        verb = "watch"
+    shown = "/" + "/".join(parts[: len(parts) - len(words[3:])])
+    return Request(shown, verb, group, namespace, resource, name, subresource, query)
+
+
+def _is_set(query: dict[str, str], parameter: str) -> bool:
+    return query.get(parameter, "0").lower() not in ("0", "false")
+
+
+def as_number(text: object) -> int:
+    """Return a resourceVersion or another whole number, or 0 if it is not one."""
+    return int(str(text)) if re.fullmatch(r"[0-9]{1,19}", str(text)) else 0

@@ -1,0 +1,125 @@
+"""Forwards the events of one watch, so that faults can hold them back or end it between two.
+
+A client sees only what kube-apiserver could send: events come late or not at all, but never with a
+gap.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable
+from http import HTTPStatus
+from typing import Final
+
+from kvstore.testing.calls.call import Connection
+from kvstore.testing.calls.record import Record
+from kvstore.testing.calls.streams import End, Head, Part, Stream, is_last
+from kvstore.testing.calls.watches import HELD_BYTES
+from kvstore.testing.kube.proxy.bodies import Event, Events
+from kvstore.testing.kube.proxy.requests import Request
+from kvstore.testing.recording.calls import OK, Ending, Watch
+
+CUT: Final = "CUT"
+"""The code of a watch that has ended without an error, but before its client wanted."""
+GONE: Final = "410 Gone"
+
+
+def recorded(request: Request, start: int) -> Watch:
+    """Return the record of a watch that a client asks for."""
+    after = request.resumes_at
+    selector = request.query.get("labelSelector", ""), request.query.get("fieldSelector", "")
+    return Watch(request.span, start, after and after + 1, initial=not after, selector=selector)
+
+
+class OpenWatch:
+    """A watch that kube-apiserver has accepted. It belongs to the proxy's event loop.
+
+    Attributes:
+        withheld: the revision of the last event that its client has not been sent, or 0.
+        ending: a fault has ended it.
+    """
+
+    def __init__(
+        self, connection: Connection, request: Request, record: Record, server: Stream
+    ) -> None:
+        self.connection, self.request, self.record = connection, request, record
+        self.withheld, self.ending = 0, False
+        self._server, self._watch = server, record.call.watches[0]
+        self._silenced_by: set[object] = set()
+        self._held: list[Event] = []
+        self._held_bytes = 0
+
+    @property
+    def sent(self) -> int:
+        """The revision up to which its client is up to date."""
+        return self._watch.last
+
+    def silence(self, fault: object, name: str) -> None:
+        """Hold its events back until `resume` with the same `fault`."""
+        self._silenced_by.add(fault)
+        self.record.hit(name)
+
+    def resume(self, fault: object) -> None:
+        self._silenced_by.discard(fault)
+        self._server.deliver(b"")
+
+    def end(self, name: str, ending: Ending) -> None:
+        """End it without the events that are held back."""
+        self.ending = True
+        self.record.hit(name)
+        self.record.end(self._watch, ending)
+        self._server.deliver(b"")
+
+    async def forward(
+        self, head: Head, revision: int, send: Callable[[Part], Awaitable[None]], began: float
+    ) -> Part:
+        """Return the answer's last part unsent.
+
+        Args:
+            revision: the store's, at which a watch of all objects has begun at the earliest.
+            began: when the request arrived, on the monotonic clock.
+        """
+        events, watch = Events(head), self._watch
+        await send(Head([each for each in head.fields if each[0].lower() != b"content-length"]))
+        if events.readable:
+            watch.first = watch.start_revision or revision + 1
+            watch.last = watch.first - 1
+        while not is_last(part := await self._server.receive()) and not self.ending:
+            for event in events.split(part) if isinstance(part, bytes) else ():
+                self._held.append(event)
+                self._held_bytes += len(event.framed)
+                self.withheld = max(self.withheld, event.facts.revision)
+            if not self._silenced_by:
+                await self._release(send)
+            elif self._held_bytes > HELD_BYTES:  # kube-apiserver ends a slow watcher too
+                break
+        if self.ending or not is_last(part):
+            self._server.cancel()
+            part = End()
+        elif events.unsplit and not self._held:
+            await send(bytes(events.unsplit))
+        if isinstance(part, End):
+            timeout_s = self.request.number("timeoutSeconds")
+            if 0 < timeout_s <= time.monotonic() - began:
+                self.record.end(watch, Ending.CLOSED)
+            self.record.finish_with(OK if watch.ending is Ending.CLOSED else CUT)
+        return part
+
+    async def _release(self, send: Callable[[Part], Awaitable[None]]) -> None:
+        held, self._held, self._held_bytes, self.withheld = self._held, [], 0, 0
+        if held:
+            await send(b"".join(event.framed for event in held))
+        for _, facts in held:
+            if facts.code == HTTPStatus.GONE:
+                self.record.end(self._watch, Ending.COMPACTED)
+                self.record.finish_with(GONE)
+            elif facts.code:
+                self.record.finish_with(status_words(facts.code))
+            else:
+                self.record.on_sent(None, None)
+                self._watch.last = max(self._watch.last, facts.revision)
+
+
+def status_words(status: int) -> str:
+    """Return "409 Conflict". kube-apiserver's own message can quote a Secret's values."""
+    return f"{status} {next((s.phrase for s in HTTPStatus if s == status), '')}".rstrip()

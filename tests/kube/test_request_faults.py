@@ -1,0 +1,320 @@
+"""Faults between the real kube-apiserver and its clients, over HTTP/1.1 and HTTP/2."""
+
+import os
+import signal
+import socket
+import ssl
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+
+import h2.connection
+import pytest
+
+from kvstore.testing import Cluster, ControlPlane, FaultMissed, FaultUnavailable, wait_until
+from kvstore.testing.kube.api import HOST, Api, ApiError
+from kvstore.testing.kube.programs import KUBECTL, require
+from kvstore.testing.kube.proxy import bodies
+from kvstore.testing.recording.recorder import Recorder
+from tests.kube.control_plane import missing
+
+if WHY_NOT := missing():
+    pytest.skip(WHY_NOT, allow_module_level=True)
+
+WAIT_S = 60
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    with Cluster(1, tmp_path_factory.mktemp("plane")) as cluster:
+        cluster.start()
+        with ControlPlane(cluster, controllers=False, request_faults=True) as plane:
+            plane.start()
+            yield plane
+
+
+@pytest.fixture
+def plane(shared):
+    yield shared
+    shared.etcd.heal()
+    for copy in shared._copies.values():
+        copy.kill()
+
+
+@pytest.fixture
+def maps(plane):
+    """The path of the ConfigMaps in a new namespace."""
+    made = plane._api.request("POST", "/api/v1/namespaces", {"metadata": {"generateName": "t-"}})
+    return f"/api/v1/namespaces/{made['metadata']['name']}/configmaps"
+
+
+def client(plane, name="program"):
+    return Api(plane._proxy.port(name), plane._credentials.authority, plane._credentials.token)
+
+
+def create(api, maps, name):
+    return api.request("POST", maps, {"metadata": {"name": name}})["metadata"]["resourceVersion"]
+
+
+def names(plane, maps):
+    return [item["metadata"]["name"] for item in plane._api.request("GET", maps)["items"]]
+
+
+def recorded(plane, name="program"):
+    return plane._proxy.recorded(Recorder.calls).get(name, [])
+
+
+def kubectl(plane, *words, **options):
+    """Run kubectl through the proxy. It uses HTTP/2."""
+    command, variables = [require(KUBECTL), *words], os.environ | plane.environment
+    return subprocess.run(command, env=variables, capture_output=True, text=True, **options)
+
+
+def status_of(request, *arguments):
+    with pytest.raises(ApiError) as raised:
+        request(*arguments)
+    return raised.value.status
+
+
+@pytest.mark.parametrize(("error", "status"), [(500, 500), ("504", 504), ("reset", 0)])
+def test_a_write_whose_answer_is_lost_was_applied(plane, maps, error, status):
+    api = client(plane)
+    with plane.lose_answer(verb="create", resource="cm", error=error, count=1) as fault:
+        api.request("GET", maps)
+        api.request("POST", f"{maps}?dryRun=All", {"metadata": {"name": "a"}})
+        assert status_of(create, api, maps, "a") == status
+        assert status_of(create, api, maps, "a") == 409
+    assert (fault.proof, names(plane, maps)) == ("1 request", ["a"])
+
+
+@pytest.mark.parametrize("error", [429, 500, 504])
+def test_a_request_that_fails_was_not_applied_and_other_copies_are_spared(plane, maps, error):
+    hit, spared = client(plane, "hit"), client(plane)
+    with plane.fail(error, copy="hit"):
+        assert status_of(create, hit, maps, "a") == error
+        assert hit.answers("/version")
+        create(spared, maps, "b")
+    assert names(plane, maps) == ["b"]
+
+
+def test_kubectl_reads_our_errors_and_waits_after_429(plane, maps):
+    words = ("create", "configmap", "-n", maps.split("/")[4])
+    with plane.fail(429, verb="create", count=1):
+        assert kubectl(plane, *words, "a").returncode == 0
+    with plane.lose_answer(count=1):
+        assert "request did not complete" in kubectl(plane, *words, "b").stderr
+    assert names(plane, maps) == ["a", "b"]
+    calls = [(c.key.decode(), c.code, c.fault) for c in recorded(plane) if c.method == "create"]
+    assert calls[-3:] == [
+        (f"{maps}/a", "429 Too Many Requests", "fail"),
+        (f"{maps}/a", "OK", ""),
+        (f"{maps}/b", "504 Gateway Timeout", "lose-answer"),
+    ]
+
+
+def test_large_bodies_tokens_and_impersonation_pass(plane, maps, tmp_path):
+    space = ("-n", maps.split("/")[4])
+    (large := tmp_path / "large").write_text("x" * 900_000)
+    assert not kubectl(plane, "create", "cm", "large", f"--from-file={large}", *space).returncode
+    assert large.read_text() in kubectl(plane, "get", "cm", "large", "-ojson", *space).stdout
+    huge = {"metadata": {"name": "huge"}, "data": {"a": "x" * 9_000_000}}
+    assert status_of(client(plane).request, "POST", maps, huge) in (413, 0)
+    plane.kubectl("create", "serviceaccount", "robot", *space)
+    token = kubectl(plane, "create", "token", "robot", *space).stdout.strip()
+    assert ":robot" in kubectl(plane, "auth", "whoami", f"--token={token}").stdout
+    assert 'User "eve" cannot list' in kubectl(plane, "get", "pods", "--as=eve").stderr
+    assert token not in repr(recorded(plane)) + plane.report()
+
+
+def test_a_hanging_copy_gets_its_answer_and_its_write_only_after_healing(plane, maps):
+    api = client(plane, "hit")
+    with ThreadPoolExecutor() as threads:
+        with plane.cut_copy("hit") as fault:
+            writing = threads.submit(create, api, maps, "late")
+            fault.wait(WAIT_S)
+            create(client(plane), maps, "early")
+            assert (names(plane, maps), writing.done()) == (["early"], False)
+        assert writing.result()
+
+
+def test_a_later_stream_does_not_let_a_held_delete_through(plane, maps):
+    create(plane._api, maps, "kept")
+    context = ssl.create_default_context(cafile=plane._credentials.authority)
+    context.set_alpn_protocols(["h2"])
+    link = socket.create_connection((HOST, plane._proxy.port("program")), WAIT_S)
+    http = h2.connection.H2Connection()
+    http.initiate_connection()
+    with context.wrap_socket(link, server_hostname=HOST) as tls:
+        with plane.fail("hang", verb="delete"):
+            for number, method in ((1, "DELETE"), (3, "GET"), (5, "GET")):
+                fields = {":method": method, ":scheme": "https", ":authority": HOST}
+                fields |= {":path": f"{maps}/kept"}
+                fields |= {"authorization": f"Bearer {plane._credentials.token}"}
+                http.send_headers(number, list(fields.items()), end_stream=True)
+                tls.sendall(http.data_to_send())
+                while method == "GET" and not http.streams[number].closed:
+                    http.receive_data(tls.recv(65536))
+            assert names(plane, maps) == ["kept"]
+        while not http.streams[1].closed:
+            http.receive_data(tls.recv(65536))
+    assert names(plane, maps) == ["kept"]
+
+
+def test_a_refused_copy_cannot_connect_and_loses_its_watch(plane, maps):
+    api = client(plane, "hit")
+    create(api, maps, "a")
+    next(events := api.watch(f"{maps}?watch=1"))
+    with plane.refuse_copy("hit"):
+        with pytest.raises(ApiError, match="refused"):
+            create(api, maps, "b")
+        with suppress(ApiError):
+            assert list(events) == []
+        last = recorded(plane, "hit")[-1]
+        assert (last.method, last.failed, last.fault) == ("watch", True, "refuse-copy")
+        assert client(plane).answers(maps)
+    assert api.answers(maps)
+
+
+@contextmanager
+def watching(plane, maps):
+    """Yield a watch that has had an event, with that event's revision."""
+    version = create(plane._api, maps, "first")
+    with closing(client(plane).watch(f"{maps}?watch=1")) as events:
+        next(events)
+        yield events, version
+
+
+def fall_behind(plane, maps):
+    fault = plane.silence_watch(resource="configmaps")
+    create(plane._api, maps, "missed")
+    wait_until(lambda: any(w.withheld for w in list(plane._proxy._shared.watches)), WAIT_S, "held")
+    return fault
+
+
+def test_a_silent_watch_gets_its_events_at_healing(plane, maps):
+    with watching(plane, maps) as (events, _), ThreadPoolExecutor() as threads:
+        with fall_behind(plane, maps):
+            event = threads.submit(next, events)
+            assert client(plane).answers(maps) and not event.done()
+        assert event.result()["object"]["metadata"]["name"] == "missed"
+
+
+def test_a_cut_watch_resumes_where_it_was(plane, maps):
+    with watching(plane, maps) as (events, version), fall_behind(plane, maps):
+        plane.cut_watch()
+        assert list(events) == []
+    with closing(client(plane).watch(f"{maps}?watch=1&resourceVersion={version}")) as events:
+        assert next(events)["object"]["metadata"]["name"] == "missed"
+
+
+def test_a_compacted_watch_gets_410_until_its_client_lists(plane, maps):
+    api = client(plane)
+    with watching(plane, maps) as (events, version), fall_behind(plane, maps):
+        plane.compact_watch()
+        assert list(events) == []
+    for _ in range(2):
+        [event] = api.watch(f"{maps}?watch=1&resourceVersion={version}")
+        assert (event["type"], event["object"]["code"]) == ("ERROR", 410)
+    listed = api.request("GET", f"{maps}?resourceVersion=0")["metadata"]["resourceVersion"]
+    create(api, maps, "next")
+    with closing(api.watch(f"{maps}?watch=1&resourceVersion={listed}")) as events:
+        assert next(events)["object"]["metadata"]["name"] == "next"
+
+
+def test_protobuf_lists_and_watches_are_recorded_with_their_revisions(plane, maps):
+    first, second = (int(create(plane._api, maps, name)) for name in "ab")
+    headers = {"Accept": "application/vnd.kubernetes.protobuf", "Accept-Encoding": "gzip"}
+    for query in ("limit=1", f"watch=1&timeoutSeconds=1&resourceVersion={first}"):
+        with client(plane, "go")._answer("GET", f"{maps}?{query}", None, dict(headers)) as answer:
+            assert b"k8s\0" in answer.read()
+    listing, watch = recorded(plane, "go")
+    assert listing.read_at >= second and listing.request.partial
+    assert (watch.code, watch.watches[0].first, watch.watches[0].last) == ("OK", first + 1, second)
+    with plane._api._answer("GET", f"{maps}/b", None, headers) as answer:
+        assert bodies.facts(answer.read())[:2] == (second, "b")
+
+
+WRITER = """
+import json, os, sys, time
+from pathlib import Path
+from kvstore.testing.kube.api import Api
+config = json.loads(Path(os.environ["KUBECONFIG"]).read_text())
+port = int(config["clusters"][0]["cluster"]["server"].rpartition(":")[2])
+api, maps = Api(port, sys.argv[1], config["users"][0]["user"]["token"]), sys.argv[2]
+leases = maps.replace("api/v1", "apis/coordination.k8s.io/v1").replace("configmaps", "leases")
+spec = {"holderIdentity": "me", "leaseDurationSeconds": 15}
+api.request("POST", leases, {"metadata": {"generateName": "lease-"}, "spec": spec})
+for _ in range(1000):
+    name = api.request("POST", maps, {"metadata": {"generateName": "work-"}})["metadata"]["name"]
+    api.request("DELETE", f"{maps}/{name}")
+    time.sleep(0.1)
+"""
+
+
+def writer(plane, maps):
+    return plane.start_copy(sys.executable, "-c", WRITER, plane._credentials.authority, maps)
+
+
+def is_frozen(copy):
+    return Path(f"/proc/{copy.process.pid}/stat").read_text().rpartition(") ")[2][0] == "T"
+
+
+def test_a_copy_is_killed_at_the_chosen_write_and_starts_again(plane, maps):
+    copy = writer(plane, maps)
+    with plane.kill_copy(copy, verb="delete", resource="configmaps") as fault:
+        fault.wait(WAIT_S)
+        assert copy.process.wait(WAIT_S) == -signal.SIGKILL
+        [orphan] = names(plane, maps)
+    wait_until(lambda: sum(c.ttl == 15 for c in recorded(plane, copy.name)) == 2, WAIT_S, "it runs")
+    assert orphan in names(plane, maps)
+
+
+def test_the_holder_of_a_lease_is_frozen_with_its_write_on_the_way(plane, maps):
+    copy = writer(plane, maps)
+    with plane.pause_holder() as fault:
+        fault.wait(WAIT_S)
+        wait_until(lambda: is_frozen(copy), WAIT_S, "it is frozen")
+        held = recorded(plane, copy.name)[-1]
+        assert (fault.targets, held.code, held.fault) == ([copy.name], "OPEN", "pause-holder")
+        assert len(names(plane, maps)) == (held.method == "delete")
+    wait_until(lambda: recorded(plane, copy.name)[-1].start > held.start, WAIT_S, "it goes on")
+    with plane.pause_copy(copy):
+        wait_until(lambda: is_frozen(copy), WAIT_S, "it is frozen")
+
+
+def test_a_rollback_loses_later_writes_and_leaves_a_working_control_plane(plane, maps):
+    api = client(plane)
+    create(api, maps, "kept")
+    snapshot = plane.etcd.snapshot()
+    lost = create(api, maps, "lost")
+    plane.rollback(snapshot)
+    assert int(create(api, maps, "new")) > int(lost) + 1_000_000
+    assert names(plane, maps) == ["kept", "new"]
+    assert next(api.watch(f"{maps}?watch=1&resourceVersion={lost}"))["object"]["code"] == 410
+
+
+@pytest.mark.parametrize(
+    ("inject", "error", "said"),
+    [
+        (lambda plane: plane.fail(409), ValueError, "one of 429, 500, 504"),
+        (lambda plane: plane.lose_answer(error=429), ValueError, "one of 500, 504"),
+        (lambda plane: plane.lose_answer(verb="POST"), ValueError, "hits create, .* not 'post'"),
+        (lambda plane: plane.fail(504, verb="watch"), ValueError, "not 'watch'"),
+        (lambda plane: plane.cut_copy("progam"), ValueError, "is not one of program"),
+        (lambda plane: plane.pause_copy("program"), ValueError, "start_copy"),
+        (lambda plane: plane.start_copy(["ls"]), ValueError, "the words of a command"),
+        (lambda plane: plane.cut_watch(resource="pods"), FaultMissed, "open watch on pods"),
+    ],
+)
+def test_a_fault_that_cannot_work_says_why(plane, inject, error, said):
+    with pytest.raises(error, match=said):
+        inject(plane)
+
+
+def test_the_direct_kubeconfig_and_a_plane_without_a_proxy_have_no_faults(plane, tmp_path):
+    with pytest.raises(FaultMissed, match="hit no request"), plane.fail(500):
+        plane.kubectl("get", "namespaces")
+    with Cluster(1, tmp_path) as cluster, pytest.raises(FaultUnavailable, match="request_faults"):
+        ControlPlane(cluster).fail(500)
