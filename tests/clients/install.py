@@ -36,11 +36,13 @@ PYTHON_ETCD3 = FOLDER / "python-etcd3"
 """Without its other dependencies, so that it uses our protobuf and grpcio."""
 TOOZ = FOLDER / "tooz"
 PATRONI = FOLDER / "patroni"
+KOPF = FOLDER / "kopf"
 ON_DEMAND = {
+    KOPF: ("kopf==1.45.2",),
     TOOZ: ("tooz==9.2.0", "etcd3gw==2.8.0"),
     PATRONI: ("patroni[etcd3]==4.1.5", "psycopg2-binary==2.9.13"),
 }
-"""Only `tests.bench.findings` needs these, so ``make tools`` leaves them out."""
+"""Only benchmarks need these, so ``make tools`` leaves them out."""
 TIME_LIMIT_S = 300
 
 
