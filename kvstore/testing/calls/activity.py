@@ -57,7 +57,12 @@ _SHOWN_BY: Final = {
 
 @dataclass(slots=True, eq=False)
 class Claim:
-    """A leased key. `ended` is on the monotonic clock, and 0 while the key exists."""
+    """A leased key. Its times are on the monotonic clock.
+
+    Attributes:
+        ended: 0 while the key exists.
+        renewed: when a Lease of Kubernetes was last written.
+    """
 
     caller: str
     key: bytes
@@ -65,6 +70,7 @@ class Claim:
     ttl_s: int
     revision: int
     ended: float = 0.0
+    renewed: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,6 +215,7 @@ class Activity:
             self.shown |= {Need.WRITE, Need.LEASE}
             self.ttl_s = call.ttl
             self._claim(caller, call.key, hash((caller, call.holder, call.ttl)), call.revision)
+            self.claims[call.key].renewed = time.monotonic()
         elif call.key in self.claims:
             self.claims.pop(call.key).ended = time.monotonic()
 

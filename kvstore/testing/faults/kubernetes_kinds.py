@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvstore.testing.calls.activity import Need
+from kvstore.testing.calls.activity import Claim, Need
 from kvstore.testing.faults import cluster_kinds, program_kinds
 from kvstore.testing.faults.cluster_kinds import RATE, draw_seed, soon
 from kvstore.testing.faults.injection import FaultMissed, Injection
@@ -27,6 +28,8 @@ MAX_LEASE_S: Final = 60
 """Faults do not last longer in order to outlast a Lease."""
 TAKEOVER_S: Final = 5.0
 """Longest time after a Lease's end until another copy has noticed, and has taken it."""
+RENEWAL_S: Final = 10.0
+"""Longest wait for a Lease to be renewed."""
 BEHIND_S: Final = 2.0
 """Extra time for silent watches that have not missed an event yet."""
 IDLE_S: Final = 4.0
@@ -44,22 +47,31 @@ def past_lease_s(ttl_s: int) -> float:
     return ttl_s + TAKEOVER_S if ttl_s <= MAX_LEASE_S else 0.0
 
 
-def _leader(scene: Scene) -> tuple[str, int]:
-    """Return the holder of a Lease with its duration, or else any copy."""
-    names = [copy.name for copy in scene.copies()]
+def _leader(scene: Scene) -> tuple[str, list[Claim]]:
+    """Return the copy with the most Leases, since each may have one of its own, or any copy."""
+    held: dict[str, list[Claim]] = {copy.name: [] for copy in scene.copies()}
     for claim in scene.activity.exclusive_first():
-        if claim.caller in names:
-            return claim.caller, claim.ttl_s
-    if not names:
+        held.get(claim.caller, []).append(claim)
+    return max(held.items(), key=lambda each: len(each[1]), default=("", []))
+
+
+def _outage(scene: Scene, inject: Callable[[str], Injection]) -> Script:
+    """Begin just after a renewal: an earlier fault may have made the leader give up already."""
+    began = time.monotonic()
+
+    def leads() -> bool:
+        claims = _leader(scene)[1]
+        return not claims or any(claim.renewed > began for claim in claims)
+
+    yield Wait(RENEWAL_S, leads)
+    name, claims = _leader(scene)
+    if not (names := [name] if claims else [copy.name for copy in scene.copies()]):
         raise FaultMissed("no process of the program runs")
-    return scene.random.choice(names), 0
-
-
-def _outlast(injection: Injection, ttl_s: int) -> Script:
-    end = time.monotonic() + past_lease_s(ttl_s) * bool(ttl_s)
-    if ttl_s:
-        how = "past" if past_lease_s(ttl_s) else "but not past"
-        injection.detail = f"{how} its Lease of {ttl_s} s"
+    injection, end = inject(scene.random.choice(names)), time.monotonic()
+    if claims:
+        ttl_s = max((claim.ttl_s for claim in claims), key=past_lease_s)
+        end += past_lease_s(ttl_s)
+        injection.detail = f"{'' if past_lease_s(ttl_s) else 'but not '}past its Lease of {ttl_s} s"
     yield injection
     yield Wait(end - time.monotonic())
 
@@ -67,15 +79,13 @@ def _outlast(injection: Injection, ttl_s: int) -> Script:
 @_on_requests(needs=Need.CALL)
 def cut_copy(scene: Scene) -> Script:
     """Let the requests of the leader, or of any copy, hang for longer than its Lease."""
-    name, ttl_s = _leader(scene)
-    yield from _outlast(_plane(scene).cut_copy(name), ttl_s)
+    yield from _outage(scene, _plane(scene).cut_copy)
 
 
 @kind(Reach.CONNECTIONS, requires=Requires.PROXY, mixes=Mix.KUBERNETES, needs=Need.CALL)
 def refuse_copy(scene: Scene) -> Script:
     """Refuse the connections of the leader, or of any copy, for longer than its Lease."""
-    name, ttl_s = _leader(scene)
-    yield from _outlast(_plane(scene).refuse_copy(name), ttl_s)
+    yield from _outage(scene, _plane(scene).refuse_copy)
 
 
 def _pause_holder(scene: Scene) -> Script:

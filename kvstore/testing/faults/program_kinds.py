@@ -28,6 +28,8 @@ TAKEOVER_S: Final = 3.0
 """Longest wait for another copy to act, once the lease has ended."""
 SETTLE_S: Final = 0.3
 """Time for that copy to finish its work, and then for the stopped write to be applied."""
+JUST_NOW_S: Final = 0.03
+"""The stopped write arrives within this time of another one, if the other copy writes often."""
 PLACES: Final = 3
 """An aimed fault stops one of so many next writes."""
 FAR_PLACES: Final = (3, 12, 12, 40)
@@ -146,6 +148,8 @@ def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:
         yield Wait(expiry_s(claim.ttl_s), lambda: claim.ended)
         yield Wait(TAKEOVER_S, lambda: activity.taken_over(claim))
         yield Wait(SETTLE_S)
+        if scene.exact is None:  # or a write that is under way might hide the stopped one
+            yield Wait(AIM_S / 2, lambda: activity.idle_s() < JUST_NOW_S)
     finally:
         release()
     yield Wait(SETTLE_S)

@@ -31,7 +31,7 @@ def has_lost_lease(calls: Sequence[Call], outages: Sequence[Period], now: int, b
         outages: when it was frozen or could not connect, oldest first.
         before: a Lease that it has renewed after this time does not count.
     """
-    leases = {call.key for call in calls if _renews(call)}
+    leases = {call.key for call in calls if renews(call)}
     by_lease: dict[bytes, list[Call]] = defaultdict(list)
     for call in calls:
         if call.key in leases:
@@ -39,12 +39,13 @@ def has_lost_lease(calls: Sequence[Call], outages: Sequence[Period], now: int, b
     return any(_is_lost(own, outages, now, before) for own in by_lease.values())
 
 
-def _renews(call: Call) -> bool:
+def renews(call: Call) -> bool:
+    """Return whether a call has taken or renewed a Lease, and its client knows that."""
     return call.method in WRITE_VERBS and call.code == OK and bool(call.holder and call.ttl)
 
 
 def _is_lost(calls: list[Call], outages: Sequence[Period], now: int, before: int) -> bool:
-    renewals = [call for call in calls if _renews(call)][-_INTERVALS - 1 :]
+    renewals = [call for call in calls if renews(call)][-_INTERVALS - 1 :]
     last, duration = renewals[-1], (renewals[-1].ttl or 0) * NS_PER_S
     if renewals[1:] and last.end > renewals[-2].start + duration and now <= last.end + EXIT_NS:
         renewals.pop()  # it has come too late
@@ -65,8 +66,10 @@ def _is_lost(calls: list[Call], outages: Sequence[Period], now: int, before: int
     outages = [(start, end) for start, end in outages if end > last.start]
     if not taken and not ((failed or outages) and now >= endangered):
         return False
-    # A request that it has waited for until its exit has told it nothing.
-    told = [c for c in failed if not (c.given_up or c.code == OPEN) or c is not later[-1]]
+    told = failed
+    if later and (later[-1].given_up or later[-1].code == OPEN):
+        # It has waited for that one until its exit, and early errors had not made it give up.
+        told = [c for c in failed if c is not later[-1] and c.end > last.start + duration // 2]
     if not (taken or told or outages):
         return now <= expiry + EXIT_NS
     known = max([expiry, *taken[:1], *(call.end for call in told)])

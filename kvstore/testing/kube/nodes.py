@@ -29,7 +29,7 @@ HEARTBEAT_S: Final = 10.0
 LEASE_S: Final = 40
 RESOURCES: Final = {"cpu": "64", "memory": "256Gi", "ephemeral-storage": "1Ti", "pods": "110"}
 _RETRY_S: Final = 0.5
-_WATCH_S: Final = 20
+_WATCH_S: Final = 10
 _NODES: Final = "/api/v1/nodes"
 _LEASES: Final = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 _APPLYING: Final = "?fieldManager=kubelet&force=true"

@@ -40,6 +40,7 @@ BLAMED = {
     "it crashed at the first refusal": ([], 12.1, [(11, 12.1)]),
     "it crashed at the first error": ([call(12, holder="", code="500 Internal")], 12.1),
     "it led on after the Lease had expired": ([hung(12, 28)], 28),
+    "it led on after an early error": ([call(12, holder="", code="500 x"), hung(14, 28)], 28),
     "it had lost the Lease long before": ([hung(12, 17), hung(17, 22)], 60),
     "it had renewed since": ([hung(12, 17), call(18), call(20)], 22, [(11, 17)]),
     "it had released the Lease": ([call(11, holder="")], 22, [(12, 22)]),

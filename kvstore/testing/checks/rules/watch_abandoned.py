@@ -1,6 +1,7 @@
 """A watch was cut, compacted or cancelled by the server, and the process never watched or read
 there again, except from a compacted revision. It is only a warning if no event followed. The check
-is wrong about a program that no longer cares, and one unrelated read of the range hides the bug.
+is wrong about a program that no longer cares, except for a leader that has lost its Kubernetes
+Lease. One unrelated read of the range hides the bug.
 
 Treat the end of a watch as an error, and check that your library reports it. Watch again from the
 last event's revision plus one. After a compaction, list the keys and watch from the list's revision
@@ -16,6 +17,7 @@ from typing import Final
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.run import NEVER, Life, Run, when
 from kvstore.testing.checks.spans import Highest
+from kvstore.testing.kube.leadership import renews
 from kvstore.testing.recording.calls import Action, Ending, Span, Watch
 from kvstore.testing.recording.records import NS_PER_S
 from kvstore.text.words import duration, keys_words, quoted
@@ -37,11 +39,12 @@ def _in_life(run: Run, life: Life) -> Iterator[Finding]:
     watching = ((watch.span, _last_use(watch)) for watch, _ in life.watches if not _too_old(watch))
     last_use = Highest(chain(watching, ((read.span, read.call.start) for read in reads)))
     last_refused = {watch.span: watch.start for watch, _ in life.watches if _too_old(watch)}
+    stepped_down_at = _end_of_leadership(life)
     reported: set[Span] = set()
     for watch, stream in life.watches:
         if not watch.broken or last_use.overlapping(watch.span) > watch.end:
             continue
-        if watch.span in reported and _too_old(watch):
+        if watch.start < stepped_down_at or (watch.span in reported and _too_old(watch)):
             continue
         reported.add(watch.span)
         did = "neither watched nor read there"
@@ -65,6 +68,13 @@ def _in_life(run: Run, life: Life) -> Iterator[Finding]:
             keys=[missed.key] if missed else [],
             fault=fault,
         )
+
+
+def _end_of_leadership(life: Life) -> int:
+    """Return when its Lease expired for good, or 0. A former leader needs its watches no more."""
+    last = next(filter(renews, reversed(life.calls)), None)
+    expiry = 0 if last is None else last.end + (last.ttl or 0) * NS_PER_S
+    return expiry if expiry < life.end else 0
 
 
 def _too_old(watch: Watch) -> bool:

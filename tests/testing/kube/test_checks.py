@@ -1,0 +1,77 @@
+"""The checks and the verdict on requests to kube-apiserver. Healing is at 10 s, the end at 30 s."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvstore.testing.checks.verdict import judge
+from kvstore.testing.recording.calls import Call, Ending, Hit, Span, Watch
+from kvstore.testing.recording.records import Fault, Validity
+from kvstore.testing.recording.run import Change, Exit, Process, Reach, Recording, Role
+
+S = 10**9
+PODS = Span(b"/registry/pods/", b"/registry/pods0")
+CUT = Call(
+    *(S, 5 * S, "watch"),
+    code="UNAVAILABLE",
+    hits=(Hit(5 * S, "refuse-copy"),),
+    watches=[Watch(PODS, S, 2, first=2, last=1, end=5 * S, ending=Ending.CUT)],
+)
+
+
+def request(at_s, method="get", **fields):
+    return Call(at_s * S, at_s * S, method, b"/leases/a", "kube-apiserver", **fields)
+
+
+def verdict(calls, *others, exits=(), target="program"):
+    processes = [Process("program", sorted(calls, key=lambda c: c.start), exits=exits), *others]
+    recording = Recording(
+        processes=processes,
+        changes=[Change(6 * S, 2, b"/registry/pods/a", "Pod a")],
+        faults=[Fault("refuse-copy", [target], 5 * S, 9 * S, effect=1)],
+        reach={"refuse-copy": Reach.CONNECTIONS},
+        healing=10 * S,
+        end=30 * S,
+    )
+    return judge(recording, strict=True)
+
+
+@pytest.mark.parametrize(("leads_until_s", "errors"), [(5, []), (30, ["watch-abandoned"])])
+def test_only_a_former_leader_may_leave_its_watch_broken(leads_until_s, errors):
+    methods = {at: "update" if at < leads_until_s else "get" for at in range(30)}
+    election = [request(at, method, holder="a", ttl=8) for at, method in methods.items()]
+    assert verdict([CUT, *election]).errors == errors
+
+
+def test_a_watch_that_begins_with_all_objects_leaves_no_gap():
+    resumed = Watch(PODS, 9 * S, first=3, last=2, end=30 * S)
+    for watch, errors in ((resumed, ["watch-gap"]), (replace(resumed, initial=True), [])):
+        later = Call(9 * S, 30 * S, "watch", code="OPEN", watches=[watch])
+        assert verdict([CUT, later]).errors == errors
+
+
+@pytest.mark.parametrize(
+    ("method", "code", "errors"),
+    [
+        ("get", "404 Not Found", []),
+        ("create", "409 Conflict", []),
+        ("update", "409 Conflict", ["no-recovery"]),
+    ],
+)
+def test_to_learn_whether_an_object_exists_is_not_a_failure(method, code, errors):
+    calls = [request(1, method), *(request(at, method, code=code) for at in range(9, 30))]
+    assert verdict(calls).errors == errors
+
+
+def test_the_calls_of_kube_apiserver_are_neither_judged_nor_counted():
+    server = Process("kube-apiserver", [replace(CUT, method="Watch")], role=Role.SERVER)
+    judged = verdict([request(1), request(20)], server)
+    assert (judged.validity, judged.found) == (Validity.UNKNOWN, [])
+
+
+@pytest.mark.parametrize(
+    ("target", "named"), [("program", True), ("kube-apiserver", True), ("copy 2", False)]
+)
+def test_a_crash_during_a_refusal_is_put_down_to_it_although_no_call_shows_it(target, named):
+    judged = verdict([request(1)], exits=[Exit(6 * S, "exited with code 1", True)], target=target)
+    assert ("refuse-copy" in judged.reason) is named
