@@ -57,3 +57,4 @@ def test_faults_that_only_kube_apiserver_has_felt_prove_nothing(tmp_path):
     options = ("--faults=etcd-compact-watch,etcd-silence-watch", "--steps=1,2")
     code, output = run(tmp_path, *options, "--fault-seconds=0.2", "--", *PROGRAM, "sleeper")
     assert (code, "no fault touched it" in output) == (3, True), output
+    assert "changed no object during the faults" in output

@@ -109,8 +109,10 @@ def test_a_refused_object_is_named_with_its_file(plane, tmp_path, api_version, k
 
 
 def test_the_next_start_with_fewer_nodes_removes_the_others(plane):
+    plane.kubectl("run", "left", "--image=a", '--overrides={"spec":{"nodeName":"node-2"}}')
     plane.close()
     with ControlPlane(plane.etcd, nodes=1, controllers=False) as smaller:
         smaller.start()
         assert smaller.kubectl("get", "nodes", "-o", "name") == "node/node-1\n"
+        assert "node-2" not in smaller.kubectl("get", "pods", "-A", "-o", "wide")
         assert "Without kube-scheduler" in smaller.report()

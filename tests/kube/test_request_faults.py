@@ -99,6 +99,14 @@ def test_a_request_that_fails_was_not_applied_and_other_copies_are_spared(plane,
     assert names(plane, maps) == ["b"]
 
 
+def test_only_a_write_with_a_resource_version_gets_a_conflict(plane, maps):
+    api, plain = client(plane), {"name": "a"}
+    with plane.fail(409):
+        guarded = plain | {"resourceVersion": create(api, maps, "a")}
+        assert status_of(api.request, "PUT", f"{maps}/a", {"metadata": guarded}) == 409
+        assert api.request("PUT", f"{maps}/a", {"metadata": plain, "data": {"b": "c"}})["data"]
+
+
 def test_kubectl_reads_our_errors_and_waits_after_429(plane, maps):
     words = ("create", "configmap", "-n", maps.split("/")[4])
     with plane.fail(429, verb="create", count=1):
@@ -298,7 +306,7 @@ def test_a_rollback_loses_later_writes_and_leaves_a_working_control_plane(plane,
 @pytest.mark.parametrize(
     ("inject", "error", "said"),
     [
-        (lambda plane: plane.fail(409), ValueError, "one of 429, 500, 504"),
+        (lambda plane: plane.fail(404), ValueError, "one of 409, 429, 500, 504"),
         (lambda plane: plane.lose_answer(error=429), ValueError, "one of 500, 504"),
         (lambda plane: plane.lose_answer(verb="POST"), ValueError, "hits create, .* not 'post'"),
         (lambda plane: plane.fail(504, verb="watch"), ValueError, "not 'watch'"),

@@ -17,10 +17,13 @@ _MARGIN_S: Final = 0.01
 
 
 def waits(
-    since_healing_s: Callable[[], float], judge: Callable[[], Verdict], least_s: float
+    since_healing_s: Callable[[], float],
+    judge: Callable[[], Verdict],
+    least_s: float,
+    most_s: float = MAX_CALM_S,
 ) -> Iterator[float]:
     """Yield times to wait: until `least_s` after healing, and then while an incident is open."""
     if (left_s := max(least_s, _SETTLE_S) - since_healing_s()) > 0:
         yield left_s + _MARGIN_S
-    while (wait_ns := judge().wait_ns) and since_healing_s() < MAX_CALM_S:
+    while (wait_ns := judge().wait_ns) and since_healing_s() < most_s:
         yield min(wait_ns / NS_PER_S + _MARGIN_S, _LOOK_S)

@@ -19,6 +19,8 @@ from kvstore.testing.recording.run import Change, Process, Reach, Recording, Rol
 
 CALM_NS: Final = 10 * NS_PER_S
 """Time without faults that a process gets before a check says "never" of it."""
+BACKOFF_NS: Final = 65 * NS_PER_S
+"""Time that a client of kube-apiserver gets after an error. client-go waits for up to a minute."""
 NEVER: Final = 1 << 62
 _EVENT_LAG_NS: Final = 2 * NS_PER_S
 """Time that the store's last events may take to reach the recording."""
@@ -123,6 +125,21 @@ class Run:
         """Return when a process has had enough time without faults to mend an incident."""
         healing = self.recording.healing
         return NEVER if healing is None else max(time, healing) + CALM_NS
+
+    def after_backoff(self, setback: int) -> int:
+        """Return when a process has tried again after an error, however long it backs off."""
+        if self._last_refusal is None:
+            return 0
+        return max(setback, self._last_refusal) + BACKOFF_NS
+
+    @cached_property
+    def _last_refusal(self) -> int | None:
+        """The end of the last errors that no call shows, or None without kube-apiserver."""
+        recording = self.recording
+        if all(process.role is not Role.SERVER for process in recording.processes):
+            return None
+        ends = (f.end for f in recording.faults if recording.reach[f.name] is Reach.CONNECTIONS)
+        return max(ends, default=0)
 
     def events(self, watch: Watch, after: int, before: int = NEVER) -> Iterator[Change]:
         """Yield the events for a watch between two revisions."""

@@ -77,9 +77,12 @@ def judge(recording: Recording, *, strict: bool = False, allowed: Collection[str
             validity, reason = Validity.UNKNOWN, "no fault touched it"
         elif strict and (crashes or run.blind_spot):
             validity, reason = Validity.UNKNOWN, crashes[0] if crashes else _blind_spot(run)
+        elif strict and (early := _ended_with_a_watch(run)):
+            validity, reason = Validity.UNKNOWN, early
         else:
             validity = Validity.VALID
-    notes = _notes(run) if strict and validity is Validity.VALID else []
+    wait_ns = max((wait for _, wait in results), default=0)
+    notes = _notes(run, wait_ns) if strict and validity is Validity.VALID else []
     return Verdict(
         validity=validity,
         history=run.history,
@@ -89,7 +92,7 @@ def judge(recording: Recording, *, strict: bool = False, allowed: Collection[str
         found=found,
         touching=touching,
         notes=[*notes, *(f"Findings may be missing: {each}." for each in crashes)],
-        wait_ns=max((wait for _, wait in results), default=0),
+        wait_ns=wait_ns,
     )
 
 
@@ -133,15 +136,28 @@ def _circumstances(
     return f". {which}", touching
 
 
+def _ended_with_a_watch(run: Run) -> str:
+    """Say so if a process took the end of a watch for the end of its work, and left for good."""
+    for life in {life.process.name: life for life in run.lives}.values():
+        if life.watches and life.end < (run.recording.healing or 0):
+            watch, stream = life.watches[-1]
+            is_last = life.calls[-1].start <= watch.end > life.end - NS_PER_S
+            if watch.broken and is_last and (fault := run.causes.of_call(stream, watch.end)):
+                return f"{life.who} exited as soon as {causes.name(fault)} had ended its watch"
+    return ""
+
+
 def _blind_spot(run: Run) -> str:
     judged = max(0, run.recording.end - run.since) / NS_PER_S
     return f"the checks judged only the last {judged:.0f} s, because {run.blind_spot}"
 
 
-def _notes(run: Run) -> list[str]:
+def _notes(run: Run, wait_ns: int) -> list[str]:
     notes = []
     if run.since:
         notes.append("The checks judged only the time after the last rollback.")
+    if wait_ns:
+        notes.append("The run ended while a process had yet to mend the effect of a fault.")
     last_lives = {life.process.name: life for life in run.lives}
     if early := [life for life in last_lives.values() if life.end < run.calm_after(0)]:
         who = early[0].who if len(early) == 1 else count(len(early), "process", "processes")

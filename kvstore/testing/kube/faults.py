@@ -33,6 +33,12 @@ BUMP: Final = 1_000_000_000
 """What a rollback adds to the revision."""
 _UNKNOWN_OUTCOMES: Final = ("500", "504", RESET, HANG)
 _ANSWERED_ONCE: Final = VERBS - {"watch"}
+_FAIL_WITH: Final = {
+    "409": frozenset({"update", "patch"}),
+    "504": _ANSWERED_ONCE,
+    HANG: _ANSWERED_ONCE,
+}
+"""The verbs that can get an error, unless all can."""
 
 
 class NoRequestFaults(FaultUnavailable):
@@ -82,10 +88,11 @@ def fail(
     """Answer requests with an error, without applying them. `lose_answer` explains the arguments.
 
     Args:
-        error: 429, or any error of `lose_answer`. A watch cannot time out with 504.
+        error: 409, 429, or any error of `lose_answer`. 409 hits only an update or a patch with a
+            resourceVersion, and 504 hits no watch.
     """
-    error = _error(error, ("429", *_UNKNOWN_OUTCOMES))
-    verbs = _verbs(verb, _ANSWERED_ONCE if error in ("504", HANG) else VERBS)
+    error = _error(error, ("409", "429", *_UNKNOWN_OUTCOMES))
+    verbs = _verbs(verb, _FAIL_WITH.get(error, VERBS))
     return _add(self, "fail", verb, verbs, resource, copy, count, rate, seed, error=error)
 
 

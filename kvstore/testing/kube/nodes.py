@@ -50,6 +50,12 @@ def register(api: Api, count: int) -> None:
     for node in api.request("GET", f"{_NODES}?labelSelector={LABEL}")["items"]:
         if (name := node["metadata"]["name"]) not in names(count):
             api.request("DELETE", f"{_NODES}/{name}")
+            # Their controllers would otherwise count them as ready for a minute.
+            for pod in api.request("GET", f"/api/v1/pods?fieldSelector=spec.nodeName={name}")[
+                "items"
+            ]:
+                with _unless_outdated():
+                    api.request("DELETE", _path(pod), {"gracePeriodSeconds": 0})
     for name in names(count):
         system = {"hostname": name, "os": "linux", "arch": "amd64"}
         labels = {LABEL: "true", **{f"kubernetes.io/{key}": v for key, v in system.items()}}
@@ -130,14 +136,13 @@ class Kubelets:
         metadata, phase = pod["metadata"], pod["status"].get("phase")
         if pod["spec"].get("nodeName") not in self._nodes:
             return
-        path = f"/api/v1/namespaces/{metadata['namespace']}/pods/{metadata['name']}"
         of_job = any(owner["kind"] == "Job" for owner in metadata.get("ownerReferences", ()))
         deleted, status = "deletionTimestamp" in metadata, None
         if phase in ("Succeeded", "Failed"):
             if deleted and metadata.get("deletionGracePeriodSeconds"):
                 options = {"gracePeriodSeconds": 0, "preconditions": {"uid": metadata["uid"]}}
                 with _unless_outdated():
-                    self._api.request("DELETE", path, options)
+                    self._api.request("DELETE", _path(pod), options)
         elif deleted or (of_job and phase == "Running"):
             status = _ended(pod, succeeded=not (deleted and of_job))
         elif phase != "Running" or _conditions(pod).get("Ready") != _gates_are_open(pod):
@@ -145,7 +150,7 @@ class Kubelets:
         if status is not None:
             patch = {"metadata": {"resourceVersion": metadata["resourceVersion"]}, "status": status}
             with _unless_outdated():
-                self._api.request("PATCH", f"{path}/status", patch, STRATEGIC)
+                self._api.request("PATCH", f"{_path(pod)}/status", patch, STRATEGIC)
 
     def _address_of(self, pod: Object) -> str:
         if pod["spec"].get("hostNetwork"):
@@ -154,6 +159,10 @@ class Kubelets:
             used = set(self._addresses.values())
             self._addresses[uid] = next(each for each in self._next_address if each not in used)
         return self._addresses[uid]
+
+
+def _path(pod: Object) -> str:
+    return f"/api/v1/namespaces/{pod['metadata']['namespace']}/pods/{pod['metadata']['name']}"
 
 
 def _running(pod: Object, address: str) -> Object:

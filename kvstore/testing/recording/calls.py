@@ -134,6 +134,7 @@ class Watch:
         start_revision: the one that it asked for; 0 for "from now".
         first: 0 until the client is sent `created`.
         initial: it begins with an event for each object that exists, so it is a read too.
+        lists: it also marks the end of those events, so its client learns what has been deleted.
         selector: its label and field selectors. They may quote anything, so they are never saved.
     """
 
@@ -147,6 +148,7 @@ class Watch:
     end: int = 0
     ending: Ending = Ending.OPEN
     initial: bool = False
+    lists: bool = False
     selector: tuple[str, str] = field(default=("", ""), repr=False)
 
     @property

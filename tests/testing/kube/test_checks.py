@@ -23,15 +23,15 @@ def request(at_s, method="get", **fields):
     return Call(at_s * S, at_s * S, method, b"/leases/a", "kube-apiserver", **fields)
 
 
-def verdict(calls, *others, exits=(), target="program"):
+def verdict(calls, *others, exits=(), target="program", end_s=30, changes=()):
     processes = [Process("program", sorted(calls, key=lambda c: c.start), exits=exits), *others]
     recording = Recording(
         processes=processes,
-        changes=[Change(6 * S, 2, b"/registry/pods/a", "Pod a")],
+        changes=changes or [Change(6 * S, 2, b"/registry/pods/a", "Pod a")],
         faults=[Fault("refuse-copy", [target], 5 * S, 9 * S, effect=1)],
         reach={"refuse-copy": Reach.CONNECTIONS},
         healing=10 * S,
-        end=30 * S,
+        end=end_s * S,
     )
     return judge(recording, strict=True)
 
@@ -41,6 +41,32 @@ def test_only_a_former_leader_may_leave_its_watch_broken(leads_until_s, errors):
     methods = {at: "update" if at < leads_until_s else "get" for at in range(30)}
     election = [request(at, method, holder="a", ttl=8) for at, method in methods.items()]
     assert verdict([CUT, *election]).errors == errors
+
+
+@pytest.mark.parametrize(("end_s", "errors"), [(70, []), (80, ["watch-abandoned"])])
+def test_a_client_of_kube_apiserver_may_back_off_for_a_minute(end_s, errors):
+    calls = [CUT, *map(request, range(end_s))]
+    judged = verdict(calls, Process("kube-apiserver", role=Role.SERVER), end_s=end_s)
+    assert (judged.errors, bool(judged.wait_ns), bool(judged.notes)) == (errors, *[not errors] * 2)
+
+
+def test_a_watch_without_a_resource_version_that_loses_a_deletion_is_a_warning():
+    changes = [
+        Change(0, 1, b"/registry/pods/a", "Pod a"),
+        Change(6 * S, 2, b"/registry/pods/a", None),
+    ]
+    resumed = Watch(PODS, 9 * S, first=3, last=2, end=30 * S, initial=True)
+    later = Call(9 * S, 30 * S, "watch", code="OPEN", watches=[resumed])
+    [found] = verdict([CUT, later], changes=changes).found
+    assert str(found).startswith("warning watch-gap")
+    resumed.lists = True
+    assert verdict([CUT, later], changes=changes).found == []
+
+
+@pytest.mark.parametrize(("exit_s", "validity"), [(5.2, Validity.UNKNOWN), (8, Validity.VALID)])
+def test_an_exit_at_the_end_of_a_watch_is_not_a_pass(exit_s, validity):
+    exits = [Exit(round(exit_s * S), "exited with code 0")]
+    assert verdict([CUT], exits=exits).validity is validity
 
 
 def test_a_watch_that_begins_with_all_objects_leaves_no_gap():

@@ -21,6 +21,8 @@ from kvstore.text.words import count, duration, printable, quoted
 LEVEL: Final = Level.ERROR
 _RECONNECT_NS: Final = 2 * NS_PER_S
 _MOMENT_NS: Final = NS_PER_S
+_RETRIES: Final = 2
+"""A process that repeats a failing call more often than this is not just backing off."""
 
 
 def find(run: Run) -> Iterator[Finding]:
@@ -65,14 +67,16 @@ def _finding(run: Run, life: Life, level: Level, failed: list[Call], what: str) 
     first, fault = failed[0], run.causes.of_call(failed[0], failed[0].end)
     fault = fault or next(reversed(run.causes.touching([life.process], first.end)), None)
     key = f" of {quoted(first.key)}" if first.key else ""
+    last, healing = failed[-1], run.recording.healing or 0
+    repeats = sum((c.method, c.key) == (last.method, last.key) for c in failed if c.start > healing)
     article = "An" if first.method[:1].upper() in "AEIOU" else "A"
     return Finding(
         level=level,
         who=life.process.name,
         time=first.end,
-        certain_at=run.calm_after(0),
+        certain_at=max(run.calm_after(0), 0 if repeats > _RETRIES else run.after_backoff(last.end)),
         text=f"{article} {first.method}{key} by {life.who} failed {when(first.end, fault)}, and it"
         f" has not recovered. {what}",
-        calls=[first, failed[-1]],
+        calls=[first, last],
         fault=fault,
     )

@@ -5,11 +5,13 @@ Lease. One unrelated read of the range hides the bug.
 
 Treat the end of a watch as an error, and check that your library reports it. Watch again from the
 last event's revision plus one. After a compaction, list the keys and watch from the list's revision
-plus one.
+plus one. In Kubernetes, watch from the resourceVersion itself, and list again after 410.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
+from collections import defaultdict
 from collections.abc import Iterator
 from itertools import chain
 from typing import Final
@@ -38,7 +40,12 @@ def _in_life(run: Run, life: Life) -> Iterator[Finding]:
     reads = (r for r in life.reads() if r.action is not Action.COUNT or r.span not in prefixes)
     watching = ((watch.span, _last_use(watch)) for watch, _ in life.watches if not _too_old(watch))
     last_use = Highest(chain(watching, ((read.span, read.call.start) for read in reads)))
-    last_refused = {watch.span: watch.start for watch, _ in life.watches if _too_old(watch)}
+    refused: dict[Span, list[int]] = defaultdict(list)
+    for watch in filter(_too_old, (watch for watch, _ in life.watches)):
+        refused[watch.span].append(watch.end)
+    healing = run.recording.healing or 0
+    lists = (c.end for c in life.calls if c.method == "list" and c.failed and c.start < healing)
+    last_failed_list = max(lists, default=0)
     stepped_down_at = _end_of_leadership(life)
     reported: set[Span] = set()
     for watch, stream in life.watches:
@@ -48,7 +55,8 @@ def _in_life(run: Run, life: Life) -> Iterator[Finding]:
             continue
         reported.add(watch.span)
         did = "neither watched nor read there"
-        if last_refused.get(watch.span, 0) > watch.end:
+        ends = refused[watch.span]
+        if again := ends[bisect_right(ends, watch.end) :][:1]:
             did = "only asked for compacted revisions there"
         unsent = run.events(watch, watch.last or watch.start_revision - 1)
         missed = next((each for each in unsent if watch.first or each.time > watch.end), None)
@@ -60,7 +68,10 @@ def _in_life(run: Run, life: Life) -> Iterator[Finding]:
             level=Level.ERROR if missed else Level.WARNING,
             who=life.process.name,
             time=watch.end,
-            certain_at=run.calm_after(watch.end),
+            certain_at=max(
+                run.calm_after(watch.end),
+                run.after_backoff(max(watch.end, last_failed_list, *again)),
+            ),
             text=f"The watch of {life.who} on {keys_words(*watch.span)} was {watch.ending}"
             f" {when(watch.end, fault)}. In the next {duration(life.end - watch.end)} it {did},"
             f" and {what}.",

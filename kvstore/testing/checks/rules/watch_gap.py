@@ -1,11 +1,12 @@
 """A watch was cut, compacted or cancelled by the server, and the next one on the same range started
 later. An event between the two was never sent to the process, nor covered by a later read. It is
-only a warning if the process was sent a later event of each such key. The check is wrong about a
-program that wants only new events, as `tail -f` does. A later list of a part of the range hides
-the bug.
+only a warning if the process was sent a later event of each such key, or if a watch without
+a resourceVersion has lost only deletions. The check is wrong about a program that wants only new
+events, as `tail -f` does. A later list of a part of the range hides the bug.
 
 Resume from the last event's revision plus one, and not from "now" or from the revision in the
-header of `created`. If that revision is compacted, list the keys again.
+header of `created`. If that revision is compacted, list the keys again. In Kubernetes, resume from
+the last resourceVersion itself.
 """
 
 from __future__ import annotations
@@ -72,7 +73,13 @@ class _Watches:
         # Clients count one key to learn the revision, which tells them nothing of its value.
         reads = [read for read in life.reads() if read.span.end or read.action is not Action.COUNT]
         self._peeked = Highest((read.span, read.call.start) for read in reads if read.partial)
-        reads = [read for read in reads if not read.partial]
+        # A watch that begins with all objects tells of every change but a deletion.
+        self._began = Highest((read.span, read.revision) for read in reads if read.call.watches)
+        reads = [
+            read
+            for read in reads
+            if not read.partial and all(watch.lists for watch in read.call.watches)
+        ]
         self._read = Highest((read.span, read.revision) for read in reads)
         self._listed = Highest((read.span, read.revision) for read in reads if read.span.end)
 
@@ -87,6 +94,8 @@ class _Watches:
                 if successor and peeked < successor[0].start:
                     skipped = self._run.events(old, max(old.last, known), successor[0].first)
                     lost = [each for each in skipped if not self._knows(series, each)]
+                    if successor[0].initial:
+                        lost = [each for each in lost if self._existed(each, old.last)]
                     known = max(known, lost[-1].revision if lost else 0)
                     if lost:
                         yield self._finding(series, lost, (old, stream), successor)
@@ -94,8 +103,14 @@ class _Watches:
     def _knows(self, own: _Series, change: Change) -> bool:
         if own.was_sent(change) or self._read.overlapping(Span(change.key)) >= change.revision:
             return True
+        began = self._began.overlapping(Span(change.key))
+        if change.value is not None and began >= change.revision:
+            return True
         covering = (series for series in self._wide if series.example.span.covers(change.key))
         return any(each.was_sent(change) for each in (*self._on_key.get(change.key, ()), *covering))
+
+    def _existed(self, change: Change, revision: int) -> bool:
+        return self._run.history.versions[change.key][0].change.revision <= revision
 
     def _finding(
         self, series: _Series, lost: list[Change], old: tuple[Watch, Call], new: tuple[Watch, Call]
@@ -105,7 +120,7 @@ class _Watches:
         shown, fault = stale or lost[0], run.causes.of_call(stream, ended.end)
         others = f", nor {count(len(lost) - 1, 'other event')}" * (len(lost) > 1)
         return Finding(
-            level=Level.ERROR if stale else Level.WARNING,
+            level=Level.ERROR if stale and not resumed.initial else Level.WARNING,
             who=life.process.name,
             time=ended.end,
             certain_at=resumed.start + (_BEFORE_FAILURE_NS if life.failed else CALM_NS),

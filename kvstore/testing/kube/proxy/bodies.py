@@ -17,6 +17,7 @@ from kvstore.text.kube.messages import envelope, first_field
 from kvstore.text.kube.objects import MAGIC, decode
 
 ERRORS: Final = {
+    "409": ("Conflict", "Operation cannot be fulfilled: the object has been modified"),
     "429": ("TooManyRequests", "Too many requests, please try again later."),
     "500": ("InternalError", "Internal error occurred: etcdserver: request timed out"),
     "504": ("Timeout", "Timeout: request did not complete within requested timeout"),

@@ -56,7 +56,7 @@ class Exchange:
         method = head.get(b":method").decode("latin-1")
         self._request = requests.parse(method, head.get(b":path").decode(errors="replace"))
         self._began, self._revision = time.monotonic(), shared.recorder.revision
-        self._was_held = False
+        self._was_held = self._may_conflict = False
         fields = [each for each in head.fields if each[0].lower() != b"accept-encoding"]
         # HTTP/2 sends a head as soon as a later stream opens, so that alone must not be a write.
         server.request = Head(fields, last=head.last and not self._request.is_write)
@@ -85,8 +85,9 @@ class Exchange:
         if isinstance(last, Reset):
             return None
         request = self._request
-        name = request.name or bodies.facts(body).name[:MAX_NAME]
-        self._name(name)
+        facts = bodies.facts(body)
+        self._name(name := request.name or facts.name[:MAX_NAME])
+        self._may_conflict = bool(facts.revision)
         await self._pass_gate()
         if (rule := self._select("fail")) is not None:
             return await self._end_with(rule)
@@ -119,6 +120,8 @@ class Exchange:
     def _select(self, fault: str) -> Rule | None:
         ranges = [(self._request.target, b"")]
         for rule in self._shared.rules:
+            if rule.error == "409" and not self._may_conflict:
+                continue
             if rule.name == fault and rule.selects(self._caller, self._request.verb, ranges):
                 self._record.hit(fault)
                 return rule

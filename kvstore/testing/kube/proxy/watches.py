@@ -28,7 +28,9 @@ def recorded(request: Request, start: int) -> Watch:
     """Return the record of a watch that a client asks for."""
     after = request.resumes_at
     selector = request.query.get("labelSelector", ""), request.query.get("fieldSelector", "")
-    return Watch(request.span, start, after and after + 1, initial=not after, selector=selector)
+    watch = Watch(request.span, start, after and after + 1, selector=selector)
+    watch.initial, watch.lists = not after, request.flag("sendInitialEvents")
+    return watch
 
 
 class OpenWatch:
