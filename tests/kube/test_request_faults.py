@@ -17,7 +17,6 @@ from kvstore.testing import Cluster, ControlPlane, FaultMissed, FaultUnavailable
 from kvstore.testing.kube.api import HOST, Api, ApiError
 from kvstore.testing.kube.programs import KUBECTL, require
 from kvstore.testing.kube.proxy import bodies
-from kvstore.testing.recording.recorder import Recorder
 from tests.kube.control_plane import missing
 
 if WHY_NOT := missing():
@@ -63,7 +62,7 @@ def names(plane, maps):
 
 
 def recorded(plane, name="program"):
-    return plane._proxy.recorded(Recorder.calls).get(name, [])
+    return plane._proxy.last_requests().get(name, [])
 
 
 def kubectl(plane, *words, **options):
@@ -290,6 +289,15 @@ def test_the_holder_of_a_lease_is_frozen_with_its_write_on_the_way(plane, maps):
     wait_until(lambda: recorded(plane, copy.name)[-1].start > held.start, WAIT_S, "it goes on")
     with plane.pause_copy(copy):
         wait_until(lambda: is_frozen(copy), WAIT_S, "it is frozen")
+
+
+def test_a_closed_control_plane_starts_again_on_the_same_port(plane, maps):
+    api = client(plane)
+    create(api, maps, "kept")
+    plane.close()
+    assert not api.answers(maps) and f"create {maps}/kept" in plane.report()
+    plane.start()
+    assert api.answers(f"{maps}/kept")
 
 
 def test_a_rollback_loses_later_writes_and_leaves_a_working_control_plane(plane, maps):

@@ -100,6 +100,7 @@ class Run:
         self.blind_spot = "the recording had no room for earlier calls" * bool(recording.whole_from)
         if shared:
             self.blind_spot = f"the calls of {shared[0].name} belong to no single copy"
+        self.on_kubernetes = any(p.role is Role.SERVER for p in recording.processes)
         self._processes = [
             replace(process, calls=[call for call in process.calls if call.end >= self.since])
             for process in recording.processes
@@ -128,18 +129,13 @@ class Run:
 
     def after_backoff(self, setback: int) -> int:
         """Return when a process has tried again after an error, however long it backs off."""
-        if self._last_refusal is None:
-            return 0
-        return max(setback, self._last_refusal) + BACKOFF_NS
+        return max(setback, self._last_refusal) + BACKOFF_NS if self.on_kubernetes else 0
 
     @cached_property
-    def _last_refusal(self) -> int | None:
-        """The end of the last errors that no call shows, or None without kube-apiserver."""
-        recording = self.recording
-        if all(process.role is not Role.SERVER for process in recording.processes):
-            return None
-        ends = (f.end for f in recording.faults if recording.reach[f.name] is Reach.CONNECTIONS)
-        return max(ends, default=0)
+    def _last_refusal(self) -> int:
+        """The end of the last errors that no call shows."""
+        faults, reach = self.recording.faults, self.recording.reach
+        return max((f.end for f in faults if reach[f.name] is Reach.CONNECTIONS), default=0)
 
     def events(self, watch: Watch, after: int, before: int = NEVER) -> Iterator[Change]:
         """Yield the events for a watch between two revisions."""

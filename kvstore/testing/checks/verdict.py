@@ -77,7 +77,7 @@ def judge(recording: Recording, *, strict: bool = False, allowed: Collection[str
             validity, reason = Validity.UNKNOWN, "no fault touched it"
         elif strict and (crashes or run.blind_spot):
             validity, reason = Validity.UNKNOWN, crashes[0] if crashes else _blind_spot(run)
-        elif strict and (early := _ended_with_a_watch(run)):
+        elif strict and run.on_kubernetes and (early := _ended_with_a_watch(run)):
             validity, reason = Validity.UNKNOWN, early
         else:
             validity = Validity.VALID
@@ -137,7 +137,7 @@ def _circumstances(
 
 
 def _ended_with_a_watch(run: Run) -> str:
-    """Say so if a process took the end of a watch for the end of its work, and left for good."""
+    """Say so if a controller took the end of a watch for the end of its work, and left for good."""
     for life in {life.process.name: life for life in run.lives}.values():
         if life.watches and life.end < (run.recording.healing or 0):
             watch, stream = life.watches[-1]

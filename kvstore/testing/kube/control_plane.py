@@ -32,7 +32,6 @@ from kvstore.testing.kube.programs import (
 )
 from kvstore.testing.kube.proxy.ports import RequestProxy
 from kvstore.testing.processes import NotInTime, free_ports, wait_until
-from kvstore.testing.recording.recorder import Recorder
 from kvstore.testing.report.sentences import describe
 
 NODES: Final = "nodes"
@@ -84,7 +83,8 @@ class ControlPlane:
             raise ValueError(f"nodes: {nodes!r} is not in 0..{simulated.MAX_NODES}")
         if etcd.root_password and _store is None:
             raise ControlPlaneError(f"{APISERVER} has no password for a cluster with users")
-        self.etcd, self._nodes, self._registered = etcd, nodes, False
+        self.etcd, self._nodes = etcd, nodes
+        self._registered = self._closed = False
         self._directory = directory = etcd.directory.absolute() / "kubernetes"
         self._credentials = credentials = Credentials(directory)
         self._port = _port(directory / "port", etcd)
@@ -155,11 +155,13 @@ class ControlPlane:
 
     def _start(self, stopped: Callable[[], bool]) -> None:
         apiserver, *others = self._components.values()
+        self._closed = False
         apiserver.start()
         # kubectl validates objects with the second one, which comes late.
         for path in ("/readyz", "/openapi/v2", "/api/v1/namespaces/default"):
             self._wait_for(path, [apiserver], stopped)
         if self._proxy is not None:
+            self._proxy.open()
             self._proxy.refresh()
         if not self._registered:
             self._register_nodes(stopped)
@@ -263,15 +265,15 @@ class ControlPlane:
         """Return the end of each program's log, and the last requests of each copy."""
         programs = (*self._components.values(), *self._copies.values())
         parts = [*(self._lacking() if self._nodes else ()), *(p.log_tail() for p in programs)]
-        for name, calls in (self._proxy.recorded(Recorder.calls) if self._proxy else {}).items():
+        for name, calls in (self._proxy.last_requests() if self._proxy else {}).items():
             last = map(describe, calls[-LOG_TAIL_LINES:])
             parts.append("\n  ".join([f"last requests of {name}:", *last]))
         return "\n".join(parts)
 
     def close(self) -> None:
         """End all its programs. The objects stay in the cluster."""
-        copies, self._copies = self._copies, {}
-        for component in (*copies.values(), *reversed(self._components.values())):
+        self._closed = True
+        for component in (*self._copies.values(), *reversed(self._components.values())):
             component.kill()
         if self._proxy is not None:
             self._proxy.close()

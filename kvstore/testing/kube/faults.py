@@ -198,7 +198,7 @@ def kill_copy(
     def restart(process: Component) -> None:
         process.kill()
         proxy(self).forget(process.name)
-        if process.name in self._copies:  # or the control plane is closed
+        if not self._closed:
             process.start()
 
     aim = partial(Breakpoint, "kill-copy", place)

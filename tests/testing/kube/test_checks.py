@@ -11,6 +11,7 @@ from kvstore.testing.recording.run import Change, Exit, Process, Reach, Recordin
 
 S = 10**9
 PODS = Span(b"/registry/pods/", b"/registry/pods0")
+SERVER = Process("kube-apiserver", role=Role.SERVER)
 CUT = Call(
     *(S, 5 * S, "watch"),
     code="UNAVAILABLE",
@@ -46,7 +47,7 @@ def test_only_a_former_leader_may_leave_its_watch_broken(leads_until_s, errors):
 @pytest.mark.parametrize(("end_s", "errors"), [(70, []), (80, ["watch-abandoned"])])
 def test_a_client_of_kube_apiserver_may_back_off_for_a_minute(end_s, errors):
     calls = [CUT, *map(request, range(end_s))]
-    judged = verdict(calls, Process("kube-apiserver", role=Role.SERVER), end_s=end_s)
+    judged = verdict(calls, SERVER, end_s=end_s)
     assert (judged.errors, bool(judged.wait_ns), bool(judged.notes)) == (errors, *[not errors] * 2)
 
 
@@ -66,7 +67,7 @@ def test_a_watch_without_a_resource_version_that_loses_a_deletion_is_a_warning()
 @pytest.mark.parametrize(("exit_s", "validity"), [(5.2, Validity.UNKNOWN), (8, Validity.VALID)])
 def test_an_exit_at_the_end_of_a_watch_is_not_a_pass(exit_s, validity):
     exits = [Exit(round(exit_s * S), "exited with code 0")]
-    assert verdict([CUT], exits=exits).validity is validity
+    assert verdict([CUT], SERVER, exits=exits).validity is validity
 
 
 def test_a_watch_that_begins_with_all_objects_leaves_no_gap():
@@ -90,7 +91,7 @@ def test_to_learn_whether_an_object_exists_is_not_a_failure(method, code, errors
 
 
 def test_the_calls_of_kube_apiserver_are_neither_judged_nor_counted():
-    server = Process("kube-apiserver", [replace(CUT, method="Watch")], role=Role.SERVER)
+    server = replace(SERVER, calls=[replace(CUT, method="Watch")])
     judged = verdict([request(1), request(20)], server)
     assert (judged.validity, judged.found) == (Validity.UNKNOWN, [])
 

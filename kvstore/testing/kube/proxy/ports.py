@@ -25,7 +25,7 @@ from kvstore.testing.kube.proxy.watches import OpenWatch
 from kvstore.testing.listener import Listener, Probe
 from kvstore.testing.loop_thread import LoopThread
 from kvstore.testing.owners import Address
-from kvstore.testing.recording.calls import Ending
+from kvstore.testing.recording.calls import Call, Ending
 from kvstore.testing.recording.recorder import Recorder
 
 REMEMBERED: Final = 1000
@@ -59,6 +59,7 @@ class RequestProxy(Interceptor[Shared]):
         self._dialing = {name: ssl.create_default_context(cafile=authority) for name in _PROTOCOLS}
         for name, context in self._dialing.items():
             context.set_alpn_protocols([name])
+        self._ports: dict[str, int] = {}
         self._listeners: dict[str, Listener] = {}
         self._connections = Connections(self._refresh)  # so that one who dials again is refused
         self._open: dict[int, Connection] = {}
@@ -72,11 +73,19 @@ class RequestProxy(Interceptor[Shared]):
     @property
     def callers(self) -> list[str]:
         """Those that have a port."""
-        return list(self._listeners)
+        return list(self._ports)
 
     def port(self, caller: str) -> int:
         """Return the port whose requests are recorded under a name. It opens at the first call."""
         return self._call(partial(self._listen, caller))
+
+    def open(self) -> None:
+        """Undo `close`, with the same ports. Raises OSError."""
+        if self._owns_thread and self._thread.loop.is_closed():
+            self._thread = LoopThread("requests")
+            self._shared.gates.clear()  # they belong to the old loop
+        for caller in self.callers:
+            self.port(caller)
 
     def refresh(self) -> None:
         """Notice now, instead of within milliseconds, whether kube-apiserver listens."""
@@ -133,9 +142,15 @@ class RequestProxy(Interceptor[Shared]):
 
         return len(self._each(selects, compact))
 
+    def last_requests(self) -> dict[str, list[Call]]:
+        """Return those of each caller, also after `close`."""
+        closed = self._thread.loop.is_closed()
+        return self._shared.recorder.calls() if closed else self.recorded(Recorder.calls)
+
     def close(self) -> None:
         """Close all ports and connections."""
-        for listener in self._listeners.values():
+        listeners, self._listeners = self._listeners, {}
+        for listener in listeners.values():
             self._heal(listener.close)
         self._heal(self._connections.reset)
         if self._owns_thread and not self._thread.loop.is_closed():
@@ -168,8 +183,10 @@ class RequestProxy(Interceptor[Shared]):
             return not self._refused[caller] and self._probe()
 
         if caller not in self._listeners:
-            self._listeners[caller] = Listener((self._server[0], 0), wanted, accepted)
-        return self._listeners[caller].address[1]
+            address = self._server[0], self._ports.get(caller, 0)
+            self._listeners[caller] = Listener(address, wanted, accepted)
+            self._ports[caller] = self._listeners[caller].address[1]
+        return self._ports[caller]
 
     def _refresh(self) -> None:
         for listener in self._listeners.values():
