@@ -10,7 +10,7 @@ from functools import cached_property
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from kvstore.testing.kube import selectors
+from kvstore.testing.checks import selectors
 from kvstore.testing.recording import causes
 from kvstore.testing.recording.calls import Action, Call, Renewal, Span, Watch
 from kvstore.testing.recording.key_history import KeyHistory

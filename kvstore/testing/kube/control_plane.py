@@ -69,6 +69,7 @@ class ControlPlane:
         nodes: int = 0,
         request_faults: bool = False,
         _store: Sequence[str] | None = None,
+        _users: Sequence[str] = (),
     ) -> None:
         """Write its files into the cluster's directory. Raises ControlPlaneError, ValueError.
 
@@ -86,7 +87,7 @@ class ControlPlane:
         self.etcd, self._nodes = etcd, nodes
         self._registered = self._closed = False
         self._directory = directory = etcd.directory.absolute() / "kubernetes"
-        self._credentials = credentials = Credentials(directory)
+        self._credentials = credentials = Credentials(directory, _users)
         self._port = _port(directory / "port", etcd)
         self._api = Api(self._port, credentials.authority, credentials.token)
         self.url = f"https://{HOST}:{self._port}"

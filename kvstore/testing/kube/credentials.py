@@ -7,6 +7,7 @@ import hmac
 import json
 import os
 import secrets
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
@@ -25,7 +26,7 @@ _SIGNER: Final = "service-accounts"
 
 
 class Credentials:
-    """The only user is an administrator.
+    """Every user is an administrator.
 
     Attributes:
         authority: the certificate that signs kube-apiserver's.
@@ -33,7 +34,7 @@ class Credentials:
         signing_key: the key for the tokens of service accounts.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, users: Sequence[str]) -> None:
         """Make the files in a private directory. Raises CertsError, OSError."""
         folder = Folder(directory)
         make_certificates(folder, DEFAULT_HOSTS, [_SIGNER], datetime.now(UTC), years=MAX_YEARS)
@@ -43,8 +44,11 @@ class Credentials:
         secret = directory / "secret"
         if not secret.exists():
             _write_private(secret, secrets.token_hex())
-        self.token = hmac.digest(secret.read_bytes(), ADMIN.encode(), "sha256").hex()
-        _write_private(self._tokens, f"{self.token},{ADMIN},{ADMIN},system:masters\n")
+        key = secret.read_bytes()
+        tokens = {user: hmac.digest(key, user.encode(), "sha256").hex() for user in (ADMIN, *users)}
+        self.token = tokens[ADMIN]
+        rows = (f"{token},{user},{user},system:masters\n" for user, token in tokens.items())
+        _write_private(self._tokens, "".join(rows))
 
     def apiserver_flags(self) -> list[str]:
         return [

@@ -31,7 +31,7 @@ def has_lost_lease(calls: Sequence[Call], outages: Sequence[Period], now: int, b
         outages: when it was frozen or could not connect, oldest first.
         before: a Lease that it has renewed after this time does not count.
     """
-    leases = {call.key for call in calls if renews(call)}
+    leases = {call.key for call in calls if call.holds_lease}
     by_lease: dict[bytes, list[Call]] = defaultdict(list)
     for call in calls:
         if call.key in leases:
@@ -39,13 +39,8 @@ def has_lost_lease(calls: Sequence[Call], outages: Sequence[Period], now: int, b
     return any(_is_lost(own, outages, now, before) for own in by_lease.values())
 
 
-def renews(call: Call) -> bool:
-    """Return whether a call has taken or renewed a Lease, and its client knows that."""
-    return call.method in WRITE_VERBS and call.code == OK and bool(call.holder and call.ttl)
-
-
 def _is_lost(calls: list[Call], outages: Sequence[Period], now: int, before: int) -> bool:
-    renewals = [call for call in calls if renews(call)][-_INTERVALS - 1 :]
+    renewals = [call for call in calls if call.holds_lease][-_INTERVALS - 1 :]
     last, duration = renewals[-1], (renewals[-1].ttl or 0) * NS_PER_S
     if renewals[1:] and last.end > renewals[-2].start + duration and now <= last.end + EXIT_NS:
         renewals.pop()  # it has come too late

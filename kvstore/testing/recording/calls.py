@@ -226,6 +226,11 @@ class Call:
         return not self.answered or self.method == "Watch"
 
     @property
+    def holds_lease(self) -> bool:
+        """Whether it has taken or renewed a Lease of Kubernetes, and its client knows that."""
+        return self.method in WRITE_VERBS and self.code == OK and bool(self.holder and self.ttl)
+
+    @property
     def refused(self) -> bool:
         """Whether the member has certainly not applied it."""
         never_sent = self.fault in ("fail", "fail-release")

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.testing.calls.streams import Head
-from kvstore.testing.kube import selectors
+from kvstore.testing.checks import selectors
 from kvstore.testing.kube.proxy import bodies
 from kvstore.testing.kube.proxy.requests import parse
 

@@ -19,7 +19,6 @@ from typing import Final
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.run import NEVER, Life, Run, when
 from kvstore.testing.checks.spans import Highest
-from kvstore.testing.kube.leadership import renews
 from kvstore.testing.recording.calls import Action, Ending, Span, Watch
 from kvstore.testing.recording.records import NS_PER_S
 from kvstore.text.words import duration, keys_words, quoted
@@ -83,7 +82,7 @@ def _in_life(run: Run, life: Life) -> Iterator[Finding]:
 
 def _end_of_leadership(life: Life) -> int:
     """Return when its Lease expired for good, or 0. A former leader needs its watches no more."""
-    last = next(filter(renews, reversed(life.calls)), None)
+    last = next((call for call in reversed(life.calls) if call.holds_lease), None)
     expiry = 0 if last is None else last.end + (last.ttl or 0) * NS_PER_S
     return expiry if expiry < life.end else 0
 
