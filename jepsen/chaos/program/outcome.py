@@ -1,4 +1,4 @@
-"""What a trial observed, and what chaos adds to the verdict on its recording."""
+"""The outcome of a trial, and chaos's additions to the verdict on its recording."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ Shape = tuple[str, frozenset[bytes]]
 
 
 class Need(StrEnum):
-    """What a program must have or do, so that a fault can hit it."""
+    """The activity that a program needs, so that a fault can hit it."""
 
     NOTHING = ""
     COPY = "a running copy"

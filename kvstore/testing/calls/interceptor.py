@@ -1,4 +1,4 @@
-"""What the proxies for etcd and for kube-apiserver have in common: records, rules, breakpoints."""
+"""The common part of the proxies for etcd and kube-apiserver: records, rules, breakpoints."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvstore.testing.recording.recorder import Recorder
 
 @dataclass(slots=True)
 class Interception:
-    """What all calls through a proxy share."""
+    """The state that all calls through a proxy share."""
 
     rules: list[Rule] = field(default_factory=list)
     activity: Activity | None = None

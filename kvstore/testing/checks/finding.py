@@ -1,4 +1,4 @@
-"""What a check reports."""
+"""The findings that checks report."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What faults need of a cluster and of a program. Chaos and the simulation both provide it."""
+"""The interface from faults to a cluster and a program. Chaos and the simulation provide it."""
 
 from __future__ import annotations
 

@@ -54,7 +54,7 @@ class Exact(NamedTuple):
 
 @dataclass(slots=True)
 class Scene:
-    """What one script acts on.
+    """The target of one script.
 
     Attributes:
         random: draws the fault's arguments, which repeat with its step.
@@ -78,7 +78,7 @@ class Scene:
 
 
 class Requires(Enum):
-    """What a run must have for a kind."""
+    """A requirement that a kind of fault has of a run."""
 
     NOTHING = auto()
     LINKS = auto()

@@ -30,7 +30,7 @@ Copy = Component | str
 """One that `start_copy` has returned, or a name of `environment_of`."""
 
 BUMP: Final = 1_000_000_000
-"""What a rollback adds to the revision."""
+"""The amount that a rollback adds to the revision."""
 _UNKNOWN_OUTCOMES: Final = ("500", "504", RESET, HANG)
 _ANSWERED_ONCE: Final = VERBS - {"watch"}
 _FAIL_WITH: Final = {

@@ -1,4 +1,4 @@
-"""What a run of a program under faults has recorded, in chaos and in the simulation alike.
+"""The recording of a program's run under faults, in chaos and in the simulation alike.
 
 records       faults and samples, which runs that test the server have too
 calls         one call, with its operations, watches and renewals

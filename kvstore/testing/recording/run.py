@@ -50,7 +50,7 @@ class Exit:
 
 
 class Role(StrEnum):
-    """What a process is to the run."""
+    """The role of a process in the run."""
 
     PROGRAM = auto()
     CHECK = auto()

@@ -1,4 +1,4 @@
-"""What the report on a program shows: a recording, and what was made of it."""
+"""The content of the report on a program: a recording, and its verdict."""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ _raw: Final = _Descriptors()
 
 
 class _Files:
-    """What one life has opened, or has left to be done at its exit."""
+    """The open files and exit handlers of one life."""
 
     def __init__(self, life: Life) -> None:
         self._life = life

@@ -1,4 +1,4 @@
-"""What must always hold in the store, and what must come true in some seed."""
+"""Conditions that must always hold in the store, or must come true in some seed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the threads and event loops of a process share, from its start to its end."""
+"""The state that the threads and event loops of a process share, from its start to its end."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LATE_S: Final = 0.001
 
 
 class Thread:
-    """What tells one simulated thread from another.
+    """The identity of a simulated thread.
 
     Attributes:
         number: 0 for the main thread.

@@ -34,7 +34,7 @@ _reacquire, _rerelease = _RLOCK.acquire, _RLOCK.release
 
 _waiters: Final[dict[object, list[asyncio.Future[None]]]] = {}
 _holders: Final[dict[Any, Life]] = {}
-"""Who took each `Lock`. Any thread may release one, so this is not kept for each life."""
+"""The holder of each `Lock`. Any thread may release one, so this is not kept for each life."""
 
 
 class _Held(dict[Any, list[Thread]]):

@@ -85,7 +85,7 @@ class ThreadLoop(ProgramLoop):
 
 
 class _Policy:
-    """What asyncio asks for loops."""
+    """The source of asyncio's event loops."""
 
     def new_event_loop(self) -> ThreadLoop:
         return ThreadLoop(running())  # type: ignore[abstract]

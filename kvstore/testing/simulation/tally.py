@@ -1,4 +1,4 @@
-"""What the seeds of a test have tried and achieved, so that a pass says what it means."""
+"""Counts the attempts and successes of a test's seeds, for the summary of a pass."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _OF_FAULTS: Final = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED")
 
 @dataclass(slots=True)
 class Work:
-    """What the program's calls came to.
+    """The results of the program's calls.
 
     Attributes:
         writes: the applied ones, without those of locks' keys.

@@ -22,7 +22,7 @@ _real_attribute: Final = threading.local.__getattribute__
 
 
 class _Public(threading.Thread):
-    """What `threading.current_thread` returns."""
+    """The result of `threading.current_thread`."""
 
     def is_alive(self) -> bool:
         return True

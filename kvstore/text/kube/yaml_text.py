@@ -14,7 +14,7 @@ _NOT_TEXT_IN_GO: Final = re.compile(
     r"[yn]|[-+]?(0b[-+]?[01]+|0o[-+]?[0-7]+|0x[0-9a-f]+|(\.\d+|\d+\.?\d*)(e[-+]?\d+)?)",
     re.IGNORECASE,
 )
-"""What Go's parser reads as a boolean or a number once it has dropped the underscores."""
+"""Text that Go's parser reads as a boolean or a number once it has dropped the underscores."""
 _NOT_ASCII: Final = re.compile(r"[^\0-\x7f]")
 
 

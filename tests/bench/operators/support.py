@@ -1,4 +1,4 @@
-"""What the operators share. Each takes the argument "bug" or "fixed", and never exits by itself."""
+"""The operators' helpers. An operator takes "bug" or "fixed", and never exits by itself."""
 
 import os
 import sys

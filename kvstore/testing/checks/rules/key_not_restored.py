@@ -61,7 +61,7 @@ def _let_expire(run: Run, life: Life, claim: Claim, gone: int, fault: Fault | No
 
 
 class _Attempts:
-    """What a process has tried to give up, and when it last tried to write each shape of key."""
+    """A process's attempts to give keys up, and its last attempt to write each shape of key."""
 
     def __init__(self, life: Life) -> None:
         self._life = life

@@ -30,7 +30,7 @@ _LENGTH_BYTES: Final = 4
 
 
 class Facts(NamedTuple):
-    """What the proxy needs of an object, a list or a Status.
+    """The fields that the proxy needs from an object, a list or a Status.
 
     Attributes:
         name: or else the prefix of a name that is to be generated.

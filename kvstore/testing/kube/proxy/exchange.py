@@ -30,7 +30,7 @@ BROKEN: Final = "UNAVAILABLE"
 
 @dataclass(slots=True)
 class Shared(Interception):
-    """What all requests through the proxy share.
+    """The state that all requests through the proxy share.
 
     Attributes:
         held: the number of each caller's requests that its gate has stopped.

@@ -35,7 +35,7 @@ _STORED_AS: Final = {
     "services": "services/specs",
 }
 _GENERATED: Final = re.compile(r"-[bcdfghjklmnpqrstvwxz2456789]{5,10}(?![^-.])")
-"""What Kubernetes appends to a generated name."""
+"""The suffix that Kubernetes appends to a generated name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ class Request:
 
     @property
     def target(self) -> bytes:
-        """What a fault selects it by: "pods/" or "pods/status/"."""
+        """The name by which a fault selects it: "pods/" or "pods/status/"."""
         return "".join(f"{part}/" for part in (self.resource, self.subresource) if part).encode()
 
     def shape(self, name: str) -> bytes:
