@@ -19,6 +19,7 @@ import pytest
 from kvstore.system import procfs
 from kvstore.testing import Cluster, ControlPlane
 from kvstore.testing.kube.programs import KUBECTL, require
+from kvstore.testing.processes import free_ports
 from tests.cli.local_process import local
 from tests.clients.install import KUBERNETES
 from tests.docs.terminal import blocks
@@ -51,6 +52,9 @@ def test_local_serves_kubectl_ends_all_its_programs_and_continues(tmp_path, monk
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.setenv("GOGC", "400")
     options = ("--kubernetes", "--no-ui", "--data-dir=my data")
+    # Another test could take a port of the first run's own choice before the second run starts.
+    (tmp_path / "my data/kubernetes").mkdir(mode=0o700, parents=True)
+    (tmp_path / "my data/kubernetes/port").write_text(f"{free_ports(1)[0]}\n")
     with local(tmp_path, *options) as running:
         url = running.read_until(r"Kubernetes runs at (\S+),")[1]
         running.read_until("Ctrl-C")
