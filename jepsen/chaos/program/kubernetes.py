@@ -19,7 +19,6 @@ from kvstore.testing.kube import faults, leadership, manifests
 from kvstore.testing.kube.control_plane import ControlPlane, store_flags
 from kvstore.testing.kube.programs import APISERVER
 from kvstore.testing.recording.recorder import Recorder
-from kvstore.testing.recording.run import Reach
 
 SET_UP_S: Final = 1.5
 """Time without faults after a copy's first request. Many operators exit if their discovery fails,
@@ -67,8 +66,7 @@ class Deployment:
         outages = [
             (fault.start, now if fault is self._nemesis.current else fault.end)
             for fault in self._nemesis.injected
-            if self._plan.catalogue[fault.name]._reach in (Reach.PROCESSES, Reach.CONNECTIONS)
-            and {copy.name, APISERVER}.intersection(fault.targets)
+            if leadership.is_outage(fault, self._plan.catalogue[fault.name]._reach, copy.name)
         ]
         calls = self._proxy.recorded(lambda recorder: recorder.calls_of(copy.name, began))
         return leadership.has_lost_lease(calls, outages, now, now if healing is None else healing)

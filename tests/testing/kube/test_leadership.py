@@ -2,8 +2,11 @@
 
 import pytest
 
-from kvstore.testing.kube.leadership import has_lost_lease
+from jepsen.chaos.faults.apiserver import RestartApiserver
+from jepsen.chaos.faults.catalogue import ON_KUBERNETES
+from kvstore.testing.kube.leadership import has_lost_lease, is_outage
 from kvstore.testing.recording.calls import Call, Hit
+from kvstore.testing.recording.records import Fault
 
 S = 10**9
 
@@ -61,3 +64,21 @@ def test_any_other_exit_of_a_leader_is_its_own(case):
 def test_a_candidate_has_no_lease_to_lose():
     reads = [call(start, method="get", holder="you") for start in range(0, 11, 2)]
     assert not has_lost_lease(reads, [(11 * S, 22 * S)], 22 * S, 100 * S)
+
+
+@pytest.mark.parametrize(
+    ("name", "target", "expected"),
+    [
+        ("rollback", "m0", True),
+        ("restart-apiserver", "kube-apiserver", True),
+        ("refuse-copy", "copy 1", True),
+        ("pause-holder", "copy 1", True),
+        ("refuse-copy", "copy 2", False),
+        ("lose-answer", "copy 1", False),
+        ("partition", "m0", False),
+    ],
+)
+def test_faults_that_leave_no_failed_request_are_outages(name, target, expected):
+    fault = Fault(name=name, targets=(target,), start=0, end=1)
+    kinds = ON_KUBERNETES | {RestartApiserver.name: RestartApiserver}
+    assert is_outage(fault, kinds[name]._reach, "copy 1") is expected
