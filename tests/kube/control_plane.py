@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 from contextlib import contextmanager
 
@@ -35,7 +36,7 @@ def without_controllers(directory):
     programs = [require(name) for name in (APISERVER, KUBECTL)]
     for program in programs:
         (directory / os.path.basename(program)).symlink_to(program)
-    path = [part for part in os.get_exec_path() if part != os.path.dirname(programs[0])]
+    path = [part for part in os.get_exec_path() if not shutil.which(APISERVER, path=part)]
     return {ASSETS: str(directory), "PATH": os.pathsep.join(path), "GOGC": "400"}
 
 
