@@ -58,7 +58,7 @@ spec:
             matchLabels: {app: kvstore}
       containers:
         - name: kvstore
-          image: kvstore:0.5.0
+          image: kvstore:0.6.0
           env:
             - name: ETCD_NAME
               valueFrom:

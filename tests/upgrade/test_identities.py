@@ -4,9 +4,11 @@ import pytest
 
 from kvstore.testing import wait_until
 from tests.harness.hosts import VOTES, WAIT_S, Host, Hosts, start_all
-from tests.upgrade.versions import LAST_RELEASE, PRESENT, RELEASES
+from tests.upgrade.versions import PRESENT, RELEASES
 
 pytestmark = pytest.mark.long
+
+WITHOUT_IDENTITIES = "0.4.0"
 
 
 @pytest.fixture
@@ -48,7 +50,7 @@ def test_an_upgraded_cluster_has_one_history_and_refuses_an_empty_disk(hosts, un
 
 
 def test_members_of_two_releases_found_and_join_a_cluster_together(hosts, unpacked):
-    old = unpacked(LAST_RELEASE)
+    old = unpacked(WITHOUT_IDENTITIES)
     m1, m2, m3 = hosts.founders(3)
     m1.start().logs("serving peer traffic")
     run(old, m2)
@@ -67,7 +69,7 @@ def test_members_of_two_releases_found_and_join_a_cluster_together(hosts, unpack
 
 def test_an_empty_disk_is_refused_by_an_old_member_that_starts_later(hosts, unpacked):
     members = m1, m2, m3 = hosts.founders(3)
-    run(unpacked(LAST_RELEASE), *members)
+    run(unpacked(WITHOUT_IDENTITIES), *members)
     m3.client.put("k", "v")
     m1.answers().stop(), m2.kill(), m3.wipe()  # a killed member may forget that m3 has started
     PRESENT.give_to(m3.member)
