@@ -33,6 +33,7 @@ from raft.confchange import (
 from raft.log import Log
 from raft.raft import Raft
 from raft.read_only import MAX_FORWARDED_BATCHES, MAX_PENDING_READS
+from raft.rollbacks import untagged
 from raft.tracker import Progress, ProgressState
 from raft.types import (
     CONF_CHANGE,
@@ -96,4 +97,5 @@ __all__ = [
     "Transition",
     "decode_conf_change",
     "encode_conf_change",
+    "untagged",
 ]

@@ -24,7 +24,6 @@ from operator import itemgetter
 
 from raft.types import CONF_CHANGE, ENTRY_OVERHEAD, Entry, HardState, SnapshotMeta
 
-_term_of = itemgetter(0)
 _data_of = itemgetter(2)
 
 
@@ -55,11 +54,19 @@ class Log:
         "snapshot_term",
         "stable_index",
         "submitted_index",
+        "term_mask",
     )
 
     def __init__(
-        self, snapshot: SnapshotMeta, entries: list[Entry], commit: int, applied: int
+        self,
+        snapshot: SnapshotMeta,
+        entries: list[Entry],
+        commit: int,
+        applied: int,
+        term_mask: int = -1,
     ) -> None:
+        self.term_mask = term_mask
+        """The bits by which terms are ordered; by default all."""
         self.snapshot_index = snapshot.index
         self.snapshot_term = snapshot.term
         self._entries = list(entries)
@@ -109,7 +116,8 @@ class Log:
 
     def is_up_to_date(self, index: int, term: int) -> bool:
         """Whether a log ending in (index, term) is at least as up to date (section 5.4.1)."""
-        return (term, index) >= (self.last_term, self.last_index)
+        mask = self.term_mask
+        return (term & mask, index) >= (self.last_term & mask, self.last_index)
 
     def slice(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
         """Return entries [lo, hi), cut to max_bytes but never to an empty list. Each entry counts
@@ -143,8 +151,10 @@ class Log:
         `index`, the two logs cannot agree beyond that point. Returns snapshot_index - 1 ("needs a
         snapshot") if the point lies before everything known here."""
         stop = min(index, self.last_index) - self.snapshot_index
-        at = bisect_right(self._entries, term, 0, max(stop, 0), key=_term_of)
-        if at == 0 and (stop < 0 or self.snapshot_term > term):
+        mask = self.term_mask
+        term &= mask
+        at = bisect_right(self._entries, term, 0, max(stop, 0), key=lambda entry: entry[0] & mask)
+        if at == 0 and (stop < 0 or self.snapshot_term & mask > term):
             return self.snapshot_index - 1
         return self.snapshot_index + at
 

@@ -77,7 +77,7 @@ def _append(r: Raft, datas: Sequence[bytes]) -> None:
         size = log.uncommitted_bytes() + _size(datas)
         if size > r.config.max_uncommitted_bytes:
             raise ProposalDropped(DropReason.UNCOMMITTED_LIMIT)
-    term = r.term
+    term = r.entry_term
     log.append([(term, NORMAL, data) for data in datas])
     r.appends_due = True
 
@@ -90,7 +90,7 @@ def _append_conf_change(r: Raft, change: ConfChange, data: bytes) -> None:
         confchange.changed(r.tracker.conf, change)
     except ConfChangeError as error:
         raise ProposalDropped(DropReason.CONF_CHANGE_INVALID, str(error)) from error
-    r.pending_conf_index = log.append([(r.term, CONF_CHANGE, data)])
+    r.pending_conf_index = log.append([(r.entry_term, CONF_CHANGE, data)])
     for progress in r.tracker.progress.values():
         # All hear of its commit at once. One that it removes would hear of it never, later.
         progress.forwarded = r.pending_conf_index

@@ -127,12 +127,13 @@ def _fault(cluster: Cluster, random: Random, member: int) -> None:
         cluster.campaign(member)
 
 
-def run_schedule(seed: int, steps: int, *, thrifty: bool = False) -> Cluster:
+def run_schedule(seed: int, steps: int, *, thrifty: bool = False, tags: bool = False) -> Cluster:
     """A whole schedule: chaos for `steps` steps, then the cluster must make progress."""
     random = Random(seed)
     voters = random.choice([1, 2, 3, 3, 3, 4, 5])
     spares = random.choice([0, 0, 1, 2])
-    cluster = Cluster(voters, spares, seed=seed, thrifty=thrifty, **random_settings(random))
+    settings = {**random_settings(random), "detect_rollbacks": tags}
+    cluster = Cluster(voters, spares, seed=seed, thrifty=thrifty, **settings)
     reconfigure = spares > 0 or random.random() < 0.5
     mood = Mood()
     for number in range(steps):
@@ -141,6 +142,10 @@ def run_schedule(seed: int, steps: int, *, thrifty: bool = False) -> Cluster:
         step(cluster, random, mood)
         if thrifty and random.random() < 0.1:
             cluster.tell_commit(random.choice(list(cluster.members)))
+        if tags and random.random() < 0.005:  # each hears of the upgrade at its own time
+            raft = random.choice(list(cluster.members.values())).raft
+            if raft is not None:
+                raft.start_tagging()
         while len(cluster.network) > 200:
             cluster.drop(0)
     cluster.assert_progress()

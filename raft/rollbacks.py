@@ -1,0 +1,75 @@
+"""Notices members whose storage was put back to an earlier state (`Config.detect_rollbacks`).
+
+An index and a term name one entry only while no majority forgets. A majority that goes back to
+copies of its disks uses the same terms again, for other entries. Two things keep Raft from taking
+such logs for equal:
+
+- A leader adds a random *tag* to the term of its entries, in the bits above `TERM_MASK`. Entries
+  are equal only with equal tags, but they are ordered without them. Elections, the hard state and
+  `Message.term` have no tags, so elections go as they always do.
+- Answers name their sender's last committed entry. A member that lacks this entry neither counts
+  the answer nor serves the read, and a candidate that lacks it gets no vote from its sender.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from raft.types import NORMAL, TAG_BITS, TERM_MASK, Message, MessageKind, Role
+
+if TYPE_CHECKING:
+    from raft.raft import Raft
+
+_TO_LEADER = (MessageKind.APPEND_RESPONSE, MessageKind.HEARTBEAT_RESPONSE, MessageKind.READ_INDEX)
+_TO_CANDIDATE = (MessageKind.VOTE_RESPONSE, MessageKind.PRE_VOTE_RESPONSE)
+
+
+def untagged(term: int) -> int:
+    """Return the term in which an entry's leader was elected."""
+    return term & TERM_MASK
+
+
+def draw_entry_term(r: Raft) -> int:
+    """Return the term for a leader's entries. A tag is never 0."""
+    if not r.tagging:
+        return r.term
+    return r.random.randrange(1, 1 << TAG_BITS) << TERM_MASK.bit_length() | r.term
+
+
+def start_tagging(r: Raft) -> None:
+    """See `Raft.start_tagging`."""
+    if not r.config.detect_rollbacks:
+        raise ValueError("tags need Config.detect_rollbacks")
+    if r.tagging:
+        return
+    r.tagging = True
+    if r.role is Role.LEADER:
+        r.entry_term = draw_entry_term(r)
+        r.log.append([(r.entry_term, NORMAL, b"")])  # as at the start of every entry term
+        r.appends_due = True
+
+
+def with_commit(r: Raft, m: Message) -> Message:
+    """Name this member's last committed entry in a message to its leader."""
+    if r.config.detect_rollbacks:
+        m.commit = r.log.commit_index
+        m.log_term = r.log.term_at(m.commit) or 0
+    return m
+
+
+def contradicts(r: Raft, m: Message) -> bool:
+    """Return whether a message names a committed entry that this log should have, but lacks."""
+    log = r.log
+    if m.kind in _TO_LEADER:
+        should_have = r.role is Role.LEADER  # section 5.4: a leader has all committed entries
+    else:
+        should_have = m.kind in _TO_CANDIDATE and m.commit <= log.commit_index
+    compacted = m.commit < log.snapshot_index
+    return should_have and not compacted and not log.matches(m.commit, m.log_term)
+
+
+def lacks_commit(r: Raft, m: Message) -> bool:
+    """Return whether this log lacks the committed entry in the answer to a campaign. Without a
+    rollback, such a candidate loses anyway."""
+    unknown = r.config.detect_rollbacks and m.commit > r.log.commit_index
+    return unknown and not r.log.matches(m.commit, m.log_term)

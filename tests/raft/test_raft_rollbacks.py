@@ -1,0 +1,163 @@
+"""Any members go back to copies of their disks, and no log or read mixes two branches."""
+
+from collections import Counter
+from copy import deepcopy
+from random import Random
+
+import pytest
+from raft_builder import ack, elected, make, settle
+from raft_cluster import Disk
+from raft_schedule import run_schedule
+
+from raft import (
+    Config,
+    ConfState,
+    HardState,
+    Message,
+    MessageKind,
+    Raft,
+    Role,
+    SnapshotMeta,
+    untagged,
+)
+
+
+class Rollbacks:
+    """Members whose disks write at once, and whose entries each have unique data."""
+
+    def __init__(self, seed, *, detect=True):
+        self.random, self.detect = Random(seed), detect
+        voters = tuple(range(1, self.random.choice((3, 3, 5)) + 1))
+        self.pre_vote = self.random.random() < 0.5
+        first = Disk(HardState(1, 0, 1), SnapshotMeta(1, 1, ConfState(voters)))
+        self.disks = {member: deepcopy(first) for member in voters}
+        self.copies = {member: [deepcopy(first)] for member in voters}
+        self.members, self.network, self.cut_off = {}, [], set()
+        self.before = {}
+        """Data of an entry -> all data before it in the log of the leader that appended it."""
+        self.seen = Counter()
+        for member in voters:
+            self.start(member)
+
+    def start(self, member):
+        disk = self.disks[member]
+        self.members[member] = raft = Raft(
+            Config(member, 4, pre_vote=self.pre_vote, detect_rollbacks=self.detect),
+            hard_state=disk.hard_state,
+            snapshot=disk.snapshot,
+            entries=list(disk.entries),
+            applied=1,
+            random=Random(self.random.random()),
+        )
+        if self.detect:
+            raft.start_tagging()
+        self.network = [m for m in self.network if member not in (m.to, m.from_)]
+
+    def data(self, member, last):
+        return [data for _, _, data in self.disks[member].entries[: last - 1]]
+
+    def carry_out(self, member):
+        raft = self.members[member]
+        while raft.has_ready():
+            ready = raft.ready()
+            self.disks[member].write(ready)
+            if ready.token:
+                raft.persisted(ready.token)
+            for index, (_, _, data) in enumerate(ready.entries, ready.first_index):
+                earlier = self.data(member, index - 1)
+                assert not data or self.before.setdefault(data, earlier) == earlier, "a mixed log"
+            if ready.committed:
+                raft.applied_to(ready.committed_first + len(ready.committed) - 1)
+            self.seen["diverged"] += bool(ready.diverged)
+            self.network += [*ready.messages, *ready.messages_after]
+
+    def deliver(self):
+        message = self.network.pop(0)
+        if (message.to in self.cut_off) != (message.from_ in self.cut_off):
+            return
+        raft = self.members[message.to]
+        commit = raft.commit_index
+        raft.step(message)
+        self.carry_out(message.to)
+        reads = message.kind is MessageKind.READ_INDEX_RESPONSE
+        commits = message.kind is MessageKind.HEARTBEAT and raft.commit_index > commit
+        sender = self.members[message.from_]
+        if (reads or commits) and sender.role is Role.LEADER and sender.term == message.term:
+            last = min(raft.commit_index, sender.last_index)
+            assert self.data(message.to, last) == self.data(message.from_, last), "a mixed follower"
+            self.seen["reads"] += reads
+
+    def step(self):
+        random = self.random
+        member, event = random.choice(list(self.members)), random.random()
+        raft = self.members[member]
+        if self.network and event < 0.7:
+            self.deliver()
+        elif event < 0.88:
+            raft.tick()
+        elif event < 0.93 and raft.role is Role.LEADER:
+            self.seen["proposed"] += 1
+            raft.propose([b"%d" % self.seen["proposed"]])
+        elif event < 0.97 and raft.leader:
+            raft.read_index(1)
+        elif 0.97 <= event < 0.992:
+            self.copies[member].append(deepcopy(self.disks[member]))
+        elif 0.992 <= event < 0.997:
+            self.cut_off = {each for each in self.members if random.random() < 0.3}
+        elif event >= 0.997:
+            for each in random.sample(list(self.members), random.randint(1, len(self.members))):
+                self.disks[each] = deepcopy(random.choice(self.copies[each]))
+                self.start(each)
+        self.carry_out(member)
+
+    def run(self):
+        for _ in range(2000):
+            self.step()
+        return self.seen
+
+
+def test_no_rollback_mixes_the_entries_of_two_branches():
+    seen = sum((Rollbacks(seed).run() for seed in range(60)), Counter())
+    assert seen["diverged"] > 100 and seen["reads"] > 100
+
+
+def test_without_tags_the_same_rollbacks_do_mix_them():
+    with pytest.raises(AssertionError, match="a mixed"):
+        sum((Rollbacks(seed, detect=False).run() for seed in range(60)), Counter())
+
+
+def test_ordinary_schedules_keep_every_property_while_members_begin_to_tag():
+    clusters = [run_schedule(seed, 2000, tags=True) for seed in range(20)]
+    terms = {term for cluster in clusters for term in cluster.committed_terms.values()}
+    assert {untagged(term) == term for term in terms} == {True, False}
+
+
+def test_a_leader_that_begins_to_tag_keeps_its_term_and_appends_an_empty_entry():
+    leader = elected(make(detect_rollbacks=True))
+    term = leader.term
+    leader.start_tagging()
+    [(tagged, _, data)] = leader.log.slice(leader.last_index, leader.last_index + 1, 100)
+    assert (leader.term, untagged(tagged), data) == (term, term, b"") and term < tagged < 2**63
+
+
+def test_a_program_that_does_not_ask_gets_no_tags_and_no_new_fields():
+    with pytest.raises(ValueError, match="detect_rollbacks"):
+        make().start_tagging()
+    leader = elected(make())
+    ack(leader, 2)
+    leader.tick()
+    heartbeats = [m for m in settle(leader) if m.kind is MessageKind.HEARTBEAT]
+    assert leader.log.last_term == leader.term and {m.log_term for m in heartbeats} == {0}
+    follower = make(2)
+    follower.step(Message(MessageKind.HEARTBEAT, 2, 1, leader.term))
+    assert [(m.commit, m.log_term) for m in settle(follower)] == [(0, 0)]
+
+
+@pytest.mark.parametrize(("commit", "wins"), [(1, True), (9, False)])
+def test_a_vote_does_not_count_for_a_candidate_that_lacks_the_voters_commit(commit, wins):
+    candidate = make(log=(1, 3), detect_rollbacks=True)
+    candidate.campaign()
+    settle(candidate)
+    vote = Message(MessageKind.VOTE_RESPONSE, 1, 2, candidate.term, log_term=1, commit=commit)
+    candidate.step(vote)
+    assert (candidate.role is Role.LEADER) == wins
