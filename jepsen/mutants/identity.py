@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from typing import Any, Final
 
 from jepsen.mutants.registry import Patches, Sim, mutant
 from kvstore.server.bootstrap import flags, identity_file, self_join
-from kvstore.server.main import identities
+from kvstore.server.main import identities, process
 from kvstore.server.main.claims import Claims
 from kvstore.server.main.identities import Identities
-from kvstore.server.main.process import Server
+from kvstore.server.main.moves import Moves
 from kvstore.server.members import founding
 from kvstore.server.members.identity import Claim, Conflict, Identity
 from kvstore.server.node.quota import Quota
@@ -103,7 +104,7 @@ def second_process_accepted(patch: Patches) -> None:
 @mutant("a moved directory waits for its claim", "identity", *TAKEOVER,
         hunt=during("copy-elsewhere"))  # fmt: skip
 def moved_directory_accepted_at_once(patch: Patches) -> None:
-    patch.set(Identities, "_may_be_a_copy", lambda self, peer, theirs: False)
+    patch.set(Moves, "_may_be_a_copy", lambda self, peer, theirs: False)
 
 
 @mutant("only an even number of voters grants an id", "identity", *TAKEOVER,
@@ -190,9 +191,7 @@ def join_ignored_with_data(patch: Patches) -> None:
 
 @mutant("the only voter listens before it serves", "identity", ALONE, hunt=ONCE_ALONE)
 def only_voter_serves_at_once(patch: Patches) -> None:
-    @patch.instead(Server, "_confirm_identity")
-    async def confirm(self: Server, identities: Identities) -> None:
-        await identities.recorded.wait()
+    patch.set(process.Server, "_hear_objections", lambda self, since: asyncio.sleep(0))
 
 
 @mutant("a copy that overtakes its original is recognised", "identity", ALONE, APART,

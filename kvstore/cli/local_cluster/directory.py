@@ -50,7 +50,7 @@ def claim_data_dir(data_dir: Path, size: int, base_port: int, *, tls: bool = Fal
         options += "" if "tls" in found else " without --tls"
         raise LocalError(
             f"--data-dir {data_dir} holds a cluster made with {options}: use the same options, "
-            f"use another --data-dir, or remove the directory"
+            f"use another --data-dir, or move the directory aside"
         )
 
 

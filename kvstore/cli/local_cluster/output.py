@@ -100,7 +100,8 @@ def how_it_ended(cluster: LocalCluster, member: Member) -> str:
         return f"{member.name} (pid {pid(member)}) {how}. Start it again: {start}\n"
     if has_data(member):
         why = "was removed from the cluster"
-        remove = f"  rm -r {shlex.quote(str(member.data_dir))}\n"
+        aside = f"{member.data_dir}.removed-{pid(member)}"
+        remove = f"  {shlex.join(['mv', str(member.data_dir), aside])}\n"
     else:
         why, remove = f"could not join the cluster{log_tail(cluster, member)}\nIt has no data", ""
     return f"""{member.name} {why}. To replace it:

@@ -35,6 +35,7 @@ from kvstore.server.bootstrap.state import identify, read_header
 from kvstore.server.config.config import Config
 from kvstore.server.config.urls import same_addresses
 from kvstore.server.formats import DATABASE, LEVEL, too_old_for
+from kvstore.server.members import refusals
 from kvstore.server.members.cluster import Cluster, load_level
 from kvstore.server.node.bootstrap import FIRST_INDEX, first_position
 from kvstore.server.node.member import load_applied
@@ -64,11 +65,8 @@ def explain(config: Config, error: Exception) -> str:
     """Return the text for an error that ended the start. If data is damaged, say what to do."""
     if not isinstance(error, CorruptBackend | WalCorrupt):
         return str(error)
-    return (
-        f"the data in {config.data_dir} is damaged: {error}. To replace this member, remove it"
-        " from its cluster and add it again with an empty data directory; if it was the only one,"
-        " restore a snapshot"
-    )
+    remedy = refusals.if_lost(config.directories, others_serve=None)
+    return f"the data in {config.data_dir} is damaged: {error}. {remedy}"
 
 
 def lock(data_dir: Path, wal_dir: str = "") -> int:
@@ -124,8 +122,8 @@ def open_state(config: Config) -> tuple[State, Wal]:
     snap_dir = root / "snap"
     if root.with_name(UNFINISHED).exists():
         raise DataDirError(
-            f"a restore to {config.data_dir} was cut short: run it again, or remove"
-            f" {UNFINISHED} from it to start without data"
+            f"a restore to {config.data_dir} was cut short: run it again, or move"
+            f" {UNFINISHED} out of it to start without data"
         )
     try:
         _adopt_or_refuse(config, wal_dir, snap_dir)
@@ -278,10 +276,7 @@ def _check_owner(config: Config, cluster: Cluster, member_id: int) -> None:
     """Refuse to start on the data of another member of the cluster."""
     owner = cluster.members.get(member_id)
     if owner is None:
-        raise MemberRemoved(
-            f"the member has been permanently removed from the cluster ({member_id:x}, with data"
-            f" in {config.data_dir}); to join again, add a member and start it without data"
-        )
+        raise MemberRemoved(refusals.removed(member_id, config.directories))
     if owner.name == config.name or config.force_new_cluster:
         return
     # Names need not be unique. As at a join, the peer URLs say which member the flags mean.

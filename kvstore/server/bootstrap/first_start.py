@@ -63,10 +63,11 @@ def is_unused(state: State) -> bool:
 def join_again(config: Config, wal_dir: Path, state: State, wal: Wal) -> tuple[State, Wal]:
     """Go on with a join that was cut short, or begin anew if it has led to no id."""
     assert state.identity is not None
+    claim = state.identity.claim
     with closed_on_error(state, wal):
-        member_id, remote = _join(config, state.snap_dir, state.identity.claim)
+        member_id, remote = _join(config, state.snap_dir, claim)
     same = (member_id, remote.cluster_id) == (state.member_id, state.cluster.cluster_id)
-    if same and (state.identity.seed is None or remote.members[member_id].claim):
+    if same and (state.identity.seed is None or remote.members[member_id].claim == claim):
         return state, wal
     wal.close()
     state.backend.close()

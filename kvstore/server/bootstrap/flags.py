@@ -89,12 +89,12 @@ def _check_restored_members(config: Config, state: State) -> None:
         return
     text = (
         f"{config.data_dir} was restored as a cluster of one, but --initial-cluster names"
-        f" {len(config.initial_cluster)} members. For one cluster of them all, restore each with"
-        " its --name, --initial-advertise-peer-urls and --initial-cluster"
+        f" {len(config.initial_cluster)} members. For one cluster of them all, move it aside, and"
+        " restore each with its --name, --initial-advertise-peer-urls and --initial-cluster"
     )
     restored = state.cluster.members[state.member_id].peer_urls
     if not same_addresses(restored, config.initial_advertise_peer_urls):
-        raise DataDirError(text)
+        raise DataDirError(f"{text}. To serve it alone, start it once with --force-new-cluster")
     log.warning("%s", text)
 
 

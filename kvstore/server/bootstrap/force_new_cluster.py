@@ -92,7 +92,8 @@ def stand_alone(state: State, wal: Wal) -> State:
     bodies += [(Kind.MEMBER_REMOVE, other) for other in sorted(others)]
     if not bodies:
         return state
-    term = recovered.hard_state.term
+    # A new term would have to begin with an empty entry (`members.terms`).
+    term = recovered.entries[-1][0] if recovered.entries else recovered.snapshot.term
     entries: list[Entry] = [
         (term, CONF_CHANGE, encode_conf_change(build(kind, _NOBODY, changes.encode_id(member_id))))
         for kind, member_id in bodies

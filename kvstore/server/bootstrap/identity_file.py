@@ -28,6 +28,7 @@ from kvstore.server.members.identity import (
     decode_identity,
     encode,
 )
+from kvstore.server.members.refusals import if_lost
 from kvstore.server.mvcc.compaction import META_SCHEDULED, NEVER, load_meta
 from kvstore.server.node.claim_entries import claims_in
 from kvstore.server.storage.backend.contract import ALARMS, AUTH, LEASES, REVISIONS, Readable
@@ -37,10 +38,10 @@ from raft import Entry
 log = logging.getLogger("server")
 
 NAME: Final = "identity"
-_REMEDY: Final = (
-    "Put the right files back, or replace this member: empty its data directory, and start it with"
-    " --join and --join-replace"
-)
+
+
+def _remedy(directories: str = "its data directory") -> str:
+    return f"Put the right files back. {if_lost(directories, others_serve=None)}"
 
 
 def draw() -> int:
@@ -72,7 +73,7 @@ def load(snap_dir: Path) -> Identity | None:
     except FileNotFoundError:
         return None
     except ValueError as error:
-        raise DataDirError(f"{path} is damaged: {error}. {_REMEDY}") from None
+        raise DataDirError(f"{path} is damaged: {error}. {_remedy()}") from None
 
 
 def save(snap_dir: Path, identity: Identity) -> None:
@@ -116,13 +117,13 @@ def for_start(
         stored = None
     if stored is None and recorded is not None and not config.force_new_cluster:
         raise DataDirError(
-            f"{path} is missing, so the history of this data is unknown. {_REMEDY}. If it is the"
-            " last one, start it once with --force-new-cluster"
+            f"{path} is missing, so the history of this data is unknown. If this is the last"
+            f" member, start it once with --force-new-cluster. {_remedy(config.directories)}"
         )
     if stored is not None and stored.directory != directory:
         raise DataDirError(
             f"{path} and the database beside it belong to another founding than the log: is the"
-            f" disk of one of them not mounted? {_REMEDY}"
+            f" disk of one of them not mounted? {_remedy(config.directories)}"
         )
     identity = stored or Identity(directory, Claim(1, draw()), None, seed, urls=urls)
     if identity.history is None and (not directory or entries or cluster.decided):

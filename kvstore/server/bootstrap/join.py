@@ -61,6 +61,13 @@ class Remote:
     connected: frozenset[int] = frozenset()
     """The members that are connected to that peer. Earlier releases do not say."""
 
+    def has_quorum_without(self, member_id: int) -> bool | None:
+        """Return whether that peer is connected to enough voters; None if it does not say."""
+        if not self.history:
+            return None
+        voters = {info.id for info in self.members.values() if not info.is_learner}
+        return 2 * (1 + len(self.connected & voters - {member_id})) > len(voters)
+
 
 class JoinError(Exception):
     """This member cannot join or bootstrap; the text says why."""
@@ -117,10 +124,11 @@ def check_new(config: Config, member_id: int) -> None:
 
 
 def _check_not_bootstrapped(config: Config, member_id: int, remote: Remote) -> None:
-    """Refuse a member that has run from another directory: it may have voted there."""
+    """Refuse a member that has served from another directory: it may have voted there."""
     info = remote.members.get(member_id)
-    if info is not None and (info.client_urls or info.claim):
-        raise JoinError(refusals.bootstrapped(member_id, config.data_dir))
+    if info is not None and info.client_urls:
+        others_serve = remote.has_quorum_without(member_id)
+        raise JoinError(refusals.bootstrapped(member_id, config.directories, others_serve))
 
 
 def match(config: Config, remote: Remote) -> int:

@@ -263,10 +263,12 @@ def check_own_cluster(config: Config, cluster: Cluster, member_id: int, own: Ide
         if remote is None or not history or not remote.history:
             return
         if remote.history == history:
-            if member_id in remote.members and own.is_superseded_by(
-                remote.members[member_id].claim
-            ):
-                raise JoinError(refusals.superseded(member_id, config.data_dir))
+            # A member that needs others hears from them, and also which branch they are on.
+            alone = [info.id for info in cluster.voters()] == [member_id]
+            info = remote.members.get(member_id)
+            if alone and info is not None and own.is_superseded_by(info.claim):
+                others_serve = remote.has_quorum_without(member_id)
+                raise JoinError(refusals.superseded(member_id, config.directories, others_serve))
             return
         # A peer that has begun again on an empty disk must not stop those that have the data.
         if remote.seed or answerer not in cluster.members or member_id in members:
@@ -274,7 +276,7 @@ def check_own_cluster(config: Config, cluster: Cluster, member_id: int, own: Ide
     if strangers:
         raise JoinError(
             f"--join: {strangers[0]}, but the data in {config.data_dir} is of another cluster"
-            f" (id {cluster.cluster_id:x}, history {history:016x}). To join, move that data away."
+            f" (id {cluster.cluster_id:x}, history {history:016x}). To join, move that data aside."
             " To keep it, correct or remove --join"
         )
 

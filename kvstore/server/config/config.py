@@ -247,6 +247,11 @@ class Config:
     """``--warning-unary-request-duration``: log unary calls that take longer than this, seconds."""
 
     @property
+    def directories(self) -> str:
+        """The places of this member's data, for messages."""
+        return f"{self.data_dir} and {self.wal_dir}" if self.wal_dir else self.data_dir
+
+    @property
     def heartbeat_s(self) -> float:
         """Length of a raft tick, seconds."""
         return self.heartbeat_ms / 1000

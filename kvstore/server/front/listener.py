@@ -68,6 +68,7 @@ class Listener:
         address: ``host:port``, or the path of a unix socket.
         port: the bound port; 0 for a unix socket.
         wires: all connections.
+        held: whether connections must wait; see `hold`.
     """
 
     def __init__(
@@ -96,6 +97,7 @@ class Listener:
         self.address = sockets.shown(bound)
         self.port: int = 0 if bound.family == socket.AF_UNIX else bound.getsockname()[1]
         self.wires: dict[Wire, None] = {}
+        self.held = False
         self._site = site
         self._socket = bound
         self._turn = turn
@@ -114,7 +116,31 @@ class Listener:
         self._timer: asyncio.TimerHandle | None = None
 
     async def start(self) -> None:
-        """Accept connections."""
+        """Accept connections, and serve those that were held."""
+        self._open()
+        self.release()
+
+    def hold(self) -> None:
+        """Serve only ``GET /metrics`` until `release`. Connections that are open end, and new ones
+        wait, as they do in the kernel's queue before `start`."""
+        if self.held or self._stopping:
+            return
+        self.held = True
+        self._open()
+        for wire in list(self.wires):
+            wire.abort()
+
+    def release(self) -> None:
+        """Serve the connections that `hold` has kept waiting."""
+        if self.held:
+            self.held = False
+            for wire in list(self.wires):
+                if isinstance(wire, Greeting):
+                    self._loop.call_soon(wire.release)
+
+    def _open(self) -> None:
+        if self._timer is not None:
+            return
         self._loop = asyncio.get_running_loop()
         self._turn = self._turn or Turn(self._loop)
         self._problems = Problems(self._loop.time)

@@ -20,6 +20,9 @@ if TYPE_CHECKING:
     from kvstore.server.front.listener import Listener
     from kvstore.server.front.secure import Door
 
+HELD_BYTES: Final = 16_384
+"""What is read from a client that must wait (`Listener.hold`)."""
+
 GREETING_S: Final = 10.0
 """Time for a client to say which protocol it speaks, seconds."""
 
@@ -59,6 +62,7 @@ class Greeting(asyncio.Protocol):
         self._http1 = http1
         self._before = before
         self._data = b""
+        self._waits = False
         self._transport: asyncio.Transport
         self._timer: asyncio.TimerHandle
 
@@ -76,6 +80,12 @@ class Greeting(asyncio.Protocol):
             return
         self._timer.cancel()
         transport = self._transport
+        if self._port.held and not self._asks_for_metrics():
+            self._waits = True
+            if len(self._data) > HELD_BYTES:  # until then, reading shows if the client leaves
+                transport.pause_reading()
+            return
+        self._waits = False
         wire: Http2Wire | Http1Wire
         if self._data.startswith(PREFACE) or not self._http1:
             wire = Http2Wire(self._port, self._site, self._turn)
@@ -87,6 +97,18 @@ class Greeting(asyncio.Protocol):
         wire.connection_made(transport)
         self._port.replaced(self, wire)
         wire.data_received(self._data)
+        if self._port.held:
+            wire.drain()
+
+    def _asks_for_metrics(self) -> bool:
+        whole = self._data.find(b"\r\n\r\n") == len(self._data) - 4
+        return self._http1 and whole and self._data.startswith(b"GET /metrics ")
+
+    def release(self) -> None:
+        """Go on with a client that has waited because the port was held."""
+        if self._waits and not self._transport.is_closing():
+            self._transport.resume_reading()
+            self.data_received(b"")
 
     def eof_received(self) -> bool:
         return False

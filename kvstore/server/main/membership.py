@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from kvstore.api.errors import EtcdError
 from kvstore.api.version import VERSION, versions
-from kvstore.server.formats import CLAIMS_LEVEL, LEVEL
+from kvstore.server.formats import LEVEL, TAGS_LEVEL
 from kvstore.server.front.router import GrpcRouter
 from kvstore.server.main.identities import Identities
 from kvstore.server.main.outside import Transport
@@ -74,6 +74,7 @@ class Membership:
             log.info("cluster level", extra=fields)
             core.level_news.set()
             core.level_news = asyncio.Event()
+        self.tag_terms()
         self._transport.set_peers({i: info.peer_urls for i, info in cluster.members.items()})
         self._router.learner = core.member.raft.is_learner
         if self._own_id in cluster.removed:
@@ -86,8 +87,14 @@ class Membership:
         self.retirement.told(by, self._core.loop.time())
 
     def level(self) -> int:
-        """Return the cluster level, as far as this member knows."""
-        return self._cluster.level
+        """Return the level that all members support, as far as this member knows."""
+        return max(self._cluster.level, self._identities.level if self._identities else 0)
+
+    def tag_terms(self) -> None:
+        """Have Raft tag its terms from now on, if the level allows it."""
+        if self.level() >= TAGS_LEVEL:
+            self._core.member.raft.start_tagging()
+            self._core.member.wake()
 
     def history(self) -> int:
         """Return the id of this member's history, 0 while it has none."""
@@ -98,8 +105,7 @@ class Membership:
         member = self._core.member
         if member.is_leader:
             supported = {**self._transport.stats.levels, self._own_id: LEVEL}
-            if self.history():  # no member can have that without supporting claims
-                supported = dict.fromkeys(self._cluster.members, CLAIMS_LEVEL) | supported
+            supported = dict.fromkeys(self._cluster.members, self.level()) | supported
             level = self._cluster.level_due(supported)
             if level is not None:
                 member.propose_as_leader(Kind.CLUSTER_LEVEL, encode_level(level), level)
@@ -148,7 +154,7 @@ class Membership:
         headers = {
             "X-Etcd-Cluster-Id": f"{self._cluster.cluster_id:x}",
             PEER_PROTOCOL_HEADER: VERSION,
-            CLUSTER_LEVEL_HEADER: str(self._cluster.level),
+            CLUSTER_LEVEL_HEADER: str(self.level()),
             HISTORY_HEADER: f"{self.history():x}",
             SEED_HEADER: self._identities.seed if self._identities else "",
             CLAIMS_HEADER: " ".join("{:x}:{:x}:{:x}".format(*claim) for claim in claims),

@@ -63,6 +63,13 @@ _SERVER: Final = {
         "Time of one iteration of the event loop, without its wait for input.", ITERATION_S
     ),
     "kvstore_server_history": _gauge("1 for the history of this member's data.", "history"),
+    "kvstore_server_last_log_index": _gauge("Index of the last entry in the log."),
+    "kvstore_server_last_log_term": _gauge("Term of the last entry in the log."),
+    "kvstore_server_member_waiting": _gauge(
+        "1 for a member that may not take part: it is new, has moved or is on another branch.",
+        *("server_id", "reason"),
+    ),
+    "kvstore_server_others_serve": _gauge("1 while this member waits beside others with a quorum."),
     "kvstore_reads_refused_total": _counter("Reads refused because too many waited already."),
     "etcd_server_slow_read_indexes_total": _counter("ReadIndex rounds sent again."),
     "etcd_server_slow_apply_total": _counter("Applies and reads that took too long."),
@@ -161,7 +168,9 @@ _NETWORK: Final = {
         "1 while a connected peer does not answer at its URLs in the member list.", "Remote"
     ),
     "kvstore_network_peer_refused": _gauge(
-        "1 while a peer is refused for its history, snapshot or directory.", "Remote", "reason"
+        "1 while a peer is refused for its history, branch, snapshot or directory.",
+        "Remote",
+        "reason",
     ),
     "etcd_network_peer_sent_bytes_total": _counter("Bytes sent to peers.", "To"),
     "etcd_network_peer_received_bytes_total": _counter("Bytes received from peers.", "From"),

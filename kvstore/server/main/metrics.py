@@ -6,7 +6,7 @@ Nothing here runs while requests are served: the parts only count plain ints and
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from kvstore.api.version import VERSION
 from kvstore.pb import rpc_pb2
@@ -18,6 +18,7 @@ from kvstore.server.histogram import Histogram
 from kvstore.server.main.defrag import Defragmenter
 from kvstore.server.main.expiry import certificate_files, seconds_left
 from kvstore.server.main.health import HealthChecks
+from kvstore.server.main.identities import Identities
 from kvstore.server.main.measurements import Measurements
 from kvstore.server.main.metric_table import SPECS
 from kvstore.server.main.process_stats import process_metrics
@@ -29,6 +30,7 @@ from kvstore.server.rpc.exposition import Value, exposition
 from kvstore.server.rpc.maintenance import UNLIMITED_QUOTA
 from kvstore.server.rpc.metrics import grpc_metrics, request_durations
 from kvstore.server.storage.backend.contract import Backend
+from raft import untagged
 
 
 class ServerMetrics:
@@ -45,9 +47,9 @@ class ServerMetrics:
         defragmenter: Defragmenter,
         peers: Stats,
         measured: Measurements,
-        history: Callable[[], int],
+        identities: Identities | None,
     ) -> None:
-        self._history = history
+        self._identities = identities
         self._config = config
         self._core = core
         self._backend = backend
@@ -123,6 +125,8 @@ class ServerMetrics:
             "etcd_server_proposals_failed_total": member.proposals.failed,
             "etcd_server_read_indexes_failed_total": member.reads.failed,
             "etcd_server_slow_read_indexes_total": member.reads.slow,
+            "kvstore_server_last_log_index": raft.last_index,
+            "kvstore_server_last_log_term": untagged(raft.log.last_term),
             "kvstore_loop_iteration_duration_seconds": core.scheduler.iterations,
             "kvstore_reads_refused_total": core.reader.refused,
             "etcd_server_slow_apply_total": member.apply_times.slow_count,
@@ -146,8 +150,14 @@ class ServerMetrics:
         version = core.cluster.version
         if version:
             values["etcd_cluster_version"] = {(version.rpartition(".")[0],): 1}
-        if history := self._history():
-            values["kvstore_server_history"] = {(f"{history:016x}",): 1}
+        if identities := self._identities:
+            if identities.history:
+                values["kvstore_server_history"] = {(f"{identities.history:016x}",): 1}
+            values["kvstore_server_others_serve"] = int(identities.waiting.others_serve)
+            values["kvstore_server_member_waiting"] = {
+                (f"{member_id:x}", reason.value): 1
+                for member_id, reason in identities.waiting.members().items()
+            }
         return values
 
     def _apply_durations(self) -> Value:

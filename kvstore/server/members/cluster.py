@@ -29,6 +29,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.formats import FIRST_LEVEL, LEVELS
 from kvstore.server.members.identity import Claim
 from kvstore.server.members.ids import compute_cluster_id, compute_member_id
+from kvstore.server.members.terms import AppliedTerms
 from kvstore.server.storage.backend.contract import MEMBERS, META, Backend, Readable
 
 _CLUSTER_ID = b"cluster_id"
@@ -106,6 +107,7 @@ class Cluster:
         decided: whether a leader has decided on a level yet.
         level: the cluster level (`formats`). It never goes back.
         first_token: that of the first recorded claim, or 0. It names an inherited history.
+        terms: those of the applied entries.
     """
 
     def __init__(self, backend: Backend, cluster_id: int) -> None:
@@ -116,6 +118,7 @@ class Cluster:
         self.decided = False
         self.level = FIRST_LEVEL
         self.first_token = 0
+        self.terms = AppliedTerms(backend)
 
     @property
     def version(self) -> str:
@@ -142,6 +145,7 @@ class Cluster:
         if backend.get(META, _FIRST_TOKEN):
             backend.delete(META, _FIRST_TOKEN)
         cluster = cls(backend, cluster_id)
+        cluster.terms.delete()
         backend.put(META, _CLUSTER_ID, cluster_id.to_bytes(8, "big"))
         for info in members:
             cluster._store(info)
@@ -165,6 +169,8 @@ class Cluster:
         self.members = {info.id: info for info in load_members(backend)}
         self.removed = load_removed(backend)
         self.first_token = int(backend.get(META, _FIRST_TOKEN) or 0)
+        self.terms = AppliedTerms(backend)
+        self.terms.load()
 
     def _store(self, info: MemberInfo) -> None:
         self.members[info.id] = info

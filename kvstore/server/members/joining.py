@@ -20,7 +20,7 @@ class Add:
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Start as a member that was added and that no other directory has claimed."""
+    """Start as a member that was added and that has never served."""
 
     member_id: int
 
@@ -59,4 +59,4 @@ def next_step(
         ids = " and ".join(f"{each.id:x}" for each in same)
         return Refuse(f"the name and peer URLs of this member belong to several members, {ids}")
     [old] = same
-    return Replace(old) if old.name or old.client_urls or old.claim else Start(old.id)
+    return Replace(old) if old.name or old.client_urls else Start(old.id)

@@ -7,6 +7,7 @@ part is encoded once.
 from __future__ import annotations
 
 from kvstore.server.mvcc.keyvalue import varint
+from raft import untagged
 
 
 class HeaderEncoder:
@@ -24,7 +25,7 @@ class HeaderEncoder:
         self._revision = revision
         if raft_term != self._term:
             self._term = raft_term
-            self._term_bytes = b"\x20" + varint(raft_term) if raft_term else b""
+            self._term_bytes = b"\x20" + varint(untagged(raft_term)) if raft_term else b""
         if revision:
             content = self._ids + b"\x18" + varint(revision) + self._term_bytes
         else:

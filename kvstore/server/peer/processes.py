@@ -52,6 +52,7 @@ class Processes:
         """Let a process speak for a member. Return whether it succeeds another one."""
         before = self._stats.processes.get(peer, process)
         self._stats.processes[peer] = process
+        self._stats.ended.discard(peer)
         self._heard[peer] = self._stats.received[peer], self._clock()
         return before != process
 
@@ -62,6 +63,10 @@ class Processes:
         received, at = self._heard[peer]
         heard = received != self._stats.received[peer] or self._clock() < at + SILENT_S
         return self._stats.processes.get(peer, 0) if heard else 0
+
+    def may_be_running(self, peer: int) -> int:
+        """Return the process that was accepted last, or 0 if it is known to have ended."""
+        return 0 if peer in self._stats.ended else self._stats.processes.get(peer, 0)
 
     def tick(self) -> None:
         """Note which processes have sent something."""
@@ -79,3 +84,4 @@ class Processes:
             if peer not in members and peer not in stats.connected and now >= at + SILENT_S:
                 for table in (self._heard, self._listed, self._unlisted, stats.processes):
                     table.pop(peer, None)
+                stats.ended.discard(peer)

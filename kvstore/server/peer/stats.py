@@ -67,6 +67,8 @@ class Stats:
     """Connected peer -> why it cannot be dialed at its URLs in the member list."""
     processes: dict[int, int] = field(default_factory=dict)
     """Peer -> the token of its process that was accepted last (`peer.processes`)."""
+    ended: set[int] = field(default_factory=set)
+    """The peers whose addresses have all refused a connection since then."""
     _refused: dict[tuple[int, str], float] = field(default_factory=dict)
     disconnects: _Count = field(default_factory=Counter)
     round_trips: dict[int, Histogram] = field(default_factory=dict)
@@ -109,6 +111,7 @@ class Stats:
             *(part for s in snapshots for part in (s.successes, s.failures, s.inflight, s.seconds)),
         ):
             figures.pop(peer, None)
+        self.ended.discard(peer)
 
     def round_trip(self, peer: int, seconds: float) -> None:
         """Count one measured round trip."""

@@ -24,7 +24,7 @@ from kvstore.server.mvcc.keyvalue import (
 from kvstore.server.node.member import load_applied
 from kvstore.server.snapshot import schema
 from kvstore.server.storage.backend.contract import ALARMS, AUTH, LEASES, REVISIONS, Readable
-from raft import SnapshotMeta
+from raft import SnapshotMeta, untagged
 
 Pair = tuple[bytes, bytes]
 
@@ -96,7 +96,7 @@ def _meta(tables: Readable, newest: int) -> dict[bytes, bytes]:
     applied = load_applied(tables) or SnapshotMeta()
     meta = {
         schema.CONSISTENT_INDEX: applied.index.to_bytes(8, "big"),
-        schema.TERM: applied.term.to_bytes(8, "big"),
+        schema.TERM: untagged(applied.term).to_bytes(8, "big"),
         schema.CONF_STATE: schema.conf_state_json(applied.conf_state),
         schema.STORAGE_VERSION_KEY: STORAGE_VERSION.encode(),
     }
