@@ -7,9 +7,11 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvstore.dashboard.monitor.commands import shell_word
-from kvstore.dashboard.monitor.histories import OTHER_HISTORY, REPLACE, history_problems
+from kvstore.dashboard.monitor.histories import OTHER_HISTORY, history_problems
+from kvstore.dashboard.monitor.remedies import REPLACE, with_quorum
 from kvstore.dashboard.monitor.silence import REFUSED
 from kvstore.dashboard.monitor.state import ClusterState, MemberState, Problem
+from kvstore.dashboard.monitor.waiting import reasons, serves_elsewhere, waiting_problems
 from kvstore.dashboard.monitor.words import listing
 
 MAX_LAG: Final = 10_000
@@ -39,6 +41,8 @@ def _service(state: ClusterState) -> str:
         leader = next((m.name for m in state.members if m.id and m.id == state.leader), "")
         serving = _some(sum(member.serves for member in state.members), total, "serve")
         return f"{serving}; {leader} leads" if leader else serving
+    if serves_elsewhere(state):
+        return "No member that answers serves, but others have a quorum"
     if answering := len(_answering(state)):
         return f"No quorum: {_some(answering, total, 'answer')}, and none has a leader"
     return "No member answers"
@@ -92,12 +96,12 @@ def problems_of(
     for stray in strays:
         why = "is not a member of this cluster" if stray.answers else _silence(stray)
         text = f"The endpoint {stray.endpoint} {why}. Compare it with the member list."
-        problems.append(Problem("endpoint", text, "kvstore member list -w table"))
+        problems.append(Problem("endpoint", text, _member_list(state)))
     return problems
 
 
-def _at(member: MemberState, command: str) -> str:
-    return f"ETCDCTL_ENDPOINTS={shell_word(member.endpoint)} kvstore {command}"
+def _member_list(state: ClusterState) -> str:
+    return f"kvstore member list -w table{'' if state.quorum else ' --consistency=s'}"
 
 
 def _silence(member: MemberState) -> str:
@@ -112,58 +116,45 @@ def _of_data(state: ClusterState) -> Iterator[Problem]:
     at = f"at revision {found.revision:,}"
     if 2 * len(largest) > len(found.members):
         odd = [id_ for group in others for id_ in group]
-        text = (
+        cause = (
             f"The data of {_names(odd, state)} differs from that of {_names(largest, state)} {at},"
-            f" so reads depend on the member. Stop {'each odd member' if odd[1:] else 'it'},"
+            " so reads depend on the member."
         )
+        stop = f"Stop {'each odd member' if odd[1:] else 'it'}"
     else:
-        text = (
+        cause = (
             f"The data of {_names(found.members, state)} differs {at}, and no majority agrees."
-            " Save a snapshot of each, and decide which is right. Then stop each wrong member,"
+            " Save a snapshot of each, and decide which is right."
         )
+        stop = "Then stop each wrong member"
     command = f"kvstore endpoint hashkv --cluster --rev={found.revision} -w table"
     if found.method == "revision":
         command = _STATUS
-    yield Problem("data", f"{text} {REPLACE}.", command)
+    yield with_quorum(state.quorum, "data", cause, f"{stop}, {REPLACE}.", command)
 
 
 def _of_cluster(state: ClusterState) -> Iterator[Problem]:
     answering = _answering(state)
-    if answering and not state.quorum:
-        yield _no_quorum(max(answering, key=lambda member: member.applied_index or 0))
+    yield from waiting_problems(state, answering)
     if error := next((member.login_error for member in answering if member.login_error), ""):
         text = f"The cluster refuses the login ({error}). Pass a user and the right password."
         yield Problem("login", text, "kvstore status --user root")
     for id_ in sorted(_alarms(state, "CORRUPT")):
-        yield _corrupt(id_, state.members)
+        yield _corrupt(id_, state)
 
 
-def _no_quorum(newest: MemberState) -> Problem:
-    text = (
-        "Nothing can be written, and reads may be stale. Service resumes when a majority of the"
-        f" members is connected. If they are lost for good, {newest.name} has the newest data: "
-    )
-    restart = "stop all members, and start it once with --force-new-cluster."
-    if newest.version:  # Status has answered, and Snapshot needs the same permission
-        text += f"save it, {restart}"
-        return Problem("quorum", text, _at(newest, "snapshot save backup.db"))
-    text += f"copy its data directory, {restart} A login needs a quorum."
-    return Problem("quorum", text, "kvstore status -w json")
-
-
-def _corrupt(id_: str, members: Sequence[MemberState]) -> Problem:
+def _corrupt(id_: str, state: ClusterState) -> Problem:
     """`id_` is 0 if the cluster cannot tell which member differs."""
-    names = {member.id: member.name for member in members}
+    names = {member.id: member.name for member in state.members}
     # Without the member list, only the given endpoints are known, and they stand in for names.
-    listed = all(member.name != member.endpoint for member in members)
+    listed = all(member.name != member.endpoint for member in state.members)
     if listed and id_ not in names and id_ != "0":
-        text = f"Alarm CORRUPT is left from the removed member {id_}: the cluster refuses writes."
-        return Problem("corrupt", text, "kvstore alarm disarm")
-    text = (
-        f"Alarm CORRUPT from {names.get(id_, 'a member')}: the cluster refuses writes. Find the"
-        " member whose hash differs, replace it, then run kvstore alarm disarm."
-    )
-    return Problem("corrupt", text, "kvstore endpoint hashkv --cluster -w table")
+        cause = f"Alarm CORRUPT is left from the removed member {id_}: the cluster refuses writes."
+        return with_quorum(state.quorum, "corrupt", cause, "Disarm it.", "kvstore alarm disarm")
+    cause = f"Alarm CORRUPT from {names.get(id_, 'a member')}: the cluster refuses writes."
+    remedy = "Find the member whose hash differs, replace it, then run kvstore alarm disarm."
+    command = "kvstore endpoint hashkv --cluster -w table"
+    return with_quorum(state.quorum, "corrupt", cause, remedy, command)
 
 
 def _alarms(state: ClusterState, kind: str) -> set[str]:
@@ -178,22 +169,25 @@ def _of_space(state: ClusterState) -> Iterator[Problem]:
         " and defragment."
     )
     if _alarms(state, "NOSPACE"):
-        text = f"Alarm NOSPACE: a database has reached its quota, so puts are refused. {advice}"
-        yield Problem("nospace", text, f"{FREE_SPACE} && kvstore alarm disarm")
+        cause = "Alarm NOSPACE: a database has reached its quota, so puts are refused."
+        command = f"{FREE_SPACE} && kvstore alarm disarm"
+        yield with_quorum(state.quorum, "nospace", cause, advice, command)
         return
     shares = [
         (m.db_bytes / m.quota_bytes, m.name) for m in state.members if m.db_bytes and m.quota_bytes
     ]
     share, name = max(shares, default=(0.0, ""))
     if share >= FULL:
-        yield Problem("quota", f"{name} has used {share:.0%} of its quota. {advice}", FREE_SPACE)
+        cause = f"{name} has used {share:.0%} of its quota."
+        yield with_quorum(state.quorum, "quota", cause, advice, FREE_SPACE)
 
 
 def _of_silent(state: ClusterState) -> Iterator[Problem]:
     """Yield one problem for all members that are silent in the same way."""
     groups = defaultdict[tuple[str, bool], list[MemberState]](list)
+    waiting = reasons(state)
     for member in state.members:
-        if member.endpoint and not member.answers:
+        if member.endpoint and not member.answers and member.id not in waiting:
             connected = any(other.peers.get(member.id) for other in state.members)
             groups[member.error, connected and member.error != REFUSED].append(member)
     for (error, connected), members in groups.items():
@@ -212,19 +206,25 @@ def _of_silent(state: ClusterState) -> Iterator[Problem]:
 
 def _of_member(member: MemberState, state: ClusterState) -> Iterator[Problem]:
     name = member.name
-    if member.error == OTHER_HISTORY:
+    if member.error == OTHER_HISTORY or member.id in reasons(state):
         return
     if any(member.id == id_ for other in state.members for id_, _ in other.refused_peers):
         return  # that is the cause, and it may be the member with the right data
     if not member.endpoint:
-        text = f"Member {name} was added but has not started. Start it, or remove it."
-        yield Problem("unstarted", text, f"kvstore member remove {member.id}")
+        cause = f"Member {name} was added but has not started."
+        command = f"kvstore member remove {member.id}"
+        if state.quorum:
+            yield Problem("unstarted", f"{cause} Start it, or remove it.", command)
+        else:
+            yield Problem("unstarted", f"{cause} Start it.", _member_list(state))
     elif member.answers and not member.serves and state.quorum:
         text = f"{name} answers but does not serve ({member.error}). Check its load, links and log."
         yield Problem("not-serving", text, _STATUS)
     elif member.lag is not None and member.lag > MAX_LAG:
-        text = f"{name} is {member.lag:,} entries behind. Check its disk, processor and links."
-        yield Problem("lag", text, _STATUS)
+        cause = f"{name} is {member.lag:,} entries behind."
+        yield with_quorum(
+            state.quorum, "lag", cause, "Check its disk, processor and links.", _STATUS
+        )
 
 
 def _unreachable(state: ClusterState) -> dict[str, list[str]]:
@@ -241,13 +241,16 @@ def _of_peer_urls(state: ClusterState) -> Iterator[Problem]:
     for id_, reporters in sorted(_unreachable(state).items()):
         member = members.get(id_, MemberState(name=f"member {id_}"))
         where = " ".join(["its peer URL", *member.peer_urls])
-        text = (
+        cause = (
             f"{listing(reporters)} cannot reach {member.name} at {where}. Two such members cannot"
-            " reach each other, so one failure can cost the quorum. Fix the network or firewall, or"
-            " set the right URL."
+            " reach each other, so one failure can cost the quorum."
+        )
+        remedy = (
+            "Fix the network or firewall, or set the right URL. If another member is listed there,"
+            " give that one an unused URL first."
         )
         command = f"kvstore member update {shell_word(id_)} --peer-urls=URL"
-        yield Problem("unreachable", text, command)
+        yield with_quorum(state.quorum, "unreachable", cause, remedy, command)
 
 
 def _of_links(state: ClusterState) -> Iterator[Problem]:
@@ -259,4 +262,4 @@ def _of_links(state: ClusterState) -> Iterator[Problem]:
         if link.up is False and all(end in serving for end in link.ends):
             one, other = (serving[end] for end in link.ends)
             text = f"{one} and {other} are not connected. Check their peer URLs and the network."
-            yield Problem("link", text, "kvstore member list -w table")
+            yield Problem("link", text, _member_list(state))

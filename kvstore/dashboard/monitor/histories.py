@@ -11,14 +11,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from kvstore.dashboard.monitor.commands import shell_word
+from kvstore.dashboard.monitor.remedies import REPLACE, with_quorum
 from kvstore.dashboard.monitor.state import MemberState, Problem
+from kvstore.dashboard.monitor.waiting import BRANCH
 from kvstore.dashboard.monitor.words import listing
 
 OTHER_HISTORY: Final = "its data has another history"
-REPLACE: Final = "empty its data directory, and start it with --join and --join-replace"
-_REMEDY: Final = (
-    f"Stop the wrong one and check that its disk is mounted. If its data is not needed, {REPLACE}."
-)
+_CHECK: Final = "Stop the wrong one and check that its disk is mounted."
+_REPLACE_WRONG: Final = f"If its data is not needed and the right side serves, {REPLACE}."
 _CAUSES: Final = (
     "A member was founded anew on an empty disk, or not all were restored, or an old member has"
     " returned after --force-new-cluster."
@@ -85,7 +85,12 @@ def _of_histories(endpoints: Sequence[MemberState], names: Mapping[str, str]) ->
     text = f"These are separate clusters, whose data has different histories: {sides}."
     urls = shell_word(",".join(state.endpoint for state in endpoints if state.history))
     command = f"ETCDCTL_ENDPOINTS={urls} kvstore endpoint status -w table"
-    yield Problem("history", f"{text} {_CAUSES} {_REMEDY}", command)
+    cause = f"{text} {_CAUSES} {_CHECK}"
+    yield with_quorum(_any_serves(endpoints), "history", cause, _REPLACE_WRONG, command)
+
+
+def _any_serves(endpoints: Sequence[MemberState]) -> bool:
+    return any(state.serves and not state.learner for state in endpoints)
 
 
 def _of_refusals(endpoints: Sequence[MemberState], names: Mapping[str, str]) -> Iterator[Problem]:
@@ -94,7 +99,8 @@ def _of_refusals(endpoints: Sequence[MemberState], names: Mapping[str, str]) -> 
     for state in endpoints:
         foreign = {other.id for other in endpoints if is_foreign(other, state.history)}
         for id_, reason in state.refused_peers:
-            if reason != "history" or id_ not in foreign:  # or else `_of_histories` has said it
+            said_elsewhere = reason == BRANCH or (reason == "history" and id_ in foreign)
+            if not said_elsewhere:
                 refusers[reason, id_].add(names.get(state.id, state.endpoint))
     groups = defaultdict[tuple[str, tuple[str, ...]], list[str]](list)
     for (reason, id_), refusing in sorted(refusers.items()):
@@ -106,4 +112,5 @@ def _of_refusals(endpoints: Sequence[MemberState], names: Mapping[str, str]) -> 
         text = f"{listing(who)} refuse{'s' * (len(who) == 1)} {processes} to be {whom}: {why}"
         if reason != "directory" and len(ids) >= len(who):
             text += f" The wrong one may be {listing(who)}."
-        yield Problem("refused", f"{text} {_REMEDY}", "kvstore member list -w table")
+        quorum, command = _any_serves(endpoints), "kvstore member list -w table"
+        yield with_quorum(quorum, "refused", f"{text} {_CHECK}", _REPLACE_WRONG, command)

@@ -32,6 +32,8 @@ HEALTH_KEY: Final = b"health"
 """The key that ``etcdctl endpoint health`` reads."""
 SCRAPE_S: Final = 3.0
 """A scrape keeps a member busy for milliseconds, so a healthy one gets few."""
+SLOW: Final = 0.1
+"""Share of the timeout after which a member that has not answered is scraped meanwhile."""
 _ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
 _FSYNC: Final = "etcd_disk_wal_fsync_duration_seconds"
 
@@ -112,17 +114,20 @@ class MemberMonitor:
 
     async def _ask(self) -> None:
         state = MemberState(endpoint=self.url)
-        _, status, members = await asyncio.gather(
+        calls = asyncio.gather(
             self._read(state),
             self._try("Maintenance/Status", rpc_pb2.StatusRequest()),
             self._try("Cluster/MemberList", rpc_pb2.MemberListRequest()),
+        )
+        (_, status, members), early_metrics = await asyncio.gather(
+            calls, self._scrape_if_slow(calls)
         )
         if state.serves and status and (not status.leader or status.raftTerm < state.term):
             # The read has waited for an election.
             status = await self._try("Maintenance/Status", rpc_pb2.StatusRequest())
         self._own_reads += 1
         if state.error == TIMED_OUT and status is None and not self._logs_in:
-            self._metrics = Metrics()  # a scrape would only time out as well
+            self._metrics = early_metrics  # another scrape might only time out as well
         elif not state.serves or state.term != self._term or monotonic() >= self._scrape_at:
             self._term = state.term
             await self._scrape()
@@ -136,6 +141,11 @@ class MemberMonitor:
         if self.state is not None and not state.id:
             state.id, state.cluster_id = self.state.id, self.state.cluster_id
         self.state = state
+
+    async def _scrape_if_slow(self, calls: asyncio.Future[Any]) -> Metrics:
+        """A member that waits for its cluster answers nothing but a scrape."""
+        await asyncio.wait({calls}, timeout=self._timeout_s * SLOW)
+        return Metrics() if calls.done() else await self._scraper.scrape()
 
     async def _try(self, name: str, request: Any) -> Any:
         try:
@@ -217,6 +227,9 @@ def take_metrics(state: MemberState, metrics: Metrics) -> None:
     state.learner = bool(whole("etcd_server_is_learner"))
     state.commit_index = whole("etcd_server_proposals_committed_total")
     state.applied_index = whole("etcd_server_proposals_applied_total")
+    state.last_log_term = whole("kvstore_server_last_log_term")
+    state.last_log_index = whole("kvstore_server_last_log_index")
+    state.others_serve = bool(whole("kvstore_server_others_serve"))
     state.watchers = whole("etcd_debugging_mvcc_watcher_total")
     state.keys = whole("etcd_debugging_mvcc_keys_total")
     state.is_kvstore = whole("kvstore_reads_refused_total") is not None
@@ -228,6 +241,8 @@ def take_metrics(state: MemberState, metrics: Metrics) -> None:
         state.peers[labels.get("Remote", "")] = value > 0
     for labels in present("kvstore_server_history"):
         state.history = labels.get("history", "")
+    for labels in present("kvstore_server_member_waiting"):
+        state.waiting.append((labels.get("server_id", ""), labels.get("reason", "")))
     for labels in present("kvstore_network_peer_unreachable"):
         state.unreachable_peers.append(labels.get("Remote", ""))
     for labels in present("kvstore_network_peer_refused"):

@@ -21,7 +21,8 @@ _SAMPLE: Final = re.compile(
     r"|proposals_(?:applied|committed)_total)|mvcc_(?:range_total|db_total_size_in_bytes)"
     r"|debugging_mvcc_(?:watcher|keys)_total|debugging_server_alarms|network_active_peers"
     r"|disk_wal_fsync_duration_seconds_(?:sum|count))|process_start_time_seconds"
-    r"|kvstore_(?:reads_refused_total|server_history|network_peer_(?:unreachable|refused)))"
+    r"|kvstore_(?:reads_refused_total|network_peer_(?:unreachable|refused)"
+    r"|server_(?:history|last_log_(?:term|index)|member_waiting|others_serve)))"
     r"(?:\{(.*)\})? (\d[\d.e+-]*)$",
     re.MULTILINE,
 )

@@ -55,6 +55,12 @@ class MemberState:
     """Ids of connected peers that do not answer it at their peer URLs."""
     refused_peers: list[tuple[str, str]] = field(default_factory=list)
     """(claimed member id, reason) of the processes that it has just refused."""
+    waiting: list[tuple[str, str]] = field(default_factory=list)
+    """(member id, reason) of the members that it knows to be kept out, itself included."""
+    others_serve: bool = False
+    """It waits beside members that have a quorum."""
+    last_log_term: int | None = None
+    last_log_index: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

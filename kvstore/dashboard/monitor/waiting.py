@@ -1,0 +1,112 @@
+"""Words why members run but take no part: they lack a quorum, or their peers keep them out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from kvstore.dashboard.monitor.commands import shell_word
+from kvstore.dashboard.monitor.remedies import LOOK_AGAIN, REPLACE
+from kvstore.dashboard.monitor.state import ClusterState, MemberState, Problem
+from kvstore.dashboard.monitor.words import listing
+
+BRANCH: Final = "branch"
+_CAUSE: Final = (
+    "they have committed different entries, because data directories were put back to earlier"
+    " copies."
+)
+_REJOIN: Final = "Then move the directories of the others aside, and start them with --join."
+
+
+def reasons(state: ClusterState) -> dict[str, str]:
+    """Return why members wait, by id: ``new``, ``moved`` or ``branch``."""
+    serving = {member.id for member in state.members if member.serves}
+    found = {id_: reason for member in state.members for id_, reason in member.waiting}
+    for member in state.members:
+        if member.serves and not member.learner:
+            found |= {id_: reason for id_, reason in member.refused_peers if reason == BRANCH}
+    return {id_: reason for id_, reason in found.items() if id_ not in serving}
+
+
+def serves_elsewhere(state: ClusterState) -> bool:
+    """Return whether there is a quorum, but only among members that did not answer."""
+    return not state.quorum and any(member.others_serve for member in state.members)
+
+
+def waiting_problems(state: ClusterState, answering: list[MemberState]) -> Iterator[Problem]:
+    """Yield a problem for each member that waits, and one for a missing quorum."""
+    names, waiting = {member.id: member.name for member in state.members}, reasons(state)
+    quorum = state.quorum or serves_elsewhere(state)
+    for id_, reason in sorted(waiting.items()):
+        if text := _text(names.get(id_, f"member {id_}"), reason, quorum=quorum):
+            yield Problem(reason, text, LOOK_AGAIN)
+    split = [
+        member
+        for member in state.members
+        for id_, reason in member.refused_peers
+        if reason == BRANCH and BRANCH not in (waiting.get(id_), waiting.get(member.id))
+    ]
+    if split:
+        yield _of_split(list({member.name: member for member in split}.values()), state)
+    if answering and not quorum and "moved" not in waiting.values():
+        with_data = [member for member in answering if waiting.get(member.id) != "new"]
+        yield _no_quorum(with_data, branches=bool(split))
+
+
+def _text(name: str, reason: str, *, quorum: bool) -> str:
+    if reason == BRANCH and quorum:
+        return (
+            f"{name} is on another branch than the members that serve: {_CAUSE} If that was a"
+            " mistake, stop them and give them their later directories. To go on with their data,"
+            f" stop {name}, {REPLACE}."
+        )
+    if reason == "new":
+        return f"{name} runs, and waits until the others have a quorum without it, and admit it."
+    if reason == "moved":
+        step = (
+            "It is admitted once its original is not running."
+            if quorum
+            else "Start the members that are down. If they are lost, its log names the flag that"
+            " lets it take part."
+        )
+        return f"{name} runs under other peer URLs than before, so it may be a copy. {step}"
+    return ""
+
+
+def _of_split(members: list[MemberState], state: ClusterState) -> Problem:
+    """Return the problem of branches of which none is known to be left behind."""
+    who = listing([member.name for member in members])
+    text = f"{who} report{'s' * (len(members) == 1)} members on different branches: {_CAUSE}"
+    if state.quorum and all(member.serves for member in members):
+        text += (
+            " Both sides serve. Choose the side to keep, and export the keys that you need from the"
+            f" other. Then stop each member of that other side, {REPLACE}."
+        )
+    return Problem(BRANCH, text, LOOK_AGAIN)
+
+
+def _no_quorum(with_data: list[MemberState], *, branches: bool) -> Problem:
+    text = (
+        "Nothing can be written, and reads may be stale. Service resumes when a majority of the"
+        " members is connected. If they are lost for good or refuse to start,"
+    )
+    force = "once with --force-new-cluster"
+    if branches or not with_data:
+        text += (
+            " stop all members, copy their data directories, and start one whose data you want to"
+            f" keep {force}. {_REJOIN}"
+        )
+        return Problem("quorum", text, "kvstore status -w json")
+    newest = max(with_data, key=_log_end)
+    text += f" {newest.name} has the newest data:"
+    restart = f"stop all members, and start it {force}. {_REJOIN}"
+    if newest.version:  # Status has answered, and Snapshot needs the same permission
+        command = f"ETCDCTL_ENDPOINTS={shell_word(newest.endpoint)} kvstore snapshot save backup.db"
+        return Problem("quorum", f"{text} save it, {restart}", command)
+    text += f" copy its data directory, {restart} A login needs a quorum, and so does a start."
+    return Problem("quorum", text, "kvstore status -w json")
+
+
+def _log_end(member: MemberState) -> tuple[int, int]:
+    """Order members as an election does. Of other servers, only the applied index is known."""
+    return member.last_log_term or 0, member.last_log_index or member.applied_index or 0
