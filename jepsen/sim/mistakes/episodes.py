@@ -151,6 +151,19 @@ async def founder_twice(site: Site) -> None:
     await site.settle(spares={host: twin.mount(site.truth.new_directory())})
 
 
+async def failed_join(site: Site) -> None:
+    """A new member gets its id but no data, and its command runs again on a new disk."""
+    host = await upkeep.newcomer(site)
+    await upkeep.announce(site, host, site.random.choice(("join", "voter", "learner")))
+    for _ in range(site.random.randint(1, 2)):
+        host.on_message = lambda message: host.later("has a full disk", host.kill)
+        host.start()
+        await site.until(lambda: not host.runs, 5 * ACT_S)
+        host.mount(site.truth.new_directory())
+    host.on_message = lambda message: None
+    await upkeep.admit(site, host)
+
+
 async def _try_learner(site: Site, host: Host) -> None:
     """Start a learner that must not be promoted."""
     await upkeep.announce(site, host, site.random.choice(("join", "learner")))

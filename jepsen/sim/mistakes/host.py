@@ -99,6 +99,30 @@ class Host:
         return self.up and self.server.serving
 
     @property
+    def leader(self) -> Speaker | None:
+        """The process that its member takes for the leader."""
+        raft = self.parts.member.raft if self.up else None
+        if raft is None or not raft.leader:
+            return None
+        return (
+            self.speaker
+            if raft.leader == raft.id
+            else self.speaker.heard.get(raft.leader, [None])[-1]
+        )
+
+    @property
+    def advice(self) -> str:
+        """Why its process has exited, or else the last thing that it has said it waits for."""
+        if not self.up or self.parts.identities is None:
+            return self.refusal
+        return self.parts.identities.waiting.advice
+
+    @property
+    def listed_urls(self) -> tuple[str, ...]:
+        """The peer URLs of its member, in that member's own list."""
+        return self.parts.core.cluster.members[self.parts.member.raft.id].peer_urls
+
+    @property
     def has_small_quota(self) -> bool:
         return self.config.quota_backend_bytes == SMALL_QUOTA
 
@@ -211,7 +235,10 @@ class Host:
             self._applied()
 
         def met(peer: int, introduction: bytes, *, listed: bool) -> str:
+            served = self.serves and self.leader and not self.server.refusal
             objection = meet(peer, introduction, listed=listed)
+            if served and self.server.refusal:
+                self._check_stop()
             refusals.count(truth, objection)
             return objection
 
@@ -220,10 +247,18 @@ class Host:
         parts.identities.meet = met  # type: ignore[method-assign]
         parts.router.on_failure = self.loop.fail
 
+    def _check_stop(self) -> None:
+        """A member that serves may be stopped by one of its history only if that has a leader."""
+        same_history = self.sender.directory.history is self.directory.history
+        for host in self.hosts.all:
+            if host.speaker is self.sender and same_history and host.leader is None:
+                stop = f"{host.name} has no quorum, and stops {self.name}, which serves"
+                self.loop.fail(Violation(stop))
+
     def _applied(self) -> None:
         """If this member is the first to have come so far, check promotions and alarms."""
         member, history = self.parts.member, self.directory.history
-        if member.applied_index <= max(history.committed, FIRST_INDEX):
+        if member.applied_index <= max(history.committed, FIRST_INDEX) or history.has_branches:
             return
         members = self.parts.core.cluster.members
         for info in members.values():

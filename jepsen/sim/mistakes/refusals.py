@@ -9,6 +9,7 @@ from jepsen.sim.mistakes.truth import Truth
 REFUSALS: Final = {
     "another history": "its data is of",
     "other restored data": "restore each from the same snapshot",
+    "another branch": "are on different branches",
     "another directory": "its id belongs to another data directory",
     "another process": "another process with its id",
     "claim not committed": "has yet to give its id",

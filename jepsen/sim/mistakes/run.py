@@ -8,7 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
-from jepsen.sim.mistakes import alone, episodes, upkeep
+from jepsen.sim.mistakes import addresses, alone, episodes, rollbacks, upkeep
 from jepsen.sim.mistakes.network import Hosts
 from jepsen.sim.mistakes.site import Site
 from jepsen.sim.mistakes.start import simulated_starts
@@ -33,6 +33,8 @@ EPISODES: Final[dict[str, Callable[[Site], Awaitable[None]]]] = {
             episodes.rollback,
         ),
         *(episodes.partial_restore, episodes.forced_cluster),
+        *(rollbacks.any_rollback, addresses.new_addresses, addresses.cloned_majority),
+        episodes.failed_join,
         *(alone.first_member_alone, alone.forced_needlessly),
     )
 }

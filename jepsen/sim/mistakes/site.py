@@ -14,7 +14,7 @@ from typing import Any, Final
 from jepsen.sim.mistakes import refusals
 from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.network import Hosts, call
-from jepsen.sim.mistakes.truth import Directory, History, Truth, check_read
+from jepsen.sim.mistakes.truth import Directory, History, Truth, check_read, check_together
 from kvstore.api.errors import EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.server.bootstrap.restore import Restore, restore_member
@@ -125,22 +125,28 @@ class Site:
         raise Violation(f"not settled: {method} does not succeed")
 
     async def write(self, host: Host, value: bytes = b"") -> bool:
-        directory = host.directory
+        directory, before = host.directory, host.directory.history
+        since_rollback = before.acknowledged
         self.truth.count("write")
         key = b"k%d" % self.truth.counts["write"]
         answer = await self.ask(host, "KV/Put", rpc_pb2.PutRequest(key=key, value=value))
-        if answer:
+        rolled_back = before.acknowledged is not since_rollback
+        if answer and not rolled_back:
             self.truth.count("write acknowledged")
             directory.history.acknowledged.append(key)
         return bool(answer)
 
     async def read(self, host: Host) -> bool:
         speaker, before = host.speaker, list(host.directory.history.acknowledged)
+        leader, history = host.leader, host.directory.history
+        since_rollback = history.acknowledged
         request = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", keys_only=True)
         answer = await self.ask(host, "KV/Range", request)
-        if answer and host.speaker is speaker:
+        if answer and host.speaker is speaker and history.acknowledged is since_rollback:
             self.truth.count("read checked")
             found = rpc_pb2.RangeResponse.FromString(answer).kvs
+            if leader is not None and leader is host.leader:
+                check_together(host.name, leader, [(each.mod_revision, each.key) for each in found])
             check_read(host.name, before, [each.key for each in found])
         return bool(answer)
 

@@ -8,13 +8,16 @@ is a violation if they began with different data, or if each has committed entri
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from kvstore.testing.world.loop import Violation
 from raft import Message
+
+if TYPE_CHECKING:
+    from jepsen.sim.mistakes.host import Host
 
 EMPTY: Final = "no data"
 
@@ -37,6 +40,19 @@ class History:
     revisions: dict[int, list[bytes]] = field(default_factory=dict)
     """The keys that each revision has written."""
     acknowledged: list[bytes] = field(default_factory=list)
+    has_branches: bool = False
+    """After a rollback, members may apply different entries as long as they are kept apart."""
+
+    def roll_back(self) -> None:
+        """Promise nothing about the writes so far, nor about those in flight."""
+        self.has_branches, self.acknowledged = True, []
+
+    def end_branches(self, members: Iterable[Host]) -> None:
+        """Go on with the branch on which all these members serve."""
+        self.has_branches, self.committed = False, min(self.committed, 1)
+        self.terms.clear()
+        self.revisions.clear()
+        self.holders = {host.parts.member.raft.id: host.directory for host in members}
 
 
 @dataclass(slots=True, eq=False)
@@ -59,6 +75,8 @@ class Speaker:
     directory: Directory
     heard: dict[int, list[Speaker]] = field(default_factory=dict)
     """Member id -> the processes from which this one has had Raft messages, oldest first."""
+    led: dict[int, bytes] = field(default_factory=dict)
+    """Revision -> its key, as read from members that had this process as their leader."""
 
 
 class Truth:
@@ -118,7 +136,7 @@ def _take_over(speaker: Speaker, member_id: int) -> None:
     history = speaker.directory.history
     before = history.holders.get(member_id)
     history.holders[member_id] = speaker.directory
-    if before is None or member_id not in history.voters:
+    if before is None or member_id not in history.voters or history.has_branches:
         return
     index = min(before.last_index, history.committed)
     holders = [history.holders.get(voter) for voter in history.voters]
@@ -131,6 +149,8 @@ def _take_over(speaker: Speaker, member_id: int) -> None:
 
 def check_applied(speaker: Speaker, index: int, term: int) -> None:
     """All members of a history apply the same entry at an index."""
+    if speaker.directory.history.has_branches:
+        return
     first = speaker.directory.history.terms.setdefault(index, term)
     if first != term:
         raise Violation(
@@ -141,11 +161,23 @@ def check_applied(speaker: Speaker, index: int, term: int) -> None:
 
 def check_revision(speaker: Speaker, revision: int, keys: list[bytes]) -> None:
     """All members of a history write the same at a revision."""
+    if speaker.directory.history.has_branches:
+        return
     first = speaker.directory.history.revisions.setdefault(revision, keys)
     if first != keys:
         raise Violation(
             f"{speaker.name} has other events at revision {revision}: {keys} instead of {first}"
         )
+
+
+def check_together(name: str, leader: Speaker, found: Iterable[tuple[int, bytes]]) -> None:
+    """Members that serve under one leader have the same key at each revision."""
+    for revision, key in found:
+        if (first := leader.led.setdefault(revision, key)) != key:
+            raise Violation(
+                f"members that serve together differ: {name} has {key!r} at revision {revision},"
+                f" and another follower of {leader.name} has {first!r}"
+            )
 
 
 def check_read(name: str, acknowledged: Collection[bytes], found: Collection[bytes]) -> None:

@@ -87,8 +87,31 @@ async def admit(site: Site, host: Host, spare: Host | None = None) -> None:
 
 
 async def update_urls(site: Site, member_id: int, host: Host) -> None:
-    request = rpc_pb2.MemberUpdateRequest(ID=member_id, peerURLs=[host.url])
-    await site.change("MemberUpdate", request, lambda ms: any(host.url in m.peerURLs for m in ms))
+    await _update(site, member_id, host.url)
+
+
+async def _update(site: Site, member_id: int, url: str) -> None:
+    request = rpc_pb2.MemberUpdateRequest(ID=member_id, peerURLs=[url])
+    await site.change("MemberUpdate", request, lambda ms: any(url in m.peerURLs for m in ms))
+
+
+async def correct_urls(site: Site, *hosts: Host) -> None:
+    """Give members the URLs of their hosts, in the member list and in their flags."""
+    wrong = [host for host in hosts if host.listed_urls != (host.url,)]
+    # Two members cannot have one URL, so those that have swapped each get a second step.
+    for host in wrong:
+        await _update(site, host.parts.member.raft.id, host.url.replace(":2380", ":1"))
+    for host in wrong:
+        await update_urls(site, host.parts.member.raft.id, host)
+    for host in hosts:
+        set_flags(
+            host,
+            initial_advertise_peer_urls=(host.url,),
+            initial_cluster_state="existing",
+        )
+    for host in hosts:
+        set_flags(host, initial_cluster=initial_cluster(site.members))
+    await site.settle()
 
 
 async def grow(site: Site, how: str) -> None:

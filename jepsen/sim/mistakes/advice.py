@@ -1,0 +1,136 @@
+"""An operator who does what the members' messages say, and knows nothing else about them."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from typing import Final
+
+from jepsen.sim.mistakes import upkeep
+from jepsen.sim.mistakes.host import Host
+from jepsen.sim.mistakes.site import PATIENCE_S, Site, initial_cluster, set_flags
+from kvstore.testing.world.loop import Violation
+
+READING_S: Final = 12.0
+"""Time after a step in which the members come to serve, or say why they do not."""
+STEPS_FOR_A_MEMBER: Final = 2
+
+_NEEDS_QUORUM: Final = re.compile(r"--join-replace|kvstore member ")
+_DESTROYS: Final = re.compile(r"\b(empty|remove|delete|wipe) (its|the|this|or)\b")
+_FORMER_URLS: Final = re.compile(r"restart it with --initial-advertise-peer-urls=(\S+)")
+_LOG_END: Final = re.compile(r"log ends at term (\d+), index (\d+)")
+
+
+async def follow(site: Site) -> None:
+    """Follow the advice of one member after another, until all serve.
+
+    All members run and reach each other when it is read, so its conditions hold. The operator picks
+    any member that does not serve: each one's advice must be right.
+    """
+    for _ in range(STEPS_FOR_A_MEMBER * len(site.members)):
+        if await _all_serve(site):
+            break
+        idle = [host for host in site.members if not _works(host)]
+        if not await _take_any_step(site, site.shuffled(idle)):
+            said = " ".join(f"{host.name} says: {host.advice or 'nothing'}." for host in idle)
+            raise Violation(f"wrong advice: none names a step. {said}")
+    await site.settle()
+
+
+def _works(host: Host) -> bool:
+    return host.serves and bool(host.parts.member.raft.leader)
+
+
+async def _all_serve(site: Site) -> bool:
+    """Start the members that are down, and later once more, as the messages ask."""
+    for _ in range(2):
+        for host in site.members:
+            host.start()
+        await asyncio.sleep(READING_S / 4)  # until a leader without a quorum has stepped down
+        await site.until(lambda: all(map(_works, site.members)), READING_S * 3 / 4)
+        if all(host.runs for host in site.members):
+            break
+    return all(map(_works, site.members))
+
+
+async def _take_any_step(site: Site, idle: list[Host]) -> bool:
+    has_quorum = any([await site.write(host) for host in site.members if _works(host)])
+    for host in idle:
+        _check(host, has_quorum=has_quorum)
+    for host in idle:
+        if "--join-replace" in host.advice:
+            await _replace(site, host)
+        elif "new URLs in --initial-cluster" in host.advice and _has_old_urls(site, host):
+            site.truth.count("advice: new URLs")
+            for each in site.members:
+                each.kill()
+                set_flags(each, initial_cluster=initial_cluster(site.members))
+        elif former := _FORMER_URLS.search(host.advice):
+            site.truth.count("advice: former URLs")
+            host.kill()
+            set_flags(host, initial_advertise_peer_urls=tuple(former[1].split(",")))
+        elif "--force-new-cluster" in host.advice:
+            await _force(site, host)
+        else:
+            continue
+        return True
+    return False
+
+
+def _has_old_urls(site: Site, host: Host) -> bool:
+    return not set(initial_cluster(site.members)) <= set(host.command.initial_cluster)
+
+
+def _check(host: Host, *, has_quorum: bool) -> None:
+    text = host.advice
+    if _DESTROYS.search(text):
+        raise Violation(f"wrong advice: {host.name} would destroy data: {text}")
+    if _NEEDS_QUORUM.search(text) and not has_quorum:
+        raise Violation(f"wrong advice: {host.name} needs a quorum, and there is none: {text}")
+    if "--force-new-cluster" in text and has_quorum:
+        raise Violation(f"wrong advice: {host.name} would give up a cluster that serves: {text}")
+
+
+async def _replace(site: Site, host: Host) -> None:
+    site.truth.count("advice: replace")
+    host.mount(site.truth.new_directory())
+    set_flags(host, join=site.join_flag(host, replaces=True))
+    await _join(site, host)
+    set_flags(host, join=site.join_flag(host))
+
+
+async def _force(site: Site, adviser: Host) -> None:
+    site.truth.count("advice: force")
+    ends = {host: found for host in site.members if (found := _LOG_END.search(host.advice))}
+    if not ends:
+        raise Violation(f"wrong advice: nobody says who has the newest data: {adviser.advice}")
+    chosen = max(ends, key=lambda host: tuple(map(int, ends[host].groups())))
+    if "data you want to keep" in adviser.advice:
+        chosen = site.random.choice(list(ends))
+    others, before = [host for host in site.members if host is not chosen], chosen.directory.history
+    for host in site.members:
+        host.kill()
+    site.members = [chosen]
+    set_flags(chosen, force_new_cluster=True, join=None)
+    chosen.start()
+    await site.until(lambda: chosen.up or not chosen.runs, PATIENCE_S)
+    chosen.directory.history.acknowledged += before.acknowledged
+    await site.settle()
+    set_flags(chosen, force_new_cluster=False)
+    await upkeep.correct_urls(site, chosen)
+    for host in others:
+        host.mount(site.truth.new_directory())
+        set_flags(host, initial_advertise_peer_urls=(host.url,))
+        await upkeep.announce(site, host, "join")
+        site.members.append(host)
+        await _join(site, host)
+
+
+async def _join(site: Site, host: Host) -> None:
+    def votes() -> bool:
+        return host.serves and not host.parts.member.raft.is_learner
+
+    host.start()
+    await site.until(lambda: votes() or not host.runs, PATIENCE_S)
+    if not votes():
+        raise Violation(f"wrong advice: {host.name} cannot join. {host.advice}")

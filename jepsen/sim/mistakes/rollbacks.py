@@ -1,0 +1,108 @@
+"""The episode in which any members go back to copies of any age, and the advice is followed."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from jepsen.sim.mistakes import advice, upkeep
+from jepsen.sim.mistakes.episodes import ACT_S, begin_anew, grow_to
+from jepsen.sim.mistakes.host import Host
+from jepsen.sim.mistakes.site import Site
+from jepsen.sim.mistakes.truth import Directory
+from kvstore.pb import rpc_pb2
+
+COPY_EVERY_S: Final = 0.5
+"""Mean time between two copies, of any members."""
+
+Copies = dict[Host, list[Directory]]
+
+
+async def any_rollback(site: Site) -> None:
+    """Every write that is acknowledged after the rollback must survive the repair."""
+    await grow_to(site, 3 if site.chance(0.8) else 2)
+    copies = await _live_and_copy(site)
+    size = len(site.members)
+    # A bare majority is the most likely to begin a branch, and leaves the most members on the old.
+    count = size // 2 + 1 if site.chance() else site.random.randint(1, size)
+    back = site.random.sample(site.members, count)
+    history = site.members[0].directory.history
+    history.roll_back()
+    for host in site.members:
+        if host in back:
+            host.mount(_any_age(site, copies[host] or [host.directory]))
+        else:
+            _leave(site, host)
+    order = site.shuffled(site.members)
+    if site.chance(0.7):  # the others come too late to hand their entries on
+        order.sort(key=lambda host: host not in back)
+    for host in order:
+        if host not in back and site.chance(0.8):
+            await asyncio.sleep(site.random.uniform(0.0, ACT_S))
+        host.start()
+        await asyncio.sleep(site.random.choice((0.0, 0.0, 0.1, 4.0)))
+    await site.disturb(ACT_S)
+    await advice.follow(site)
+    history.end_branches(site.members)
+
+
+def _any_age(site: Site, copies: list[Directory]) -> Directory:
+    """Return one of some copies. The first is the most likely to lack a restart."""
+    return copies[0] if site.chance(0.3) else site.random.choice(copies)
+
+
+def _leave(site: Site, host: Host) -> None:
+    """Let a member that keeps its directory run on, or kill, pause or cut it off."""
+    fate = site.random.choice(("runs", "killed", "killed", "killed", "paused", "cut off"))
+    if fate == "killed":
+        host.kill()
+    elif fate == "paused":
+        host.process.paused_until = site.loop.now + site.random.uniform(1.0, ACT_S)
+    elif fate == "cut off":
+        site.isolate([host])
+
+
+async def _live_and_copy(site: Site) -> Copies:
+    """Return copies from a time with restarts and elections, perhaps from the founding on."""
+    founds = site.chance(0.2)
+    if founds:
+        begin_anew(site, len(site.members))
+    copies: Copies = {host: [] for host in site.members}
+
+    async def keep_copying() -> None:
+        while True:
+            # Copies that are made together differ by a few entries only.
+            for host in site.shuffled(site.members)[: site.random.randint(1, len(copies))]:
+                if host.directory.has_spoken:
+                    copies[host].append(site.copy(host.directory))
+                await asyncio.sleep(site.random.choice((0.0, 0.0, 0.05)))
+            await asyncio.sleep(site.random.expovariate(1 / COPY_EVERY_S))
+
+    copying = asyncio.ensure_future(keep_copying())
+    await (upkeep.found(site) if founds else asyncio.sleep(1.0))
+    for _ in range(site.random.randint(1, 3)):
+        await site.random.choice((_change_leader, _restart_in_turn, _disturb))(site)
+        await asyncio.sleep(site.random.uniform(0.0, 2.0))
+    copying.cancel()
+    return copies
+
+
+async def _change_leader(site: Site) -> None:
+    """Begin a term without a restart, which no claim records."""
+    target = site.random.choice(site.members).parts.member.raft.id
+    for host in site.members:
+        if host.parts.member.is_leader:
+            await site.ask(
+                host, "Maintenance/MoveLeader", rpc_pb2.MoveLeaderRequest(targetID=target)
+            )
+
+
+async def _restart_in_turn(site: Site) -> None:
+    for host in site.shuffled(site.members)[: site.random.randint(1, len(site.members))]:
+        host.kill()
+        await site.settle()
+
+
+async def _disturb(site: Site) -> None:
+    await site.disturb(ACT_S / 2)
+    await site.settle()
