@@ -59,7 +59,12 @@ async def _take_any_step(site: Site, idle: list[Host]) -> bool:
         _check(host, has_quorum=has_quorum)
     for host in idle:
         if "--join-replace" in host.advice:
-            await _replace(site, host)
+            site.truth.count("advice: replace")
+            await replace(site, host)
+        elif "--join while the cluster serves" in host.advice and has_quorum:
+            site.truth.count("advice: join")
+            host.mount(site.truth.new_directory())
+            set_flags(host, join=site.join_flag(host))
         elif "new URLs in --initial-cluster" in host.advice and _has_old_urls(site, host):
             site.truth.count("advice: new URLs")
             for each in site.members:
@@ -91,8 +96,7 @@ def _check(host: Host, *, has_quorum: bool) -> None:
         raise Violation(f"wrong advice: {host.name} would give up a cluster that serves: {text}")
 
 
-async def _replace(site: Site, host: Host) -> None:
-    site.truth.count("advice: replace")
+async def replace(site: Site, host: Host) -> None:
     host.mount(site.truth.new_directory())
     set_flags(host, join=site.join_flag(host, replaces=True))
     await _join(site, host)

@@ -202,7 +202,7 @@ class Host:
     async def _exit_when_stopping(self) -> None:
         await self.server.stopping.wait()
         await self.server.stop()
-        self.end(self.server.refusal or "the member has been permanently removed")
+        self.end(self.server.refusal or self.parts.membership.removal)
 
     def _observe(self, parts: Parts) -> None:
         """Show the checks what the member receives, applies and refuses."""

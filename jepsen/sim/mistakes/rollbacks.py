@@ -81,7 +81,8 @@ async def _live_and_copy(site: Site) -> Copies:
     copying = asyncio.ensure_future(keep_copying())
     await (upkeep.found(site) if founds else asyncio.sleep(1.0))
     for _ in range(site.random.randint(1, 3)):
-        await site.random.choice((_change_leader, _restart_in_turn, _disturb))(site)
+        events = (_change_leader, _restart_in_turn, _disturb) * 2
+        await site.random.choice((*events, _replace_one))(site)
         await asyncio.sleep(site.random.uniform(0.0, 2.0))
     copying.cancel()
     return copies
@@ -100,6 +101,13 @@ async def _change_leader(site: Site) -> None:
 async def _restart_in_turn(site: Site) -> None:
     for host in site.shuffled(site.members)[: site.random.randint(1, len(site.members))]:
         host.kill()
+        await site.settle()
+
+
+async def _replace_one(site: Site) -> None:
+    """Give a host another member id, so that copies disagree on the member list."""
+    if len(site.members) > 2:
+        await advice.replace(site, site.random.choice(site.members))
         await site.settle()
 
 

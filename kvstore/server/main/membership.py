@@ -14,12 +14,14 @@ from collections.abc import Callable
 
 from kvstore.api.errors import EtcdError
 from kvstore.api.version import VERSION, versions
+from kvstore.server.config.config import Config
 from kvstore.server.formats import LEVEL, TAGS_LEVEL
 from kvstore.server.front.router import GrpcRouter
 from kvstore.server.main.identities import Identities
 from kvstore.server.main.outside import Transport
 from kvstore.server.members.changes import encode_level
 from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.members.refusals import removed
 from kvstore.server.node.request import Kind
 from kvstore.server.node.retirement import Retirement
 from kvstore.server.peer.handshake import (
@@ -45,13 +47,20 @@ class Membership:
 
     Attributes:
         retirement: progress of this member's own removal.
+        removal: what it says then.
         end_service: called when this member, once removed, must stop serving clients.
         stop: called when it must shut down.
     """
 
     def __init__(
-        self, core: Core, transport: Transport, router: GrpcRouter, identities: Identities | None
+        self,
+        config: Config,
+        core: Core,
+        transport: Transport,
+        router: GrpcRouter,
+        identities: Identities | None,
     ) -> None:
+        self.removal = removed(core.member.raft.id, config.directories)
         self._identities = identities
         self.retirement = Retirement()
         self.end_service: Callable[[], object] = lambda: None
@@ -121,10 +130,7 @@ class Membership:
             return
         if not self._said:
             self._said = True
-            log.error(
-                "the member has been permanently removed from the cluster; it stops",
-                extra={"member_id": f"{self._own_id:x}"},
-            )
+            log.error("%s", self.removal, extra={"member_id": f"{self._own_id:x}"})
         voters = [info.id for info in self._cluster.voters() if info.id != self._own_id]
         if retirement.due(voters, now):
             self._stopping = True

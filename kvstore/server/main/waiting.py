@@ -22,6 +22,8 @@ PATIENCE_S: Final = 5.0
 """Time without a leader after which a member says what it waits for."""
 ELECTIONS: Final = 4
 """The same in election timeouts, if that is longer: enough for a split vote and a second try."""
+MEET_S: Final = SEEN_S * 2 / 3
+"""Time between new introductions while there is no leader. Each comes before the last expires."""
 
 
 class Reason(StrEnum):
@@ -36,7 +38,7 @@ class Reason(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """What the introduction of a member that is not connected has shown."""
+    """What the last introduction of a member has shown."""
 
     has_quorum: bool
     other_branch: bool
@@ -54,14 +56,16 @@ class Waiting:
         on_waiting: called again and again while it waits.
     """
 
-    def __init__(self, config: Config, core: Core) -> None:
+    def __init__(self, config: Config, core: Core, meet_again: Callable[[], None]) -> None:
+        """Args: meet_again: has the connected members introduce themselves once more."""
         self.reason: Reason | None = None
         self.others_serve = False
         self.on_waiting: Callable[[], None] = lambda: None
         self._config = config
         self._core = core
         self._heard: dict[int, tuple[Heard, float]] = {}
-        self._led_at = core.loop.time()
+        self._meet_again = meet_again
+        self._led_at = self._met_at = core.loop.time()
         self.advice, self._said_at = "", 0.0
 
     def hear(self, peer: int, heard: Heard) -> None:
@@ -86,6 +90,10 @@ class Waiting:
         if self._core.member.raft.leader:
             self._led_at, self.reason, self.others_serve, self.advice = now, None, False, ""
             return
+        if now > max(self._led_at, self._met_at) + MEET_S:
+            # They may have found a quorum without this member since they connected, or a branch.
+            self._met_at = now
+            self._meet_again()
         heard = [each for each, _ in self._heard.values()]
         left_behind = any(each.has_quorum and each.other_branch for each in heard)
         patience_s = max(PATIENCE_S, ELECTIONS * self._core.election_s)
@@ -105,7 +113,7 @@ class Waiting:
             self.reason, text = None, self._for_quorum(heard)
         self.on_waiting()
         is_news, self.advice = text != self.advice, text
-        if text and (is_news or now > self._said_at + REPEAT_S):
+        if is_news or now > self._said_at + REPEAT_S:
             self._said_at = now
             log.log(logging.ERROR if left_behind else logging.WARNING, "%s", text)
 
@@ -117,7 +125,7 @@ class Waiting:
 
     def _for_quorum(self, heard: list[Heard]) -> str:
         if self.others_serve:
-            return ""  # the refusal of those members has been logged, with its remedy
+            return refusals.OTHERS_SERVE
         if moved := [peer for peer, reason in self.members().items() if reason is Reason.MOVED]:
             return refusals.others_have_moved(moved)
         entries = self._core.member.raft.log

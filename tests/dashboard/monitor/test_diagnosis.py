@@ -1,12 +1,19 @@
 """What a state is called, on both sides of each threshold."""
 
+import re
+from dataclasses import replace
+
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from kvstore.cli.status import in_words
 from kvstore.client.settings import Settings
 from kvstore.dashboard.monitor.diagnosis import MAX_LAG, problems_of, summary_of
 from kvstore.dashboard.monitor.metrics import Metrics
 from kvstore.dashboard.monitor.state import ClusterState, Comparison, Link, MemberState
+from kvstore.server.main.waiting import Reason
+from kvstore.server.members.identity import Conflict
 
 
 def cluster(links=(), **last):
@@ -106,3 +113,51 @@ def test_without_a_majority_no_member_is_blamed_for_data_that_differs(groups):
     state.comparison = Comparison("hash", 7, [id_ for (id_,) in groups], groups)
     (problem,) = problems_of(state)
     assert problem.kind == "data" and "at revision 7, and no majority agrees" in problem.text
+
+
+IDS = st.sampled_from("abcx")
+ANY_MEMBER = st.fixed_dictionaries(
+    {
+        "answers": st.booleans(),
+        "history": st.sampled_from(["", "1", "1", "2"]),
+        "db_bytes": st.sampled_from([1, 90]),
+        "lag": st.sampled_from([None, MAX_LAG + 1]),
+        "alarms": st.lists(st.tuples(st.sampled_from(["NOSPACE", "CORRUPT"]), IDS), max_size=1),
+        "unreachable_peers": st.lists(IDS, max_size=1),
+        "refused_peers": st.lists(st.tuples(IDS, st.sampled_from(list(Conflict))), max_size=2),
+        "waiting": st.lists(st.tuples(IDS, st.sampled_from(list(Reason))), max_size=1),
+    },
+    optional={"endpoint": st.just(""), "version": st.just("3.6.0")},
+)
+NEEDS_QUORUM = re.compile(
+    r"--join-replace|--cluster|kvstore (alarm|compaction|member (?!list.*--consistency=s))"
+)
+
+
+@given(st.lists(ANY_MEMBER, min_size=3, max_size=3), st.booleans(), st.booleans())
+def test_no_advice_destroys_data_or_needs_a_quorum_that_is_missing(drawn, quorum, differs):
+    state = cluster()
+    state.quorum = quorum
+    state.members = [
+        replace(member, serves=quorum and changes["answers"], **changes)
+        for member, changes in zip(state.members, drawn, strict=True)
+    ]
+    if differs:
+        state.comparison = Comparison("hash", 7, ["a", "b", "c"], [["a", "b"], ["c"]])
+    for problem in problems_of(state, [MemberState(endpoint="stray")], state.members):
+        said = f"{problem.text} {problem.command}"
+        assert not re.search(r"\b(empty|remove|delete) its", said)
+        assert quorum or not NEEDS_QUORUM.search(said)
+        assert not quorum or problem.kind != "quorum"
+
+
+def test_without_a_quorum_the_longest_log_of_the_latest_term_is_the_newest():
+    state = cluster(last_log_term=3, last_log_index=8, applied_index=5)
+    state.quorum = False
+    state.members[0] = replace(state.members[0], last_log_term=2, last_log_index=9, applied_index=7)
+    assert "c has the newest data" in problems_of(state)[0].text
+
+
+def test_two_branches_that_both_serve_are_left_to_the_operators_choice():
+    (problem,) = problems_of(cluster(refused_peers=[("a", "branch")]))
+    assert problem.kind == "branch" and "Both sides serve" in problem.text

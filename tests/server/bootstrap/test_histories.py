@@ -186,6 +186,18 @@ def test_a_member_that_was_restored_without_the_cluster_flags_does_not_serve_alo
     assert m1.start(f"--initial-cluster=m1={m1.peer_url}").serves().client.value("k") == "v"
 
 
+@pytest.mark.long
+def test_the_refusal_of_a_restore_without_flags_says_how_to_serve_it_alone(hosts, tmp_path):
+    [old], (m1, m2, _) = hosts.cluster(1), hosts.founders(3)
+    old.client.put("k", "v")
+    snapshot = save(old, tmp_path / "saved.db")
+    assert main(["snapshot", "restore", str(snapshot), f"--data-dir={m1.data_dir}"]) == 0
+    assert "To serve it alone, start it once with --force-new-cluster" in m1.start().refusal()
+    m1.start("--force-new-cluster").serves().logs("member update")
+    m1.client.update_member(m1.id_of(m1), m1.peer_url)
+    assert m2.join(m1).serves().client.get("k", serializable=True).kvs
+
+
 def test_a_log_is_not_used_with_the_database_of_another_founding(hosts, tmp_path):
     [host] = hosts.cluster(1, f"--wal-dir={tmp_path / 'wal'}")
     for number in range(10):
