@@ -37,7 +37,7 @@ def eventually(command: str) -> str:
 
 
 def test_a_cluster_that_lost_its_quorum_serves_and_grows_again(terminal: Terminal) -> None:
-    diagnose, copy, force, check = blocks("docs/backup.md", "sh")
+    diagnose, copy, force, check = blocks("docs/backup.md", "sh")[:4]
     with terminal.running(member("m1"), ready=""):
         with terminal.running(member("m2"), ready=""), terminal.running(member("m3"), READY):
             terminal.shell(eventually("kvstore put before kept"))
@@ -55,6 +55,29 @@ def test_a_cluster_that_lost_its_quorum_serves_and_grows_again(terminal: Termina
             promote = "etcdctl member promote $(etcdctl member list | grep m2, | cut -d, -f1)"
             terminal.shell(eventually(promote))
             terminal.shell("kvstore --endpoints=127.0.0.1:22379 get before  # prints: kept")
+
+
+def test_a_cluster_goes_back_to_copies_and_the_lost_writes_can_be_read(terminal: Terminal) -> None:
+    put_back, rescue = blocks("docs/backup.md", "sh")[4:]
+
+    def serve(script: str) -> None:
+        with (
+            terminal.running(member("m3"), ready=""),
+            terminal.running(member("m1"), ready=""),
+            terminal.running(member("m2"), READY),
+        ):
+            terminal.shell(script)
+
+    on_m3 = "kvstore --endpoints=127.0.0.1:32379 get"
+    serve(f"kvstore put k copied; {on_m3} k")
+    terminal.shell("for m in m1 m2 m3; do cp -a $m.etcd $m.copy; done")
+    serve(f"kvstore put k lost; {on_m3} k")
+
+    terminal.shell(f"{put_back}{rescue}")
+
+    serve("kvstore get k  # prints: copied")
+    with terminal.running(member("m1", "m1").replace("m1.etcd", "rescued.etcd"), READY):
+        terminal.shell("kvstore get k  # prints: lost")
 
 
 def test_the_restore_for_kubernetes_expires_every_revision_seen(terminal: Terminal) -> None:

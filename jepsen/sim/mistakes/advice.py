@@ -18,6 +18,7 @@ STEPS_FOR_A_MEMBER: Final = 2
 _NEEDS_QUORUM: Final = re.compile(r"--join-replace|kvstore member ")
 _DESTROYS: Final = re.compile(r"\b(empty|remove|delete|wipe) (its|the|this|or)\b")
 _FORMER_URLS: Final = re.compile(r"restart it with --initial-advertise-peer-urls=(\S+)")
+_ABANDONED: Final = re.compile(r"abandoned, run `kvstore member remove (\w+)`")
 _LOG_END: Final = re.compile(r"log ends at term (\d+), index (\d+)")
 
 
@@ -135,6 +136,10 @@ async def _join(site: Site, host: Host) -> None:
         return host.serves and not host.parts.member.raft.is_learner
 
     host.start()
+    await site.until(lambda: votes() or not host.runs, READING_S)
+    if learner := _ABANDONED.search(host.advice):
+        site.truth.count("advice: remove a learner")
+        await upkeep.remove_id(site, int(learner[1], 16))
     await site.until(lambda: votes() or not host.runs, PATIENCE_S)
     if not votes():
         raise Violation(f"wrong advice: {host.name} cannot join. {host.advice}")

@@ -52,6 +52,7 @@ class Host:
         cluster: the name of the cluster that the operator means it for.
         command: the flags of its next start; `config` has those of its last one.
         refusal: why its last process has ended by itself; empty if it has not.
+        start_warning: the last one of its ``--join``.
         on_message: sees each Raft message that it receives, to time a fault.
         disturbed_until: the end of its last start or fault.
     """
@@ -84,7 +85,7 @@ class Host:
         self.files = ExitStack()
         self.up = False
         """Whether its process has finished the start code, and listens."""
-        self.refusal = ""
+        self.refusal = self.start_warning = ""
         self.on_message: Callable[[Message], None] = lambda message: None
         self.disturbed_until = 0.0
         self._start: Start | None = None
@@ -114,7 +115,7 @@ class Host:
     def advice(self) -> str:
         """Why its process has exited, or else the last thing that it has said it waits for."""
         if not self.up or self.parts.identities is None:
-            return self.refusal
+            return self.refusal or self.start_warning
         return self.parts.identities.waiting.advice
 
     @property
@@ -136,7 +137,7 @@ class Host:
             return
         self.config = replace(self.command, data_dir=str(self.directory.path))
         self.speaker = Speaker(self.name, self.directory)
-        self.refusal = ""
+        self.refusal = self.start_warning = ""
         self.aio = new_event_loop(self.loop, self.process, self.name)
         self._start = Start(self, kill_at)
         self.later(f"starts on {self.directory.path.name}", self._start.resume)

@@ -149,6 +149,7 @@ def simulated_starts(random: Random) -> Iterator[None]:
             (peer_pages, "get", _get),
             (self_join, "Client", lambda endpoints, **_: JoinClient(_start(), endpoints)),
             (self_join, "time", clock),
+            (self_join, "log", SimpleNamespace(warning=_note_warning, info=self_join.log.info)),
             (identity_file, "draw", lambda: random.getrandbits(64) or 1),
             (urls, "_addresses", lambda url: set()),
             (LmdbBackend, "__init__", small_backend),
@@ -157,6 +158,12 @@ def simulated_starts(random: Random) -> Iterator[None]:
         ):
             patches.enter_context(patch.object(owner, name, value))
         yield
+
+
+def _note_warning(text: str, *values: object, **_: object) -> None:
+    """Keep what a start waits for, so that an operator can read it."""
+    if start := _current():
+        start.host.start_warning = text % values
 
 
 def _close(backend: LmdbBackend) -> None:

@@ -48,9 +48,13 @@ async def newcomer(site: Site) -> Host:
 
 async def _remove(site: Site, host: Host) -> None:
     site.members.remove(host)
-    request = rpc_pb2.MemberRemoveRequest(ID=host.parts.member.raft.id)
-    await site.change("MemberRemove", request, lambda ms: all(m.ID != request.ID for m in ms))
+    await remove_id(site, host.parts.member.raft.id)
     host.kill()
+
+
+async def remove_id(site: Site, member_id: int) -> None:
+    request = rpc_pb2.MemberRemoveRequest(ID=member_id)
+    await site.change("MemberRemove", request, lambda ms: all(member_id != m.ID for m in ms))
 
 
 async def announce(site: Site, host: Host, how: str) -> None:
@@ -104,11 +108,7 @@ async def correct_urls(site: Site, *hosts: Host) -> None:
     for host in wrong:
         await update_urls(site, host.parts.member.raft.id, host)
     for host in hosts:
-        set_flags(
-            host,
-            initial_advertise_peer_urls=(host.url,),
-            initial_cluster_state="existing",
-        )
+        set_flags(host, initial_advertise_peer_urls=(host.url,), initial_cluster_state="existing")
     for host in hosts:
         set_flags(host, initial_cluster=initial_cluster(site.members))
     await site.settle()
