@@ -36,8 +36,7 @@ async def new_addresses(site: Site) -> None:
     else:
         await advice.follow(site)
         site.members = everyone
-    for host in sorted(everyone, key=lambda host: not host.runs):
-        await site.settle([host])
+        await advice.follow(site)
     await upkeep.correct_urls(site, *everyone)
 
 

@@ -66,6 +66,9 @@ async def _take_any_step(site: Site, idle: list[Host]) -> bool:
             site.truth.count("advice: join")
             host.mount(site.truth.new_directory())
             set_flags(host, join=site.join_flag(host))
+        elif "kvstore member update" in host.advice:
+            site.truth.count("advice: member update")
+            await upkeep.update_list(site, [each for each in site.members if each.up])
         elif "new URLs in --initial-cluster" in host.advice and _has_old_urls(site, host):
             site.truth.count("advice: new URLs")
             for each in site.members:

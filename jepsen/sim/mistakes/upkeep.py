@@ -99,14 +99,18 @@ async def _update(site: Site, member_id: int, url: str) -> None:
     await site.change("MemberUpdate", request, lambda ms: any(url in m.peerURLs for m in ms))
 
 
-async def correct_urls(site: Site, *hosts: Host) -> None:
-    """Give members the URLs of their hosts, in the member list and in their flags."""
+async def update_list(site: Site, hosts: Sequence[Host]) -> None:
     wrong = [host for host in hosts if host.listed_urls != (host.url,)]
     # Two members cannot have one URL, so those that have swapped each get a second step.
     for host in wrong:
         await _update(site, host.parts.member.raft.id, host.url.replace(":2380", ":1"))
     for host in wrong:
         await update_urls(site, host.parts.member.raft.id, host)
+
+
+async def correct_urls(site: Site, *hosts: Host) -> None:
+    """Give members the URLs of their hosts, in the member list and in their flags."""
+    await update_list(site, hosts)
     for host in hosts:
         set_flags(host, initial_advertise_peer_urls=(host.url,), initial_cluster_state="existing")
     for host in hosts:

@@ -61,6 +61,7 @@ class Moves:
         """Return whether a directory has moved, and nothing shows that it is the member's own."""
         return (
             peer in self._cluster.members
+            and self._processes.living(peer) != theirs.process  # else it is accepted already
             and self._cluster.level >= CLAIMS_LEVEL
             and self.is_unexplained(peer, theirs.identity)
             and self._claims.granted(peer) != theirs.identity.claim.token
@@ -86,12 +87,12 @@ class Moves:
     # Two members that have both moved cannot dial each other at their listed URLs.
 
     def to_pass_on(self, accepted: Mapping[int, Identity]) -> tuple[tuple[int, str], ...]:
-        """Return (member id, URL) of the accepted members that are not where they are listed."""
+        """Return (member id, URL) of the accepted members. The receiver's list may be older."""
         found = (
             (peer, identity.urls[0])
             for peer, identity in accepted.items()
-            if identity.urls and not self._is_listed(peer, identity.urls)
-            if identity.urls[0] != DEFAULT_LISTEN_PEER_URL  # a restart need not have the flag
+            # A restart need not have the flag.
+            if identity.urls and identity.urls[0] != DEFAULT_LISTEN_PEER_URL
             if len(identity.urls[0].encode()) <= MAX_URL_BYTES
         )
         return tuple(islice(found, MAX_PASSED_ON))

@@ -108,7 +108,7 @@ class Waiting:
                 own, cluster_exists=cluster_exists, others_serve=self.others_serve
             )
         elif moved:
-            self.reason, text = Reason.MOVED, self._for_moved()
+            self.reason, text = Reason.MOVED, self._for_moved(own)
         else:
             self.reason, text = None, self._for_quorum(heard)
         self.on_waiting()
@@ -117,10 +117,11 @@ class Waiting:
             self._said_at = now
             log.log(logging.ERROR if left_behind else logging.WARNING, "%s", text)
 
-    def _for_moved(self) -> str:
+    def _for_moved(self, own: Identity) -> str:
+        own_id, members = self._core.member.raft.id, self._core.cluster.members
         if self.others_serve:
-            return refusals.moved()
-        info = self._core.cluster.members.get(self._core.member.raft.id)
+            return refusals.moved(refusals.update_steps(own_id, own.urls, members.values()))
+        info = members.get(own_id)
         return refusals.moved_without_quorum(info.peer_urls if info else ())
 
     def _for_quorum(self, heard: list[Heard]) -> str:
