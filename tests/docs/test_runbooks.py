@@ -73,10 +73,11 @@ def test_a_cluster_goes_back_to_copies_and_the_lost_writes_can_be_read(terminal:
     terminal.shell("for m in m1 m2 m3; do cp -a $m.etcd $m.copy; done")
     serve(f"kvstore put k lost; {on_m3} k")
 
-    terminal.shell(f"{put_back}{rescue}")
+    copy, _, serve_alone = rescue.replace(":423", ":23").partition("\n")  # m1 is down then
+    terminal.shell(f"{put_back}{copy}")
 
     serve("kvstore get k  # prints: copied")
-    with terminal.running(member("m1", "m1").replace("m1.etcd", "rescued.etcd"), READY):
+    with terminal.running(serve_alone, READY):
         terminal.shell("kvstore get k  # prints: lost")
 
 

@@ -76,3 +76,17 @@ def test_an_empty_disk_is_refused_by_an_old_member_that_starts_later(hosts, unpa
     m3.start().logs("serving peer traffic")
     m1.start()
     assert "has already been bootstrapped" in m3.refusal()
+
+
+def test_founders_of_two_releases_with_identities_use_tags_only_after_the_upgrade(hosts, unpacked):
+    members = m1, m2, m3 = hosts.founders(3)
+    unpacked("0.5.0").give_to(m2.member)
+    start_all(m1, m2)[1].client.put("k", "v")
+    start_all(m3)
+    assert all('"cluster-level":5' not in host.log() for host in members)
+
+    run(PRESENT, m2)
+
+    for host in members:
+        assert host.logs('"cluster-level":5').client.value("k") == "v"
+        assert "different branches" not in host.log()

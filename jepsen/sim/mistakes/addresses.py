@@ -8,6 +8,7 @@ from jepsen.sim.mistakes import advice, upkeep
 from jepsen.sim.mistakes.episodes import ACT_S, grow_to
 from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.site import Site, initial_cluster, set_flags
+from kvstore.server.members.founding import SEEN_S
 from kvstore.testing.world.loop import Violation
 
 
@@ -57,7 +58,9 @@ def _move(site: Site, before: list[Host], after: list[Host]) -> None:
 
 async def cloned_majority(site: Site) -> None:
     """Clones of a majority reach the other members, which are cut off from the originals."""
-    await grow_to(site, len(site.members) | 1 if len(site.members) > 3 else 3)
+    await grow_to(site, 3)
+    if len(site.members) % 2 == 0:  # half of the voters could grant the ids (`main.claims`)
+        await upkeep.join(site)
     await site.settle()
     await asyncio.sleep(1.0)  # until all databases have the last starts
     originals = site.random.sample(site.members, len(site.members) // 2 + 1)
@@ -72,5 +75,6 @@ async def cloned_majority(site: Site) -> None:
         if clone.serves:
             raise Violation(f"the clone {clone.name} serves beside its original")
         clone.kill()
+    await asyncio.sleep(SEEN_S)  # until their claims no longer wait for an original to stop
     site.hosts.links.heal()
     await site.settle()

@@ -11,7 +11,13 @@ from kvstore.dashboard.monitor.histories import OTHER_HISTORY, history_problems
 from kvstore.dashboard.monitor.remedies import REPLACE, with_quorum
 from kvstore.dashboard.monitor.silence import REFUSED
 from kvstore.dashboard.monitor.state import ClusterState, MemberState, Problem
-from kvstore.dashboard.monitor.waiting import reasons, serves_elsewhere, waiting_problems
+from kvstore.dashboard.monitor.waiting import (
+    of_sides,
+    reasons,
+    serves_elsewhere,
+    serving_sides,
+    waiting_problems,
+)
 from kvstore.dashboard.monitor.words import listing
 
 MAX_LAG: Final = 10_000
@@ -23,8 +29,12 @@ FREE_SPACE: Final = "kvstore compaction --physical now && kvstore defrag --clust
 """Defragmenting frees nothing before the compaction has ended."""
 
 
-def summary_of(state: ClusterState, foreign: Sequence[str] = ()) -> str:
+def summary_of(
+    state: ClusterState, foreign: Sequence[str] = (), endpoints: Sequence[MemberState] = ()
+) -> str:
     """Return the state in one sentence. `foreign` names the endpoints of other histories."""
+    if sides := serving_sides(endpoints):
+        return f"The members serve as {len(sides)} separate clusters, on different branches."
     if not foreign:
         return f"{_service(state)}."
     verb = "has" if len(foreign) == 1 else "have"
@@ -86,6 +96,8 @@ def problems_of(
         strays: endpoints that the user gave and that belong to no member.
         endpoints: all that were asked, including those that share a member id.
     """
+    if sides := serving_sides(endpoints):
+        return [of_sides(sides)]  # all other advice assumes one cluster, and might favour a side
     names = {member.id: member.name for member in state.members}
     problems = history_problems(endpoints, names)
     problems += [*_of_data(state), *_of_cluster(state), *_of_space(state)]

@@ -202,6 +202,7 @@ def _take_status(state: MemberState, status: rpc_pb2.StatusResponse) -> None:
     _take_header(state, status.header)
     state.version, state.term, state.learner = status.version, status.raftTerm, status.isLearner
     state.claims_to_lead = status.leader == status.header.member_id
+    state.leader = f"{status.leader:x}" if status.leader else ""
     state.commit_index, state.applied_index = status.raftIndex, status.raftAppliedIndex
     state.db_bytes, state.db_in_use_bytes = status.dbSize, status.dbSizeInUse
     state.quota_bytes = max(status.dbSizeQuota, 0) or state.quota_bytes

@@ -6,7 +6,9 @@ from typing import Final
 
 from kvstore.dashboard.monitor.state import Problem
 
-REPLACE: Final = "move its data directory aside, and start it with --join and --join-replace"
+REPLACE: Final = (
+    "move its data directory and any --wal-dir aside, and start it with --join and --join-replace"
+)
 LOOK_AGAIN: Final = "kvstore status"
 
 

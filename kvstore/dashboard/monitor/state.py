@@ -23,6 +23,8 @@ class MemberState:
     history does not serve this cluster."""
     error: str = ""
     claims_to_lead: bool = False
+    leader: str = ""
+    """The id of the member that it takes for the leader."""
     cluster_id: str = ""
     version: str = ""
     term: int = 0

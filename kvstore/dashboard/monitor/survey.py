@@ -14,6 +14,7 @@ from kvstore.dashboard.monitor.diagnosis import comparison_of, problems_of, summ
 from kvstore.dashboard.monitor.histories import OTHER_HISTORY, is_foreign, main_history
 from kvstore.dashboard.monitor.member import url_of
 from kvstore.dashboard.monitor.state import ClusterState, Comparison, Link, MemberState
+from kvstore.dashboard.monitor.waiting import BRANCH
 from kvstore.pb import rpc_pb2
 
 CONNECT_S: Final = 5.0
@@ -78,13 +79,18 @@ class Survey:
         if leader := max(leaders, key=lambda member: member.term, default=None):
             state.leader, state.term = leader.id, leader.term
             for member in own:
-                if leader.commit_index is not None and member.applied_index is not None:
+                apart = (member.id, BRANCH) in leader.refused_peers  # their indexes are unrelated
+                if (
+                    leader.commit_index is not None
+                    and member.applied_index is not None
+                    and not apart
+                ):
                     member.lag = max(leader.commit_index - member.applied_index, 0)
         names = {member.endpoint: member.name for member in members}
         foreign = [names.get(s.endpoint, s.endpoint) for s in self._states if self._foreign(s)]
         state.comparison = replace(comparison)
         state.comparison.text = comparison_of(state)
-        state.summary = summary_of(state, foreign)
+        state.summary = summary_of(state, foreign, self._states)
         state.problems = problems_of(state, strays, self._states)
         return state
 

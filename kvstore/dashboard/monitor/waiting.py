@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvstore.dashboard.monitor.commands import shell_word
@@ -13,7 +14,7 @@ from kvstore.dashboard.monitor.words import listing
 BRANCH: Final = "branch"
 _CAUSE: Final = (
     "they have committed different entries, because data directories were put back to earlier"
-    " copies."
+    " copies, or cloned."
 )
 _REJOIN: Final = "Then move the directories of the others aside, and start them with --join."
 
@@ -40,25 +41,43 @@ def waiting_problems(state: ClusterState, answering: list[MemberState]) -> Itera
     for id_, reason in sorted(waiting.items()):
         if text := _text(names.get(id_, f"member {id_}"), reason, quorum=quorum):
             yield Problem(reason, text, LOOK_AGAIN)
-    split = [
-        member
-        for member in state.members
-        for id_, reason in member.refused_peers
-        if reason == BRANCH and BRANCH not in (waiting.get(id_), waiting.get(member.id))
-    ]
-    if split:
-        yield _of_split(list({member.name: member for member in split}.values()), state)
     if answering and not quorum and "moved" not in waiting.values():
         with_data = [member for member in answering if waiting.get(member.id) != "new"]
-        yield _no_quorum(with_data, branches=bool(split))
+        yield _no_quorum(with_data, branches=any(map(_refuses_branch, answering)))
+
+
+def serving_sides(endpoints: Sequence[MemberState]) -> list[list[MemberState]]:
+    """Return the endpoints that serve, grouped by their leader, if they refuse each other for
+    their branches. Otherwise return nothing."""
+    sides = defaultdict[tuple[str, int], list[MemberState]](list)
+    for state in endpoints:
+        if state.serves and not state.learner:
+            sides[state.leader, state.term].append(state)
+    split = sum(any(map(_refuses_branch, side)) for side in sides.values()) > 1
+    return list(sides.values()) if split else []
+
+
+def of_sides(sides: list[list[MemberState]]) -> Problem:
+    each = "; ".join(listing([state.endpoint for state in side]) for side in sides)
+    text = (
+        f"These are separate clusters on different branches, and each accepts writes: {each}."
+        f" {_CAUSE.capitalize()} Choose the side to keep, and export the keys that you need from"
+        f" the other. Then stop all members of that other side. For each that is no clone, {REPLACE}."
+    )
+    urls = shell_word(",".join(state.endpoint for side in sides for state in side))
+    return Problem(BRANCH, text, f"ETCDCTL_ENDPOINTS={urls} kvstore endpoint status -w table")
+
+
+def _refuses_branch(state: MemberState) -> bool:
+    return any(reason == BRANCH for _, reason in state.refused_peers)
 
 
 def _text(name: str, reason: str, *, quorum: bool) -> str:
     if reason == BRANCH and quorum:
         return (
-            f"{name} is on another branch than the members that serve: {_CAUSE} If that was a"
-            " mistake, stop them and give them their later directories. To go on with their data,"
-            f" stop {name}, {REPLACE}."
+            f"{name} is on another branch than the members that serve: {_CAUSE} To go on with their"
+            f" data, stop {name}, {REPLACE}. If they run on the wrong directories or are clones,"
+            " export the keys that they have written since, stop them, and start the right ones."
         )
     if reason == "new":
         return f"{name} runs, and waits until the others have a quorum without it, and admit it."
@@ -73,18 +92,6 @@ def _text(name: str, reason: str, *, quorum: bool) -> str:
     return ""
 
 
-def _of_split(members: list[MemberState], state: ClusterState) -> Problem:
-    """Return the problem of branches of which none is known to be left behind."""
-    who = listing([member.name for member in members])
-    text = f"{who} report{'s' * (len(members) == 1)} members on different branches: {_CAUSE}"
-    if state.quorum and all(member.serves for member in members):
-        text += (
-            " Both sides serve. Choose the side to keep, and export the keys that you need from the"
-            f" other. Then stop each member of that other side, {REPLACE}."
-        )
-    return Problem(BRANCH, text, LOOK_AGAIN)
-
-
 def _no_quorum(with_data: list[MemberState], *, branches: bool) -> Problem:
     text = (
         "Nothing can be written, and reads may be stale. Service resumes when a majority of the"
@@ -96,14 +103,22 @@ def _no_quorum(with_data: list[MemberState], *, branches: bool) -> Problem:
             " stop all members, copy their data directories, and start one whose data you want to"
             f" keep {force}. {_REJOIN}"
         )
+        if branches:
+            text += (
+                f" Members are on different branches: {_CAUSE} Writes from after a rollback are on"
+                " the members that were put back."
+            )
         return Problem("quorum", text, "kvstore status -w json")
     newest = max(with_data, key=_log_end)
     text += f" {newest.name} has the newest data:"
-    restart = f"stop all members, and start it {force}. {_REJOIN}"
     if newest.version:  # Status has answered, and Snapshot needs the same permission
+        text += f" save it, stop all members, and start it {force}. {_REJOIN}"
         command = f"ETCDCTL_ENDPOINTS={shell_word(newest.endpoint)} kvstore snapshot save backup.db"
-        return Problem("quorum", f"{text} save it, {restart}", command)
-    text += f" copy its data directory, {restart} A login needs a quorum, and so does a start."
+        return Problem("quorum", text, command)
+    text += (
+        f" stop all members, copy its data directory, and start it {force}. {_REJOIN} It gives no"
+        " snapshot now, because a start or a login needs a quorum."
+    )
     return Problem("quorum", text, "kvstore status -w json")
 
 

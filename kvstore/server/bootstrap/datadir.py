@@ -223,7 +223,10 @@ def _check_and_open(
     metadata = read_header(wal_dir, recovered.metadata)
     path = snap_dir / "db"
     if not path.exists():
-        raise DataDirError(f"{path} is missing, although the log in {wal_dir} belongs to it")
+        raise DataDirError(
+            f"{path} is missing, although the log in {wal_dir} belongs to it. Put it back, or move"
+            " the log aside too, to start without data"
+        )
     backend = LmdbBackend(str(path))
     opened.callback(backend.close)
     check_versions(backend, str(path))
@@ -244,7 +247,8 @@ def _check_and_open(
     if applied.index < recovered.snapshot.index or applied.index > last:
         raise DataDirError(
             f"{path} is at log index {applied.index}, outside of the log in {wal_dir}"
-            f" ({recovered.snapshot.index} to {last}): one of the two was replaced or lost"
+            f" ({recovered.snapshot.index} to {last}): one of the two was replaced or lost. Put"
+            " back both from the same moment"
         )
     member_id = metadata.member_id
     if metadata.cluster_id != cluster.cluster_id:

@@ -130,7 +130,7 @@ def _step(config: Config, client: Client, claim: Claim | None) -> tuple[int, Rem
         members = [replace(each, claim=claims.get(each.id)) for each in members]
     step = next_step(members, config.name, has_own_url, claim)
     if isinstance(step, Refuse):
-        raise JoinError(f"--join: {step.reason}")
+        raise JoinError(f"--join: {step.reason}. {refusals.UPDATE_FIRST}")
     if isinstance(step, Add) and config.join is not None and config.join.replace:
         _require_same_cluster(config, members, cluster_id)
     if isinstance(step, Replace):
@@ -138,7 +138,9 @@ def _step(config: Config, client: Client, claim: Claim | None) -> tuple[int, Rem
     # Before anything is changed: a cluster that this member cannot work with must not wait for it.
     if remote is None:
         urls = ", ".join(url for each in others for url in each.peer_urls)
-        raise _NotYet(f"no member answers at {urls}; check the --peer- flags for TLS")
+        raise _NotYet(
+            f"no member answers at {urls}; check the --peer- flags for TLS. {refusals.UPDATE_FIRST}"
+        )
     check_joinable(remote)
     _require_room(config, client.status())
     match step:
@@ -208,7 +210,8 @@ def _require_lost(
     _require_same_cluster(config, others, cluster_id)
     if running := next(_views(config, [old], cluster_id), None):
         raise JoinError(
-            f"--join: {which}, and is running at {running.url}; choose another --name and URL"
+            f"--join: {which}, and is running at {running.url}; choose another --name and URL."
+            f" {refusals.UPDATE_FIRST}"
         )
     if not config.join.replace:
         raise JoinError(
@@ -238,7 +241,8 @@ def _require_same_cluster(config: Config, others: Sequence[MemberInfo], cluster_
         raise JoinError(
             f"--join: {', '.join(config.join.endpoints)} belongs to a cluster of"
             f" {', '.join(listed)}, but --initial-cluster describes another one, of"
-            f" {', '.join(named)}. Nothing was changed. Correct the one that is wrong"
+            f" {', '.join(named)}. Nothing was changed. Correct the one that is wrong."
+            f" {refusals.UPDATE_FIRST}"
         )
 
 

@@ -40,6 +40,7 @@ class Reason(StrEnum):
 class Heard:
     """What the last introduction of a member has shown."""
 
+    urls: tuple[str, ...]
     has_quorum: bool
     other_branch: bool
     waits: Reason | None
@@ -95,13 +96,15 @@ class Waiting:
             self._met_at = now
             self._meet_again()
         heard = [each for each, _ in self._heard.values()]
-        left_behind = any(each.has_quorum and each.other_branch for each in heard)
+        serving_apart = [each for each in heard if each.has_quorum and each.other_branch]
+        left_behind = bool(serving_apart)
         patience_s = max(PATIENCE_S, ELECTIONS * self._core.election_s)
         if now < self._led_at + patience_s and not left_behind:
             return
         self.others_serve = any(each.has_quorum for each in heard)
         if left_behind:
-            self.reason, text = Reason.BRANCH, refusals.left_behind(self._config.directories)
+            urls = sorted(url for each in serving_apart for url in each.urls)
+            self.reason, text = Reason.BRANCH, refusals.left_behind(self._config.directories, urls)
         elif own.history is None:
             self.reason = Reason.NEW
             text = refusals.not_admitted(

@@ -159,5 +159,9 @@ def test_without_a_quorum_the_longest_log_of_the_latest_term_is_the_newest():
 
 
 def test_two_branches_that_both_serve_are_left_to_the_operators_choice():
-    (problem,) = problems_of(cluster(refused_peers=[("a", "branch")]))
-    assert problem.kind == "branch" and "Both sides serve" in problem.text
+    state = cluster([Link(("a", "c"), False)], refused_peers=[("a", "branch")], leader="c")
+    state.members[0].refused_peers = [("c", "branch")]
+    state.comparison = Comparison("hash", 7, ["a", "b", "c"], [["a", "b"], ["c"]])
+    (problem,) = problems_of(state, (), state.members)
+    assert "http://a:1 and http://b:1; http://c:1" in problem.text and "Choose" in problem.text
+    assert "2 separate clusters" in summary_of(state, (), state.members)

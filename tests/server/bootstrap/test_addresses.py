@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.harness.hosts import READY, start_all
+from tests.harness.hosts import READY, VOTES, start_all
 
 pytestmark = pytest.mark.long
 
@@ -26,14 +26,16 @@ def move(*moves):
 
 
 def run_updates(through, members):
-    """Run the commands in the members' logs: first the earlier one of each, if there are two."""
-    logged = [
-        re.findall(r"`kvstore (member update [^`]*)`", host.logs("member update").log())
-        for host in members
-    ]
-    for commands in zip(*logged, strict=True):
-        for command in commands:
-            assert "updated in cluster" in through.etcdctl(*command.split())
+    """Run the first command in each member's log. If that fails, run the second one before it."""
+
+    def works(command):
+        return "updated in cluster" in through.answers().etcdctl(*command.split())
+
+    for host in members:
+        own, *freeing = re.findall(
+            r"`kvstore (member update [^`]*)`", host.logs("member update").log()
+        )
+        assert works(own) or (works(*freeing) and works(own))
 
 
 @pytest.mark.parametrize("how", ["two new", "two swapped", "three rotated", "three new"])
@@ -67,3 +69,13 @@ def test_one_that_has_moved_while_another_is_dead_names_a_flag_that_works(hosts)
 
     assert moved.start(flag).serves().client.value("k") == "v"
     assert "kvstore member update" in m1.serves().status()[1]
+
+
+def test_a_dead_member_at_a_swapped_address_can_be_replaced_after_the_logged_updates(hosts):
+    members = power_cut(hosts)
+    m1, m2, m3 = move(*zip(members, [*members[1:], members[0]], strict=True))
+    start_all(m1, m2)
+    m3.wipe()
+    assert "first run the `kvstore member update`" in m3.join(m1, "--join-replace").refusal()
+    run_updates(m1, [m1, m2])
+    assert m3.start("--join-replace").logs(VOTES).client.value("k") == "v"
