@@ -62,7 +62,8 @@ def of_sides(sides: list[list[MemberState]]) -> Problem:
     text = (
         f"These are separate clusters on different branches, and each accepts writes: {each}."
         f" {_CAUSE.capitalize()} Choose the side to keep, and export the keys that you need from"
-        f" the other. Then stop all members of that other side. For each that is no clone, {REPLACE}."
+        " the other. Then stop all members of that other side. For each that is no clone,"
+        f" {REPLACE}."
     )
     urls = shell_word(",".join(state.endpoint for side in sides for state in side))
     return Problem(BRANCH, text, f"ETCDCTL_ENDPOINTS={urls} kvstore endpoint status -w table")
@@ -116,8 +117,8 @@ def _no_quorum(with_data: list[MemberState], *, branches: bool) -> Problem:
         command = f"ETCDCTL_ENDPOINTS={shell_word(newest.endpoint)} kvstore snapshot save backup.db"
         return Problem("quorum", text, command)
     text += (
-        f" stop all members, copy its data directory, and start it {force}. {_REJOIN} It gives no"
-        " snapshot now, because a start or a login needs a quorum."
+        f" stop all members, copy its data directory, and start it {force}. {_REJOIN} A login"
+        " needs a quorum, and so does a start, so it gives no snapshot now."
     )
     return Problem("quorum", text, "kvstore status -w json")
 

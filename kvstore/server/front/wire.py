@@ -96,9 +96,9 @@ class Greeting(asyncio.Protocol):
         transport.set_protocol(wire)
         wire.connection_made(transport)
         self._port.replaced(self, wire)
+        if self._port.held:  # no other request may follow the scrape
+            self._data = self._data[:-2] + b"Connection: close\r\n\r\n"
         wire.data_received(self._data)
-        if self._port.held:
-            wire.drain()
 
     def _asks_for_metrics(self) -> bool:
         whole = self._data.find(b"\r\n\r\n") == len(self._data) - 4

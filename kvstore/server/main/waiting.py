@@ -53,7 +53,7 @@ class Waiting:
     Attributes:
         reason: why this member waits, if it does so for more than a quorum.
         others_serve: whether it waits beside members that have a quorum.
-        advice: the text that was logged last; empty while there is a leader.
+        advice: the step that helps now; empty while there is a leader.
         on_waiting: called again and again while it waits.
     """
 
@@ -67,7 +67,7 @@ class Waiting:
         self._heard: dict[int, tuple[Heard, float]] = {}
         self._meet_again = meet_again
         self._led_at = self._met_at = core.loop.time()
-        self.advice, self._said_at = "", 0.0
+        self.advice, self._log_at = "", 0.0
 
     def hear(self, peer: int, heard: Heard) -> None:
         if peer in self._core.cluster.members or heard.has_quorum:
@@ -115,9 +115,12 @@ class Waiting:
         else:
             self.reason, text = None, self._for_quorum(heard)
         self.on_waiting()
-        is_news, self.advice = text != self.advice, text
-        if is_news or now > self._said_at + REPEAT_S:
-            self._said_at = now
+        if text != self.advice:
+            # A change may be progress, such as a member's return. Give the election its time.
+            is_first = not self.advice or left_behind
+            self.advice, self._log_at = text, now + (0 if is_first else patience_s / 2)
+        if now >= self._log_at:
+            self._log_at = now + REPEAT_S
             log.log(logging.ERROR if left_behind else logging.WARNING, "%s", text)
 
     def _for_moved(self, own: Identity) -> str:

@@ -426,3 +426,29 @@ def test_stop_gives_up_on_a_handler_that_resists(caplog: pytest.LogCaptureFixtur
 
     asyncio.run(story())
     assert "closed before all calls had ended" in caplog.text
+
+
+def test_a_held_port_answers_only_a_scrape_and_serves_those_that_waited_once_released() -> None:
+    scrape, health = (b"GET %b HTTP/1.1\r\nHost: a\r\n\r\n" % p for p in (b"/metrics", b"/health"))
+    with Running() as server, contextlib.ExitStack() as stack:
+
+        def ask(request: bytes) -> socket.socket:
+            made = socket.create_connection(("127.0.0.1", server.port), timeout=WAIT_S)
+            stack.enter_context(made).sendall(request)
+            return made
+
+        def read_to_the_end(connection: socket.socket) -> bytes:
+            return b"".join(iter(lambda: connection.recv(65_536), b""))
+
+        before = ask(health)
+        assert before.recv(65_536).startswith(b"HTTP/1.1 200")
+        server.on_loop(server.listener.hold)
+        with contextlib.suppress(ConnectionResetError):
+            read_to_the_end(before)
+
+        waiting = [ask(health), ask(scrape + health), ask(PREFACE + settings({}))]
+
+        assert read_to_the_end(ask(scrape)).startswith(b"HTTP/1.1 200")
+        assert select.select(waiting, [], [], 0)[0] == []
+        server.on_loop(server.listener.release)
+        assert all(connection.recv(65_536) for connection in waiting)
