@@ -321,11 +321,11 @@ def compactions_at_once(stage: Stage) -> None:
     stage.reached()
 
 
-def _grant(stage: Stage, leader: Node) -> tuple[int, float]:
-    """Grant a lease of 2 s with a key; return the lease and the time of the request."""
+def _grant(stage: Stage, leader: Node, ttl_s: int = 2) -> tuple[int, float]:
+    """Grant a lease with a key; return the lease and the time of the request."""
     lease, began = stage.random.getrandbits(62) + 1, stage.loop.now
-    request = rpc_pb2.LeaseGrantRequest(ID=lease, TTL=2)
-    stage.checks.lease_ends[lease] = began + 2.0
+    request = rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl_s)
+    stage.checks.lease_ends[lease] = began + ttl_s
     stage.acknowledged(stage.propose(leader, Kind.LEASE_GRANT, request.SerializeToString()))
     stage.acknowledged(stage.put(leader, b"lease/%x" % lease, lease))
     return lease, began
@@ -559,21 +559,39 @@ def put_that_never_leaves(stage: Stage) -> None:
     stage.reached()
 
 
-def _without_checkpoints(stage: Stage) -> None:
-    """Restart the members that checkpoint leases, with that feature off. The renewal of a
+def _set_checkpoints(stage: Stage, *, on: bool) -> None:
+    """Restart the members that have lease checkpoints set the other way. The renewal of a
     checkpointed lease waits for the log, and so for every expiry in it."""
     for node in stage.nodes:
         gates = node.config.feature_gates
-        if LEASE_CHECKPOINT in gates:
+        if (LEASE_CHECKPOINT in gates) != on:
             stage.crash(node)
-            node.config = replace(node.config, feature_gates=gates - {LEASE_CHECKPOINT})
+            node.config = replace(node.config, feature_gates=gates ^ {LEASE_CHECKPOINT})
             stage.start(node)
     stage.until(lambda: all(node.published for node in stage.nodes))
 
 
+def renewal_before_a_crash(stage: Stage) -> None:
+    """Renew a lease whose checkpoint leaves it little time, and kill the leader at the answer."""
+    _set_checkpoints(stage, on=True)
+    leader, follower, _ = stage.roles()
+    lease, began = _grant(stage, leader, ttl_s=8)
+    stage.until(lambda: stage.loop.now > began + 7.0, 8.0)
+    answers: list[list[int] | Status] = []
+    asked = stage.loop.now
+    leader.lease_keeper.renew([lease], answers.append)
+    stage.until(lambda: bool(answers))
+    stage.crash(leader)
+    if not isinstance(answers[0], list):
+        raise Missed
+    stage.checks.lease_ends[lease] = asked + answers[0][0]
+    stage.until(lambda: not follower.lessor.exists(lease), 16.0)
+    stage.reached()
+
+
 def renewal_behind_an_expiry(stage: Stage) -> None:
     """Renew a lease whose expiry is in the leader's log, but is not committed yet."""
-    _without_checkpoints(stage)
+    _set_checkpoints(stage, on=False)
     leader, _, _ = stage.roles()
     lease, began = _grant(stage, leader)
     keeper, expired = leader.lease_keeper, leader.lease_keeper.expired

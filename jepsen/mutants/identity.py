@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from jepsen.mutants.registry import Patches, Sim, mutant
+from jepsen.mutants.second_guards import without_rollback_guards
 from kvstore.server.bootstrap import flags, identity_file, self_join
 from kvstore.server.main import identities, process
 from kvstore.server.main.claims import Claims
@@ -43,6 +44,7 @@ def _overlook(patch: Patches, conflict: Conflict) -> None:
 @mutant("two foundings exchange nothing", "identity", APART, hunt=during("forced-cluster"))
 def histories_not_compared(patch: Patches) -> None:
     _overlook(patch, Conflict.HISTORY)
+    without_rollback_guards(patch)
 
 
 @mutant("founders begin with the same data", "identity", APART, hunt=during("partial-restore"))
@@ -53,6 +55,8 @@ def seeds_not_compared(patch: Patches) -> None:
 @mutant("--force-new-cluster begins a history", "identity", APART, "liveness",
         hunt=during("forced-cluster"))  # fmt: skip
 def forced_cluster_keeps_its_history(patch: Patches) -> None:
+    without_rollback_guards(patch)
+
     @patch.around(flags, "begin_history")
     def begin(original: Any, state: Any) -> Any:
         identity = replace(original(state).identity, history=state.identity.history)
@@ -78,6 +82,8 @@ def claim_granted_when_proposed(patch: Patches) -> None:
 @mutant("a candidate counts the claims in its log", "identity", *FORK,
         hunt=during("original-returns"))  # fmt: skip
 def candidate_counts_only_applied_claims(patch: Patches) -> None:
+    without_rollback_guards(patch)
+
     @patch.around(Claims, "in_force")
     def in_force(original: Any, self: Claims, member_id: int) -> Any:
         info = self._core.cluster.members.get(member_id)

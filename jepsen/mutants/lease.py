@@ -137,7 +137,10 @@ def revocations_forwarded_after_deposition(patch: Patches) -> None:
 
 
 @mutant(
-    "a checkpoint is taken back before a renewal", "LSE-24, scenario 6", *EARLY, hunt=HANDED_OVER
+    "a checkpoint is taken back before a renewal",
+    "LSE-24, scenario 6",
+    *EARLY,
+    hunt=aimed("renewal_before_a_crash"),
 )
 def renewal_leaves_the_checkpoint(patch: Patches) -> None:
     patch.set(Lessor, "is_checkpointed", lambda self, lease_id: False)
