@@ -124,6 +124,15 @@ class Host:
         done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False)
         return done.returncode, " ".join(done.stdout.split())
 
+    def reports(self, *texts: str) -> str:
+        """Wait until ``kvstore status`` fails with all these texts, and return its output."""
+
+        def output() -> str:
+            code, said = self.status()
+            return said if code == 1 and all(text in said for text in texts) else ""
+
+        return wait_until(output, WAIT_S, f"status reports {texts}")
+
     def etcdctl(self, *words: str) -> str:
         """Return all that etcdctl prints."""
         done = run_etcdctl(words, [self.endpoint], None, WAIT_S)

@@ -62,13 +62,13 @@ def test_one_that_has_moved_while_another_is_dead_names_a_flag_that_works(hosts)
     [moved] = move((m2, hosts.new("new")))
     m1.start(), moved.start().logs("no quorum has accepted it")
     assert READY not in m1.log() and "member update" not in moved.log()
-    assert "runs under other peer URLs" in moved.status()[1]
+    moved.reports("runs under other peer URLs")
 
     flag = re.search(r"restart it with (--\S+)", moved.log())[1]
     moved.stop()
 
     assert moved.start(flag).serves().client.value("k") == "v"
-    assert "kvstore member update" in m1.serves().status()[1]
+    m1.serves().reports("kvstore member update")
 
 
 def test_a_dead_member_at_a_swapped_address_can_be_replaced_after_the_logged_updates(hosts):

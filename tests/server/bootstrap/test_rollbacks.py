@@ -63,8 +63,7 @@ def test_a_member_on_the_other_branch_says_so_serves_nobody_and_can_be_replaced(
 
     assert READY not in newest.log() and "aside" in newest.log()
     for asked in (one, newest):
-        code, said = asked.status()
-        assert code == 1 and LEFT_BEHIND in said and "--force-new-cluster" not in said
+        assert "--force-new-cluster" not in asked.reports(LEFT_BEHIND)
     newest.unmount()
     newest.join(one, "--join-replace").logs(VOTES)
     assert [keys(host) for host in members] == [{"new"}] * 3
@@ -128,10 +127,9 @@ def test_copies_from_a_rolling_restart_serve_again_by_the_steps_that_are_logged(
     m3.start().logs(NO_QUORUM)
     refusals = [host.start().refusal() for host in (m1, m2)]
 
-    _, status = m3.status()
+    status = m3.reports(f"{m3.endpoint} has the newest data")
     for said in (*refusals, m3.log(), status):
         assert "--force-new-cluster" in said and not NEEDS_QUORUM.search(said)
-    assert f"{m3.endpoint} has the newest data" in status
     m3.stop()
     m3.start("--force-new-cluster").serves()
     for host in (m1, m2):
@@ -161,9 +159,8 @@ def test_a_late_founder_without_a_quorum_is_seen_to_run_and_its_clients_wait(hos
     m3.start().logs("--force-new-cluster")
 
     m1.logs(NO_QUORUM)
-    _, said = m1.status()
-    assert "runs, and waits" in said and "has not started" not in said
-    assert "m1 has the newest data" in said and not NEEDS_QUORUM.search(said)
+    said = m1.reports("runs, and waits", "m1 has the newest data")
+    assert "has not started" not in said and not NEEDS_QUORUM.search(said)
     host, port = m3.endpoint.split(":")
     with socket.create_connection((host, int(port)), timeout=WAIT_S) as early:
         early.sendall(b"GET /health HTTP/1.1\r\nHost: m3\r\n\r\n")
