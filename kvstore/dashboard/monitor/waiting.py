@@ -62,7 +62,7 @@ def of_sides(sides: list[list[MemberState]]) -> Problem:
     text = (
         f"These are separate clusters on different branches, and each accepts writes: {each}."
         f" {_CAUSE.capitalize()} Choose the side to keep, and export the keys that you need from"
-        " the other. Then stop all members of that other side. For each that is no clone,"
+        " the other. Then stop all members of that other side. For each that is not a clone,"
         f" {REPLACE}."
     )
     urls = shell_word(",".join(state.endpoint for side in sides for state in side))

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from kvstore.server.front.secure import Door
 
 HELD_BYTES: Final = 16_384
-"""What is read from a client that must wait (`Listener.hold`)."""
+"""Most bytes read from a client that must wait (`Listener.hold`)."""
 
 GREETING_S: Final = 10.0
 """Time for a client to say which protocol it speaks, seconds."""

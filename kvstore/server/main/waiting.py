@@ -38,7 +38,7 @@ class Reason(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """What the last introduction of a member has shown."""
+    """The facts from the last introduction of a member."""
 
     urls: tuple[str, ...]
     has_quorum: bool
