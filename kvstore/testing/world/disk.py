@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from kvstore.server.storage.wal.log import Batch, Recovered
 from kvstore.server.storage.wal.replay import LogState, Replay
 from kvstore.testing.world.loop import Loop, Process
-from raft import SnapshotMeta
+from raft import SnapshotMeta, untagged
 
 SEGMENT_BATCHES = 16
 """Batches in a segment: small, so that segments are released often."""
@@ -88,10 +88,12 @@ class Disk:
         """The run has ended."""
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether the entry at `index` of `term` is durable here, by itself or in a snapshot."""
+        """Whether the entry at `index` of `term` is durable here, by itself or in a snapshot.
+        The term may be given without its tag."""
         at = index - self._log.base_index - 1
         entries = self._log.entries
-        return at < 0 or (at < len(entries) and entries[at][0] == term)
+        found = entries[at][0] if 0 <= at < len(entries) else 0
+        return at < 0 or (at < len(entries) and term in (found, untagged(found)))
 
 
 class DiskWriter:
