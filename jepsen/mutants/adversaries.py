@@ -24,6 +24,10 @@ from raft import Message, MessageKind, Role, untagged
 FROM_LEADER = (MessageKind.APPEND, MessageKind.HEARTBEAT)
 
 
+def _holds(node: Node, index: int, term: int) -> bool:
+    return node.disk.holds(index, term, any_tag=True)
+
+
 def _left_alone(stage: Stage, leader: Node, most: int = 3) -> tuple[int, int]:
     """Cut a leader off and let it write some entries; return their first index and its term."""
     first, term = raft(leader).last_index + 1, raft(leader).term
@@ -31,7 +35,7 @@ def _left_alone(stage: Stage, leader: Node, most: int = 3) -> tuple[int, int]:
     for _ in range(stage.random.randint(1, most)):
         stage.put(leader)
         stage.run(0.0, 0.01)
-    stage.until(lambda: leader.disk.holds(raft(leader).last_index, term), 0.8)
+    stage.until(lambda: _holds(leader, raft(leader).last_index, term), 0.8)
     return first, term
 
 
@@ -44,7 +48,7 @@ def figure_8(stage: Stage) -> None:
     stage.rule = lambda m: Fate.LOST if m.kind is MessageKind.APPEND else Fate.PASSES
     rival, third = stage.leader(a, b, term)
     between = raft(rival).term
-    stage.until(lambda: rival.disk.holds(raft(rival).term_start, between))
+    stage.until(lambda: _holds(rival, raft(rival).term_start, between))
 
     def stick(m: Message) -> Fate:
         """Delay the disk once the vote is on it: the next write is the leader's first entry."""
@@ -61,12 +65,12 @@ def figure_8(stage: Stage) -> None:
         return progress is not None and progress.match >= raft(first).term_start
 
     stage.until(lambda: raft(first).term > between and replicated())
-    if first.disk.holds(raft(first).term_start, raft(first).term):
+    if _holds(first, raft(first).term_start, raft(first).term):
         raise Missed
     last, term = raft(first).last_index, raft(first).term
     stage.isolate(third)
     stage.crash(first)
-    if first.disk.holds(last, term):  # the write had ended but was not reported yet
+    if _holds(first, last, term):  # the write had ended but was not reported yet
         raise Missed
     stage.connect(first, rival)
     stage.run(0.0, 0.05)
@@ -92,12 +96,12 @@ def overtaken_write(stage: Stage) -> None:
     if stage.loop.now >= done_at or raft(old).log.term_at(index) is None:
         raise Missed
     old.disk.stuck_until = done_at + 4.0
-    stage.until(lambda: old.disk.holds(index, term))
+    stage.until(lambda: _holds(old, index, term))
     stage.run(1.2, 2.0)
     old.disk.may_finish = False
     stage.crash(old)
     old.disk.may_finish = True
-    if not old.disk.holds(index, term):
+    if not _holds(old, index, term):
         raise Missed
     stage.start(old)
     stage.reached()
@@ -116,7 +120,7 @@ def late_append(stage: Stage) -> None:
     stage.rule = hold
     stage.put(old)
     stage.until(
-        lambda: {m.to for m in stage.kept} == {a.id, b.id} and old.disk.holds(index, term), 0.8
+        lambda: {m.to for m in stage.kept} == {a.id, b.id} and _holds(old, index, term), 0.8
     )
     stage.isolate(old)
     stage.rule = partial(_keep_secret, index)
@@ -159,7 +163,7 @@ def late_acknowledgement(stage: Stage) -> None:
     stage.until(lambda: bool(stage.kept), 0.5)
     stage.isolate(holder)
     stage.crash(leader)
-    if leader.disk.holds(index, term):
+    if _holds(leader, index, term):
         raise Missed
     leader.disk.stuck_until = 0.0
     stage.rule = lambda m: Fate.LOST if m.kind is MessageKind.APPEND else Fate.PASSES
@@ -167,7 +171,7 @@ def late_acknowledgement(stage: Stage) -> None:
     again, _ = stage.leader(leader, other, term)
     if again is not leader or raft(leader).term_start != index:
         raise Missed
-    stage.until(lambda: leader.disk.holds(index, raft(leader).term), 0.8)
+    stage.until(lambda: _holds(leader, index, raft(leader).term), 0.8)
     stage.deliver(stage.kept[0])
     stage.run(0.05, 0.3)
     stage.reached()
@@ -296,7 +300,7 @@ def shorter_end(stage: Stage) -> None:
     last = raft(old).last_index
     successor, _ = stage.leader(a, b, term)
     stage.connect(old, successor)
-    stage.until(lambda: old.disk.holds(index, raft(successor).term))
+    stage.until(lambda: _holds(old, index, raft(successor).term))
     if not index <= raft(old).last_index < last:
         raise Missed
     stage.crash(old)
@@ -628,7 +632,7 @@ def inherited_change(stage: Stage) -> None:
     index, term = raft(old).last_index + 1, raft(old).term
     stage.rule = lambda m: Fate.LOST if m.to == old.id else Fate.PASSES
     _add(stage, old, learner=False)
-    stage.until(lambda: a.disk.holds(index, term) and b.disk.holds(index, term), 0.5)
+    stage.until(lambda: _holds(a, index, term) and _holds(b, index, term), 0.5)
     stage.isolate(old)
     stage.rule = lambda m: Fate.LOST if m.kind is MessageKind.APPEND else Fate.PASSES
     successor, _ = stage.leader(a, b, term)

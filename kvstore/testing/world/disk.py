@@ -87,13 +87,13 @@ class Disk:
     def close(self) -> None:
         """The run has ended."""
 
-    def holds(self, index: int, term: int) -> bool:
+    def holds(self, index: int, term: int, *, any_tag: bool = False) -> bool:
         """Whether the entry at `index` of `term` is durable here, by itself or in a snapshot.
-        The term may be given without its tag."""
+        With `any_tag`, the term is given without its tag."""
         at = index - self._log.base_index - 1
         entries = self._log.entries
         found = entries[at][0] if 0 <= at < len(entries) else 0
-        return at < 0 or (at < len(entries) and term in (found, untagged(found)))
+        return at < 0 or (at < len(entries) and term == (untagged(found) if any_tag else found))
 
 
 class DiskWriter:
