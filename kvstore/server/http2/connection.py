@@ -68,6 +68,10 @@ SKIPPED: Final = 100
 BODY_BYTES: Final = 512
 """Estimated memory of an incomplete request, not counting its bytes."""
 
+END_BYTES: Final = 1
+"""Window that must be left after the last byte of a request. Ending a stream takes none, but
+nghttp2 and Rust's h2 end one only while its window is open."""
+
 _TOO_LONG: Final = (FRAME_BYTES + 1) << 8
 _DRAIN_PING: Final = b"draining"
 
@@ -514,7 +518,8 @@ class Connection(Sender):
         self._ask_for_window(upload)
 
     def _ask_for_window(self, upload: Body) -> None:
-        if upload.needs_window(NARROW_WINDOW if self._narrow else STREAM_WINDOW):
+        first = NARROW_WINDOW if self._narrow else STREAM_WINDOW
+        if upload.needs_window(first - END_BYTES):
             self._unfinished.ask(upload)
 
     def _count(self, size: int) -> None:

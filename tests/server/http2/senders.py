@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import h2.connection
 import h2.events
@@ -24,6 +24,8 @@ BUDGETS = {
     "CROWDED_BYTES": 8 * SIZE,
 }
 MOST = 30 * SIZE
+ENDINGS = ("with the last bytes", "empty frame", "trailers")
+"""Ways to end a stream. The last two wait for an open window, as nghttp2 and Rust's h2 do."""
 
 
 def shrink_budgets(monkeypatch):
@@ -44,8 +46,11 @@ class Sender:
     began_at: float
     rate: float = math.inf
     pause_at: float = math.inf
+    ending: str = ENDINGS[0]
     sent: int = 0
     outcome: str = ""
+    window_ends: set[int] = field(default_factory=set)
+    """The offsets in the body at which its window has ended at some time."""
 
     def due(self, now):
         paced = self.rate * (now - self.began_at + LOOK_S)
@@ -114,7 +119,9 @@ class Link:
         """Exchange one round of frames. Return whether there were any."""
         now = self._port.now
         for number, sender in list(self._unsent.items()):
-            if self._free_at <= now and (due := sender.due(now)):
+            if sender.sent == len(sender.body):
+                self._send_end(number, sender)
+            elif self._free_at <= now and (due := sender.due(now)):
                 self._send(number, sender, due, padding)
         sent = data = self.client.data_to_send()
         while data:
@@ -131,18 +138,29 @@ class Link:
         return bool(sent or answer)
 
     def _send(self, number, sender, due, padding):
-        room = min(self.client.local_flow_control_window(number), FRAME_BYTES)
+        window = self.client.local_flow_control_window(number)
+        sender.window_ends.add(sender.sent + window)
+        room = min(window, FRAME_BYTES)
         size = min(due, room - (0 if padding is None else padding + 1))
         if size <= 0:
             return
         piece = sender.body[sender.sent : sender.sent + size]
         sender.sent += size
-        last = sender.sent == len(sender.body)
+        last = sender.sent == len(sender.body) and sender.ending == ENDINGS[0]
         self.client.send_data(number, piece, last, padding)
         self._free_at = max(self._free_at, self._port.now - LOOK_S) + size / self._rate
         del self._unsent[number]
         if not last:
             self._unsent[number] = sender
+
+    def _send_end(self, number, sender):
+        if self.client.local_flow_control_window(number) <= 0:
+            return
+        del self._unsent[number]
+        if sender.ending == "trailers":
+            self.client.send_headers(number, [("x-checksum", "0")], end_stream=True)
+        else:
+            self.client.end_stream(number)
 
     def _end(self, number, outcome):
         self._unsent.pop(number, None)

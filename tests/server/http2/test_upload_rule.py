@@ -8,8 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvstore.server.front.messages import PREFIX_BYTES
+from kvstore.server.http2.sending import NARROW_WINDOW, STREAM_WINDOW
 from kvstore.server.http2.unfinished import LOOK_S, STALL_LOOKS
-from tests.server.http2.senders import BUDGETS, SIZE, Port, outcomes, shrink_budgets
+from tests.server.http2.senders import BUDGETS, ENDINGS, SIZE, Port, outcomes, shrink_budgets
 
 LINKS = 3
 STALL_S = STALL_LOOKS * LOOK_S
@@ -78,3 +80,41 @@ def test_every_upload_that_goes_on_arrives_and_all_memory_returns(mix):
     [after] = port.links[0].upload()
     port.run(LOOK_S)
     assert after.outcome == "served"
+
+
+def upload_beside(mix, crowded, body_bytes, ending):
+    """Return an upload that has had its time beside others, and a backlog that is soon gone."""
+    port, _ = begin(mix)
+    if crowded:
+        port.memory.backlog = lambda: 13 * SIZE
+    link = port.link()
+    link.server.adjust_first_window()
+    port.carry()
+    [sender] = link.upload(1, body_bytes - PREFIX_BYTES, ending=ending)
+    port.carry()
+    port.memory.backlog = lambda: 0
+    port.run(8 * STALL_S, until=[sender])
+    return sender
+
+
+@given(st.just([]) | mixes(paused), st.booleans(), st.sampled_from(ENDINGS), st.data())
+def test_an_upload_that_ends_where_a_window_does_is_served(mix, crowded, ending, data):
+    window_ends = upload_beside(mix, crowded, SIZE, ending).window_ends
+    end = data.draw(st.sampled_from(sorted(window_ends | {NARROW_WINDOW, STREAM_WINDOW})))
+    for size in (end - 1, end, end + 1):
+        assert upload_beside(mix, crowded, size, ending).outcome == "served"
+
+
+@given(st.integers(PREFIX_BYTES, 2 * STREAM_WINDOW), st.sampled_from(ENDINGS[1:]))
+def test_an_upload_can_end_although_windows_shrink_after_its_last_byte(size, ending):
+    port = Port()
+    link = port.link()
+    [sender] = link.upload(1, size - PREFIX_BYTES, ending=ending)
+    while sender.sent < size:
+        assert link.carry()
+    port.memory.backlog = lambda: 13 * SIZE
+    link.server.adjust_first_window()
+    link.client.receive_data(link.server.take())
+    port.memory.backlog = lambda: 0
+    port.run(LOOK_S)
+    assert sender.outcome == "served"
