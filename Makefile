@@ -23,7 +23,7 @@ CORE := tests/raft $(addprefix tests/server/,storage mvcc apply lease members no
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster tools quick test test-long test-upgrade test-kube test-patroni test-large docs conformance lint format proto sim days differential mutants hunts fuzz soak bench floods leaks growth failover rolling scenarios clean
+.PHONY: help cluster tools quick test test-long test-upgrade test-kube test-patroni test-large docs conformance lint format proto sim days differential mutants hunts fuzz soak bench floods leaks restart-memory growth failover rolling scenarios clean
 
 help:
 	@echo "Use:"
@@ -52,6 +52,7 @@ help:
 	@echo "  make growth        cost of a call as keys and members grow"
 	@echo "  make floods        a quiet client during floods; elections and stalls during bulk work"
 	@echo "  make leaks         memory after 5,000 and 50,000 calls or connections of each kind"
+	@echo "  make restart-memory  memory of a start, against that of running (ARGS='--limit 512')"
 	@echo "  make failover      outage after the leader is killed (ARGS='--kills 10')"
 	@echo "  make rolling       failed calls during rolling restarts (ARGS='--restarts 100')"
 	@echo "  make test-large    maintenance under load with a million keys (needs root)"
@@ -169,6 +170,9 @@ floods: $(VENV)/installed-test
 
 leaks: $(VENV)/installed-test
 	$(BIN)/python -m tests.bench.leaks $(ARGS)
+
+restart-memory: $(VENV)/installed-test
+	$(BIN)/python -m tests.bench.restart_memory $(ARGS)
 
 growth: $(VENV)/installed-test
 	$(BIN)/python -m tests.bench.growth $(ARGS)

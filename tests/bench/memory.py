@@ -17,7 +17,8 @@ class MemoryGroup:
     def __init__(self, name: str, limit_bytes: int) -> None:
         """Raises OSError if this machine has no control groups, or this user none of them."""
         old = _ROOT / "memory"  # version 1
-        self._folder = (old if old.is_dir() else _ROOT) / f"{name}-{os.getpid()}"
+        parent = old / _own_group("memory") if old.is_dir() else _ROOT
+        self._folder = parent / f"{name}-{os.getpid()}"
         if not old.is_dir():
             (_ROOT / "cgroup.subtree_control").write_text("+memory")
         self._folder.mkdir()
@@ -32,6 +33,12 @@ class MemoryGroup:
         """Delete the group. Its process must have ended."""
         with contextlib.suppress(FileNotFoundError):
             self._folder.rmdir()
+
+
+def _own_group(controller: str) -> str:
+    """Return this process's group of version 1, below which its own limit goes on holding."""
+    lines = [line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines()]
+    return next(path for _, names, path in lines if controller in names.split(",")).lstrip("/")
 
 
 def private_bytes(pid: int) -> int:

@@ -31,7 +31,7 @@ from kvstore.server.bootstrap.first_start import (
 )
 from kvstore.server.bootstrap.reader import Reader, reading
 from kvstore.server.bootstrap.state import State as State
-from kvstore.server.bootstrap.state import identify, read_header
+from kvstore.server.bootstrap.state import closed_on_error, identify, read_header
 from kvstore.server.config.config import Config
 from kvstore.server.config.urls import same_addresses
 from kvstore.server.formats import DATABASE, LEVEL, too_old_for
@@ -52,6 +52,7 @@ from kvstore.server.storage.backend.pages import check_pages, is_lmdb
 from kvstore.server.storage.durable import make_directory
 from kvstore.server.storage.errors import CorruptBackend, WalCorrupt, WrongFormat
 from kvstore.server.storage.wal.log import Wal
+from kvstore.server.storage.wal.replay import Retention
 from raft import SnapshotMeta
 
 log = logging.getLogger("server")
@@ -134,6 +135,10 @@ def open_state(config: Config) -> tuple[State, Wal]:
             state, wal = join_again(config, wal_dir, state, wal)
         if (snap_dir / JOINING).exists():
             state.end_join = partial((snap_dir / JOINING).unlink, missing_ok=True)
+        # A member counts towards the next cut from where its log begins in memory. One that is
+        # restarted often enough would never make one.
+        with closed_on_error(state, wal):
+            wal.release(state.recovered.snapshot.index)
         return state, wal
     except OSError as error:
         raise DataDirError(f"data directory {config.data_dir}: {error}") from error
@@ -216,22 +221,25 @@ def _reopen(config: Config, wal_dir: Path, snap_dir: Path) -> tuple[State, Wal]:
 def _check_and_open(
     config: Config, wal_dir: Path, snap_dir: Path, reader: Reader | None, opened: ExitStack
 ) -> tuple[State, Wal]:
-    wal, recovered = Wal.open(str(wal_dir))
+    path = snap_dir / "db"
+    backend = applied = None
+    if path.exists():
+        backend = LmdbBackend(str(path))
+        opened.callback(backend.close)
+        check_versions(backend, str(path))
+        applied = load_applied(backend)
+    retention = Retention(applied.index if applied else 0, config.snapshot_catchup_entries)
+    wal, recovered = Wal.open(str(wal_dir), retention=retention)
     opened.callback(wal.close)
     for note in recovered.notes:
         log.warning("%s", note)
     metadata = read_header(wal_dir, recovered.metadata)
-    path = snap_dir / "db"
-    if not path.exists():
+    if backend is None:
         raise DataDirError(
             f"{path} is missing, although the log in {wal_dir} belongs to it. Put it back, or move"
             " the log aside too, to start without data"
         )
-    backend = LmdbBackend(str(path))
-    opened.callback(backend.close)
-    check_versions(backend, str(path))
-    applied = load_applied(backend)
-    if recovered.snapshot.index > (applied.index if applied else 0):
+    if recovered.snapshot.index > retention.applied:
         # The member was killed after it logged a received snapshot and before it installed it.
         received = received_snapshot(snap_dir, recovered.snapshot.index)
         if received.exists():
@@ -245,10 +253,10 @@ def _check_and_open(
         raise DataDirError(f"{path} is not a backend of this server")
     last = recovered.snapshot.index + len(recovered.entries)
     if applied.index < recovered.snapshot.index or applied.index > last:
+        edge = f"to {last}" if applied.index > last else f"from {recovered.snapshot.index}"
         raise DataDirError(
-            f"{path} is at log index {applied.index}, outside of the log in {wal_dir}"
-            f" ({recovered.snapshot.index} to {last}): one of the two was replaced or lost. Put"
-            " back both from the same moment"
+            f"{path} is at log index {applied.index}, outside of the log in {wal_dir} ({edge}):"
+            " one of the two was replaced or lost. Put back both from the same moment"
         )
     member_id = metadata.member_id
     if metadata.cluster_id != cluster.cluster_id:

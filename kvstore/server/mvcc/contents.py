@@ -54,12 +54,12 @@ def read_revisions(tables: Readable) -> Iterator[list[Revision]]:
     known: dict[bytes, int] = {}
     """Revisions at which keys were created, by their varint."""
     current, number, mod = 0, b"", b""
-    while pairs := list(islice(scanned, SLICE_KEYS)):
+    while True:
         if len(known) > _KNOWN_VARINTS:
             known.clear()
         found: list[Revision] = []
         add = found.append
-        for stored, value in pairs:
+        for stored, value in islice(scanned, SLICE_KEYS):  # one value at a time: they may be large
             main, sub = decode_revision_key(stored)
             if len(stored) == TOMBSTONE_KEY_SIZE:
                 add((key_of(value), main << 1 | 1, sub, 0, 0, 0))
@@ -94,6 +94,8 @@ def read_revisions(tables: Readable) -> Iterator[list[Revision]]:
             create = message.create_revision
             known[varint(create)] = create
             add((message.key, main << 1, sub, create, message.version, message.lease))
+        if not found:
+            return
         yield found
 
 

@@ -40,6 +40,27 @@ def test_a_second_start_finds_the_member_that_the_first_made(tmp_path: Path) -> 
     assert second.recovered == first.recovered
 
 
+def test_a_start_releases_the_segments_that_it_did_not_load(tmp_path: Path) -> None:
+    """Or the log of a member that is restarted before every cut would grow without a limit."""
+    config = replace(config_for(tmp_path), snapshot_catchup_entries=2)
+    state = opened(config)
+    wal_dir = Path(config.data_dir, "member", "wal")
+    wal, _ = Wal.open(wal_dir, segment_bytes=1024)
+    wal._tail = wal._rotate(wal._tail, 0)
+    for index in range(2, 21):
+        wal.append([Batch(None, index, [(1, 0, bytes(700))])])
+    wal.close()
+    store_applied(state.backend, state.applied._replace(index=15))
+    state.backend.commit()
+    state.backend.close()
+    segments = len(list(wal_dir.iterdir()))
+    for _ in range(2):
+        state = opened(config)
+        state.backend.close()
+        assert (state.recovered.snapshot.index, len(state.recovered.entries)) == (13, 7)
+    assert len(list(wal_dir.iterdir())) < segments / 2
+
+
 def test_a_restarted_member_has_what_another_process_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

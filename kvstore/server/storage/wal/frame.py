@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import struct
 from dataclasses import dataclass
+from typing import Protocol
 from zlib import crc32
 
 SECTOR_BYTES = 512
@@ -48,6 +49,14 @@ _PIECE = SECTOR_BYTES - 1
 _ZERO_RUN = bytes(SECTOR_BYTES // 2)  # any sector with only one non-zero byte has such a run
 _FOOTER = b"\xa5" * ALIGNMENT
 _ZERO_BLOCK = bytes(1 << 20)
+
+
+class Content(Protocol):
+    """The bytes of a segment. Only short slices are taken, so they need not be in memory."""
+
+    def __len__(self) -> int: ...
+
+    def __getitem__(self, part: slice, /) -> bytes: ...
 
 
 def frame_bytes(stored_length: int) -> int:
@@ -93,18 +102,16 @@ def build_frame(
 
 
 def read_frame(
-    data: bytes, offset: int, number: int, previous: int, salt: int
+    data: Content, offset: int, number: int, previous: int, salt: int
 ) -> Frame | Broken | None:
     """Read the frame at `offset` of a whole segment. None at a clean end (only zeros follow).
 
     The next frame must carry `number`, `previous` and `salt`.
     """
-    if is_zero(data, offset, min(offset + ALIGNMENT, len(data))) and is_zero(
-        data, offset, len(data)
-    ):
-        return None
     head = _read_head(data, offset, salt)
     if head is None:
+        if is_zero(data, offset, len(data)):
+            return None
         torn = _header_is_torn(data, offset) and not _finds_frame(data, offset + ALIGNMENT, salt)
         return Broken("the frame's header is damaged", torn)
     kind, form, length, payload_crc, found_number, found_previous, crc = head
@@ -122,7 +129,7 @@ def read_frame(
     return Frame(kind, _unguard(payload) if form == _GUARDED else payload, crc, end)
 
 
-def last_used(data: bytes, offset: int) -> int:
+def last_used(data: Content, offset: int) -> int:
     """Return the end of the last sector after `offset` that is not all zero, or `offset`."""
     end = len(data)
     while end > offset:
@@ -135,20 +142,22 @@ def last_used(data: bytes, offset: int) -> int:
     return end
 
 
-def is_zero(data: bytes, start: int, end: int) -> bool:
+def is_zero(data: Content, start: int, end: int) -> bool:
     """Return whether data[start:end] contains only zero bytes. Runs at the speed of memcmp."""
+    step = len(_ZERO_BLOCK)
     return all(
-        data.startswith(_ZERO_BLOCK[: end - at], at) for at in range(start, end, len(_ZERO_BLOCK))
+        data[at : min(at + step, end)] == _ZERO_BLOCK[: end - at] for at in range(start, end, step)
     )
 
 
-def _read_head(data: bytes, offset: int, salt: int) -> tuple[int, ...] | None:
+def _read_head(data: Content, offset: int, salt: int) -> tuple[int, ...] | None:
     """Return the header's fields after the magic, and its crc. Return None if it is invalid."""
-    if offset + HEADER_BYTES > len(data):
+    header = data[offset : offset + HEADER_BYTES]
+    if len(header) < HEADER_BYTES:
         return None
-    magic, *fields = _HEAD.unpack_from(data, offset)
-    (crc,) = _CRC.unpack_from(data, offset + _HEAD.size)
-    if magic != _MAGIC or crc != (crc32(data[offset : offset + _HEAD.size], salt) or 0xFFFFFFFF):
+    magic, *fields = _HEAD.unpack_from(header)
+    (crc,) = _CRC.unpack_from(header, _HEAD.size)
+    if magic != _MAGIC or crc != (crc32(header[: _HEAD.size], salt) or 0xFFFFFFFF):
         return None
     return (*fields, crc)
 
@@ -157,7 +166,7 @@ def _unguard(payload: bytes) -> bytes:
     return b"".join([payload[at : at + _PIECE] for at in range(0, len(payload), SECTOR_BYTES)])
 
 
-def _extent_is_torn(data: bytes, offset: int, end: int) -> bool:
+def _extent_is_torn(data: Content, offset: int, end: int) -> bool:
     """Return whether the frame's part of some sector never reached the disk."""
     while offset < end:
         stop = min(offset - offset % SECTOR_BYTES + SECTOR_BYTES, end)
@@ -167,7 +176,7 @@ def _extent_is_torn(data: bytes, offset: int, end: int) -> bool:
     return False
 
 
-def _header_is_torn(data: bytes, offset: int) -> bool:
+def _header_is_torn(data: Content, offset: int) -> bool:
     """Return whether a sector with a part of the header is all zero from the frame's start on.
 
     The frame's end is not known here, but after a frame in flight there are only zeros.
@@ -181,12 +190,14 @@ def _header_is_torn(data: bytes, offset: int) -> bool:
     )
 
 
-def _finds_frame(data: bytes, offset: int, salt: int) -> bool:
+def _finds_frame(data: Content, offset: int, salt: int) -> bool:
     """Return whether a frame of this segment starts at or after `offset`, by its header's crc."""
-    end = last_used(data, offset)
-    at = data.find(_MAGIC_BYTES, offset, end)
-    while at >= 0:
-        if at % ALIGNMENT == 0 and _read_head(data, at, salt) is not None:
-            return True
-        at = data.find(_MAGIC_BYTES, at + 1, end)
+    # Frames and blocks are both aligned, so no magic number lies across two blocks.
+    for start in range(offset, last_used(data, offset), len(_ZERO_BLOCK)):
+        block = data[start : start + len(_ZERO_BLOCK)]
+        at = block.find(_MAGIC_BYTES)
+        while at >= 0:
+            if at % ALIGNMENT == 0 and _read_head(data, start + at, salt) is not None:
+                return True
+            at = block.find(_MAGIC_BYTES, at + 1)
     return False

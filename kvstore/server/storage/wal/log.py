@@ -16,8 +16,8 @@ import errno
 import fcntl
 import os
 import re
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from time import perf_counter
 from typing import NamedTuple
@@ -49,13 +49,16 @@ from kvstore.server.storage.wal.frame import (
 from kvstore.server.storage.wal.record import Batch, SegmentHeader, encode_batches, encode_segment
 from kvstore.server.storage.wal.replay import (
     HEADER_SALT,
+    WHOLE_LOG,
     LogState,
     Recovered,
     Replay,
+    Retention,
     Segment,
     replay,
     segment_name,
 )
+from kvstore.server.storage.wal.segment_file import segment_files
 from kvstore.system.files import sync_file, write_parts
 from raft import HardState, SnapshotMeta
 
@@ -187,7 +190,11 @@ class Wal:
 
     @classmethod
     def open(
-        cls, directory: str | os.PathLike[str], *, segment_bytes: int = SEGMENT_BYTES
+        cls,
+        directory: str | os.PathLike[str],
+        *,
+        segment_bytes: int = SEGMENT_BYTES,
+        retention: Retention = WHOLE_LOG,
     ) -> tuple[Wal, Recovered]:
         """Read a log and open it for appending after its last valid frame.
 
@@ -205,7 +212,8 @@ class Wal:
             names = _segment_names(path)
             if not names:
                 raise WalNotInitialised(path)
-            log = replay(wal._read(names))
+            with closing(segment_files(f"{path}/{name}" for name in names)) as files:
+                log = replay(files, retention)
             recovered = log.recovered()
             wal._metadata, wal._state = recovered.metadata, log.state
             wal._remove_temporary()
@@ -416,15 +424,6 @@ class Wal:
         self._segments.append((path, state.last_index))
         return _Tail(fd, path, size, salt, len(frame), 2, crc, len(frame))
 
-    def _read(self, names: list[str]) -> Iterator[tuple[str, bytes]]:
-        for name in names:
-            path = f"{self._directory}/{name}"
-            try:
-                with open(path, "rb", buffering=0) as file:
-                    yield path, file.read()
-            except OSError as error:
-                raise self._fail("read", path, error) from error
-
     def _resume(self, log: Replay) -> None:
         """Make the replayed log durable, clean its end, and continue in the last segment."""
         try:
@@ -442,9 +441,8 @@ class Wal:
             finally:
                 os.close(before.fd)
         self._tail = self._clean(last)
-        rewritten = log.last_data[last.last_frame : last.end]
         try:
-            write_all(self._tail.fd, rewritten, last.last_frame)
+            write_all(self._tail.fd, log.last_frame, last.last_frame)
         except OSError as error:
             raise self._fail("write", last.path, error) from error
         self._sync(self._tail)

@@ -4,12 +4,16 @@ Pure functions: the caller reads the files and afterwards cuts off torn writes. 
 write is strict. It can only be the last frame of the last segment. While that segment is still
 empty, it can also be the seal of the one before (an interrupted rotation). Any other invalid data
 is damage.
+
+Every frame is checked, but one at a time, and applied entries are dropped on the way (`Retention`).
+So a start takes less memory than the member that wrote the log had.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from kvstore.server.storage.errors import CodecError, WalCorrupt, WrongFormat
 from kvstore.server.storage.wal.frame import (
@@ -17,6 +21,7 @@ from kvstore.server.storage.wal.frame import (
     SEAL,
     SEGMENT,
     Broken,
+    Content,
     Frame,
     last_used,
     read_frame,
@@ -29,9 +34,25 @@ HEADER_SALT = 0
 
 SUFFIX = ".wal"
 
+APPLIED_BYTES = 8 << 20
+"""Bytes of applied entries that a start keeps. They only spare a lagging follower a snapshot."""
+
+TRIM_BYTES = 1 << 20
+"""Bytes of frames after which applied entries are dropped again."""
+
 _ETCDS_AT = 8
 _ETCDS = b"\x08\x04\x10"
 """How the first record of etcd's segments begins, after its length."""
+
+
+class Retention(NamedTuple):
+    """Which entries to return: all after `applied`, and up to `catchup_entries` before them."""
+
+    applied: int = 0
+    catchup_entries: int = 0
+
+
+WHOLE_LOG = Retention()
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,10 +60,10 @@ class Recovered:
     """The content of a log when it was opened.
 
     `entries` start at `snapshot.index + 1`. The log starts after `snapshot`: that is the last
-    installed snapshot, or the end of the last released segment if that came later. Its `conf_state`
-    is always that of the last installed snapshot, so it may be older than its index; the backend
-    has the configuration as of the applied index. `notes` are for the server's log: what was cut
-    off, and why.
+    installed snapshot, or the last entry that was released or not retained, if that came later. Its
+    `conf_state` is always that of the last installed snapshot, so it may be older than its index;
+    the backend has the configuration as of the applied index. `notes` are for the server's log:
+    what was cut off, and why.
     """
 
     metadata: bytes
@@ -128,7 +149,8 @@ class Replay:
     base_index: int = 0
     base_term: int = 0
     entries: list[Entry] = field(default_factory=list)
-    last_data: bytes = b""
+    last_frame: bytes = b""
+    """The last valid frame of the last segment, as it is stored."""
 
     def add(self, batch: Batch) -> None:
         """Add the next batch. Raises `ValueError` if it cannot follow."""
@@ -139,6 +161,19 @@ class Replay:
             self.entries = []
         if batch.entries:
             _append(self, batch)
+
+    def trim(self, retention: Retention) -> None:
+        """Drop the oldest applied entries. The last one stays, as a sign that the log was used."""
+        keep_from = min(retention.applied - self.base_index, len(self.entries)) - 1
+        oldest_wanted = max(0, retention.applied - retention.catchup_entries - self.base_index)
+        size = 0
+        while keep_from > oldest_wanted and size < APPLIED_BYTES:
+            size += len(self.entries[keep_from][2])
+            keep_from -= 1
+        if keep_from > 0:
+            self.base_index += keep_from
+            self.base_term = self.entries[keep_from - 1][0]
+            del self.entries[:keep_from]
 
     def recovered(self) -> Recovered:
         """Return the result for the server. `segments` must not be empty."""
@@ -162,26 +197,31 @@ def segment_name(sequence: int, first_index: int) -> str:
     return f"{sequence:016x}-{first_index:016x}{SUFFIX}"
 
 
-def replay(files: Iterable[tuple[str, bytes]]) -> Replay:
+def replay(files: Iterable[tuple[str, Content]], retention: Retention = WHOLE_LOG) -> Replay:
     """Replay segments, given as (path, content) in the order of their names."""
     log = Replay()
     for path, data in files:
-        segment, frames = _scan(path, data)
+        segment = _read_header(path, data)
         _join(log, segment)
-        for offset, frame in frames:
+        trimmed_at = 0
+        for offset, frame in _scan(segment, data):
             _apply(log, path, offset, frame)
+            if frame.end - trimmed_at >= TRIM_BYTES:
+                log.trim(retention)
+                trimmed_at = frame.end
+        log.trim(retention)
         log.segments.append(segment)
-        log.last_data = data
+        log.last_frame = data[segment.last_frame : segment.end]
     _check_end(log)
     return log
 
 
-def _scan(path: str, data: bytes) -> tuple[Segment, list[tuple[int, Frame]]]:
-    """Check a segment's frames one by one, up to its end, its seal or an invalid frame."""
+def _read_header(path: str, data: Content) -> Segment:
+    """Check a segment's first frame, and its size."""
     chained_to = int.from_bytes(data[16:20], "little")
     first = read_frame(data, 0, 1, chained_to, HEADER_SALT)
     if not isinstance(first, Frame) or first.kind != SEGMENT:
-        if data.startswith(_ETCDS, _ETCDS_AT):
+        if data[_ETCDS_AT : _ETCDS_AT + len(_ETCDS)] == _ETCDS:
             raise WrongFormat(
                 f"the log {path} was written by etcd: save a snapshot with etcdctl and restore it"
                 " with `kvstore snapshot restore`"
@@ -196,10 +236,13 @@ def _scan(path: str, data: bytes) -> tuple[Segment, list[tuple[int, Frame]]]:
     if len(data) != header.segment_bytes:
         at = min(len(data), header.segment_bytes)
         raise WalCorrupt(path, at, f"file size {len(data)}, not {header.segment_bytes}")
-    segment = Segment(path, header, chained_to, first.end, 2, first.crc, 0)
-    frames: list[tuple[int, Frame]] = []
+    return Segment(path, header, chained_to, first.end, 2, first.crc, 0)
+
+
+def _scan(segment: Segment, data: Content) -> Iterator[tuple[int, Frame]]:
+    """Yield a segment's frames with their offsets, up to its end, its seal or an invalid frame."""
     while not segment.sealed:
-        frame = read_frame(data, segment.end, segment.number, segment.crc, header.salt)
+        frame = read_frame(data, segment.end, segment.number, segment.crc, segment.header.salt)
         if frame is None:
             break
         if isinstance(frame, Broken):
@@ -211,11 +254,10 @@ def _scan(path: str, data: bytes) -> tuple[Segment, list[tuple[int, Frame]]]:
             segment.sealed = True
             break
         if frame.kind != BATCH:
-            raise WalCorrupt(path, segment.end, f"frame of unknown kind {frame.kind}")
-        frames.append((segment.end, frame))
+            raise WalCorrupt(segment.path, segment.end, f"frame of unknown kind {frame.kind}")
+        yield segment.end, frame
         segment.last_frame, segment.end = segment.end, frame.end
         segment.number, segment.crc = segment.number + 1, frame.crc
-    return segment, frames
 
 
 def _join(log: Replay, segment: Segment) -> None:
@@ -256,7 +298,7 @@ def _append(log: Replay, batch: Batch) -> None:
     """Replace the log's entries from the batch's first index on.
 
     A batch may start below the base. This happens if a later leader overwrote entries before the
-    segments that held them were released.
+    segments that held them were released, or after `Replay.trim` has dropped them.
     """
     at = batch.first_index - log.base_index - 1
     if at >= 0:
