@@ -5,20 +5,18 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
-import queue
 import signal
 import subprocess
 import sys
-import threading
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from kvstore.cli import child
 from kvstore.cli.actions import Action, BadArguments, Failed, Flag, Invocation, option, switch
 from kvstore.cli.global_flags import integer
 from kvstore.cli.key_output import as_text
 from kvstore.cli.output import ignore_unstarted_calls
-from kvstore.client import Election, Lock
+from kvstore.client import Lock
 
 
 def _interrupt(_: int) -> None:
@@ -88,39 +86,16 @@ def _elect(call: Invocation) -> None:
     election = call.client.election(name, ttl=call.options.ttl)
     if proposal:
         return _hold(call, _acquire(call, lambda: election.campaign(os.fsencode(proposal[0]))))
-    # In a thread: an interruption inside gRPC can leave a channel that never closes.
-    news: queue.SimpleQueue[Any] = queue.SimpleQueue()
+    shown = None
     with child.on_signals(_interrupt), contextlib.suppress(KeyboardInterrupt):
-        threading.Thread(target=_observe, args=(call, election, news.put), daemon=True).start()
-        while (first := _next(news)) is not None:
-            if isinstance(first, Exception):
-                raise first
-            call.show(as_text(first, call.options), first)
-    return None
-
-
-def _next(news: queue.SimpleQueue[Any]) -> Any:
-    """Wait in short steps. Python handles a signal that came just before a wait only after it."""
-    while True:
-        with contextlib.suppress(queue.Empty):
-            return news.get(timeout=child.CHECK_S)
-
-
-def _observe(call: Invocation, election: Election[Any], report: Callable[[object], None]) -> None:
-    """Report the response with each new leader's key, and then the error or None."""
-    prefix, shown = _name(call) + b"/", None
-    try:
         for _ in election.observe():
             first = call.client.get(
-                prefix, prefix=True, sort_target="CREATE", sort_order="ASCEND", limit=1
+                name + b"/", prefix=True, sort_target="CREATE", sort_order="ASCEND", limit=1
             )
             if first.kvs and first.kvs[0] != shown:
                 shown = first.kvs[0]
-                report(first)
-    except Exception as error:
-        report(error)
-    else:
-        report(None)
+                call.show(as_text(first, call.options), first)
+    return None
 
 
 def _seconds(text: str) -> int:

@@ -9,6 +9,7 @@ import logging
 import math
 import os
 import threading
+import traceback
 from collections.abc import Awaitable, Callable
 from functools import partial
 from time import monotonic
@@ -59,6 +60,14 @@ class _Route:
     def __init__(self, new_dialer: Callable[..., Dialer], *, secure: bool) -> None:
         self.shared, self.interruptible = new_dialer(shared=True), new_dialer(shared=False)
         self.target, self.secure, self.has_answered = self.shared.target, secure, False
+
+
+def _unlock_grpcio(interrupt: BaseException) -> None:
+    """Release the lock that every call of the process takes, if an interrupted call holds it.
+
+    grpcio holds it in a generator, which stays open as long as a frame of the traceback has it.
+    """
+    traceback.clear_frames(interrupt.__traceback__)
 
 
 class Connection:
@@ -168,9 +177,10 @@ class Connection:
                 elif sent:
                     owed_s = 0
                 pause_s = retries.failed(error, refund_s, reached=reached, secure=route.secure)
-            except BaseException:
+            except BaseException as error:
                 if interruptible and member is not None:
                     dialer.forget(member)  # closing it could hang
+                    _unlock_grpcio(error)
                 raise
             else:
                 member.fresh_until = monotonic() + FRESH_S

@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
-from concurrent.futures import Future
+from time import monotonic
 from typing import Any, Final, Protocol, TypeVar
 
 import grpc
@@ -26,6 +27,10 @@ Metadata = Iterable[tuple[str, str]]
 CLOSING_S: Final = 0.01
 """grpc.aio finishes cancelled calls later, offers no way to wait for that, and logs an error if
 their loop has ended by then."""
+
+SIGNAL_S: Final = 0.1
+"""Longest wait of the main thread. A signal that arrives just before a wait, or in another thread,
+does not end it, and its handler runs only afterwards."""
 
 
 class Condition(Protocol):
@@ -93,21 +98,31 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 class _ThreadCondition:
+    """Unlike `threading.Condition`, it holds no lock that Ctrl-C could leave in a wrong state."""
+
     def __init__(self) -> None:
-        self._lock = threading.RLock()  # entered directly, it is safe from Ctrl-C
-        self._condition = threading.Condition(self._lock)
+        self._waiters: set[threading.Lock] = set()
 
     def notify(self) -> None:
-        with self._lock:
-            self._condition.notify_all()
+        for waiter in self._waiters.copy():
+            with contextlib.suppress(RuntimeError):  # it is woken already
+                waiter.release()
 
     async def wait_for(self, predicate: Callable[[], object], timeout_s: float | None) -> bool:
-        if timeout_s is not None and timeout_s > threading.TIMEOUT_MAX:
-            timeout_s = None
         if green.blocks_greenlets():
             return green.poll(predicate, timeout_s)
-        with self._lock:
-            return bool(self._condition.wait_for(predicate, timeout_s))
+        deadline = math.inf if timeout_s is None else monotonic() + timeout_s
+        in_main = threading.current_thread() is threading.main_thread()
+        step_s = SIGNAL_S if in_main else threading.TIMEOUT_MAX
+        waiter = threading.Lock()
+        waiter.acquire()
+        try:
+            self._waiters.add(waiter)
+            while not (holds := bool(predicate())) and (left_s := deadline - monotonic()) > 0:
+                waiter.acquire(timeout=min(left_s, step_s))
+            return holds
+        finally:
+            self._waiters.discard(waiter)
 
 
 class Threads:
@@ -126,7 +141,8 @@ class Threads:
         return pairs
 
     def interruptible(self) -> bool:
-        return threading.get_ident() == self._main and not green.under_gevent()
+        in_main = threading.get_ident() == self._main and not green.under_gevent()
+        return in_main and not sys.is_finalizing()  # then a new thread would never run
 
     def prepare(self) -> None:
         green.cooperate()
@@ -139,16 +155,22 @@ class Threads:
         function()
 
     async def _in_thread(self, call: Coroutine[Any, Any, T]) -> T:
-        future: Future[T] = Future()
+        results: list[T] = []
+        errors: list[Exception] = []
+        ended = _ThreadCondition()
 
         async def finish() -> None:
             try:
-                future.set_result(await call)
+                results.append(await call)
             except Exception as error:
-                future.set_exception(error)
+                errors.append(error)
+            ended.notify()
 
         self.start(finish())
-        return future.result()
+        await ended.wait_for(lambda: results or errors, None)
+        if errors:
+            raise errors.pop()
+        return results[0]
 
     def start(self, task: Coroutine[Any, Any, None]) -> None:
         if green.under_gevent() and not green.in_greenlet():  # its greenlets may never run
@@ -190,11 +212,20 @@ class Threads:
             raise Closed("the client is closed") from None
 
     async def read(self, call: Any) -> Any:
-        return green.in_pool(next, call, None) if green.blocks_greenlets() else next(call, None)
+        if green.blocks_greenlets():
+            return green.in_pool(next, call, None)
+
+        async def read() -> Any:
+            return next(call, None)
+
+        return await self.shield(read())
 
     async def close(self, channels: list[Any]) -> None:
-        for channel in channels:
-            channel.close()
+        async def close() -> None:
+            for channel in channels:
+                channel.close()
+
+        await self.shield(close())
         for thread in self._threads.copy() - {green.current()}:
             thread.join(1)  # in a signal handler, this thread may hold a lock that the other needs
 

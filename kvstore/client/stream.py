@@ -1,9 +1,15 @@
-"""A streaming call to one member that fails, rather than hangs, when the member goes silent."""
+"""A streaming call to one member that fails, rather than hangs, when the member goes silent.
+
+Streams share a channel, and Ctrl-C inside grpcio can leave that locked for good. So no stream is
+opened, read or cancelled in a thread that a signal handler can interrupt.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import sys
 from collections.abc import Awaitable, Callable
+from functools import cache, partial
 from typing import Any
 
 import grpc
@@ -29,16 +35,13 @@ class Stream:
         self._error: grpc.RpcError | None = None
         self.send: Callable[[Any], None] = lambda _: None
         require_streams()
+        self._call: Any = None
         stub = member.stub(name)
         if find_rpc(name).client_streaming:
             self.send, requests = connection.runtime.requests()
             self.send(request)
             request = requests
-        try:
-            self._call: Any = stub(request, metadata=metadata)
-        except ValueError:
-            connection.require_open()
-            raise
+        self._begin = partial(stub, request, metadata=metadata)
         member.hold()
         self._holding = [member]
         connection.add_closer(self.close)
@@ -55,12 +58,28 @@ class Stream:
             on_idle: called after each `idle_s` without a response, with the number of such periods
                 in a row. A grpc.RpcError from it ends the stream.
         """
-        self._connection.runtime.spawn(self._supervise(timeout_s, on_idle, idle_s))
+        try:
+            await self._connection.runtime.shield(self._open())
+            self._connection.runtime.spawn(self._supervise(timeout_s, on_idle, idle_s))
+        except BaseException:
+            self.close()
+            raise
         response = await self.read()
         self._changed.notify()
         if response is None:
             raise Unavailable("the server ended the stream without a response")
         return response
+
+    async def _open(self) -> None:
+        try:
+            self._call = _without_finalizer(self._begin())
+        except ValueError:
+            self._connection.require_open()
+            raise
+        finally:
+            del self._begin  # or it would keep its connection open
+        if self._closed:  # by another thread meanwhile
+            self.close()
 
     async def read(self) -> Any:
         """Return the next response, or None at the end. The end or an error closes the stream."""
@@ -80,7 +99,7 @@ class Stream:
         return response
 
     def _open_call(self) -> Any:
-        if (call := self._call) is None:
+        if (call := self._call) is None or self._closed:
             raise Unavailable("the call was cancelled", grpc.StatusCode.CANCELLED)
         return call
 
@@ -93,14 +112,25 @@ class Stream:
         """Cancel the call."""
         if self._connection.inherited:  # the parent is still using it
             return
+        if sys.is_finalizing():  # see `_without_finalizer`
+            return
         self._closed = True
         self._connection.remove_closer(self.close)
         self.member.watches.pop(self, None)
+        self._changed.notify()
+        if self._call is not None and self._connection.runtime.interruptible():
+            self._connection.runtime.start(self._cancel_soon())
+        else:
+            self._cancel()
+
+    async def _cancel_soon(self) -> None:
+        self._cancel()
+
+    def _cancel(self) -> None:
         call, self._call = self._call, None  # or it would keep its connection open
         if call is not None:
             call.cancel()
         self.send(None)
-        self._changed.notify()
         with contextlib.suppress(IndexError):  # closed before, perhaps by another thread
             self._holding.pop().release()
 
@@ -130,6 +160,22 @@ class Stream:
         except grpc.RpcError as error:
             self._error = error
             self.close()
+
+
+def _without_finalizer(call: Any) -> Any:
+    """Keep a blocking call from cancelling itself when it is freed; `Stream.close` does that.
+
+    Cancelling takes a lock. At the end of the interpreter, a thread that has been stopped for good
+    may hold it.
+    """
+    if isinstance(call, grpc.Call):
+        call.__class__ = _subclass_without_finalizer(call.__class__)
+    return call
+
+
+@cache
+def _subclass_without_finalizer(kind: type) -> type:
+    return type(kind.__name__, (kind,), {"__del__": lambda _: None})
 
 
 async def time_out(*_: object) -> None:

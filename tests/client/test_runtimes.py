@@ -10,6 +10,7 @@ import pytest
 
 import kvstore.client
 from kvstore.client import AsyncClient, Client
+from tests.client import interrupted
 from tests.client.peers import WAIT_S, eventually
 
 
@@ -171,6 +172,71 @@ def test_ctrl_c_inside_grpcio_stops_neither_streams_nor_closing(shared_etcd):
                     print(next(events).value)
     """
     assert run_script(shared_etcd, script).split() == [b"1", b"2"]
+
+
+def test_ctrl_c_under_grpcios_global_lock_does_not_stop_the_cleanup(shared_etcd):
+    script = """
+        def interrupt(frame, event, _):
+            if frame.f_code.co_name == "__exit__" and "contextlib" in frame.f_code.co_filename:
+                if "grpc" in frame.f_back.f_code.co_filename:
+                    raise KeyboardInterrupt
+        etcd.put("k", "1")
+        try:
+            sys.settrace(interrupt)
+            etcd.get("k")
+        except KeyboardInterrupt:
+            print(etcd.value("k"))
+    """
+    assert run_script(shared_etcd, script).split() == [b"1"]
+
+
+@pytest.mark.parametrize("count", [6, pytest.param(40, marks=pytest.mark.long)])
+@pytest.mark.parametrize("name", interrupted.PROGRAMS)
+def test_ctrl_c_at_drawn_points_hangs_neither_the_program_nor_its_other_watch(
+    shared_etcd, name, count
+):
+    endpoint, seed = shared_etcd.endpoints[0], "1"
+    command = [sys.executable, interrupted.__file__, endpoint, name, str(count), seed]
+    done = subprocess.run(command, capture_output=True, text=True, check=True)
+    *failures, reached = done.stdout.splitlines()
+    assert not failures, done.stderr
+    assert int(reached) >= count // 2
+
+
+def test_the_interpreter_ends_although_a_stopped_thread_holds_the_lock_of_a_stream(shared_etcd):
+    script = """
+        import gc, threading
+        from kvstore.client.stream import Stream
+        revision = etcd.put("k", "1").header.revision
+        events = etcd.watch("k", start_revision=revision)
+        next(events)
+        [stream] = [each for each in gc.get_objects() if type(each) is Stream]
+        holder = threading.Thread(target=stream._call._state.condition.acquire)
+        holder.start()
+        holder.join()
+        call, stream._call = stream._call, None
+        print("ends")
+    """
+    assert run_script(shared_etcd, script).split() == [b"ends"]
+
+
+def test_no_stream_is_opened_read_or_cancelled_where_ctrl_c_can_interrupt_it(shared_etcd):
+    script = """
+        def note(frame, event, _):
+            if event == "call" and frame.f_code.co_filename.endswith("grpc/_channel.py"):
+                seen.add(frame.f_code.co_qualname)
+        seen = set()
+        revision = etcd.put("k", "1").header.revision
+        sys.setprofile(note)
+        with etcd:
+            next(etcd.watch("k", start_revision=revision))
+            list(etcd.snapshot())
+        sys.setprofile(None)
+        print(*seen)
+    """
+    seen = run_script(shared_etcd, script).decode().split()
+    assert "Channel.stream_stream" in seen
+    assert not [name for name in seen if name.endswith(("__call__", "_next", "cancel", "close"))]
 
 
 def test_a_forked_child_leaves_its_parents_lock_alone(shared_etcd):
