@@ -24,7 +24,9 @@ def explain_silence(error: grpc.RpcError) -> str:
     """Return why there was no connection."""
     details = str(error.details()).removesuffix(": OK")
     hint = next((hint for sign, hint in _HINTS.items() if sign in details), "")
-    return details.rpartition(": ")[2] + hint
+    cause = details.rpartition(": ")[2]
+    # The resolver puts its errors in brackets, of which only the closing ones are left here.
+    return (cause if "[" in cause else cause.rstrip("]")) + hint
 
 
 def reason_of(error: grpc.RpcError) -> str:
