@@ -151,6 +151,7 @@ def listen_unix(path: str) -> socket.socket:
         bound.setblocking(False)
     except OSError as error:
         bound.close()
+        error.filename = path  # `bind` names none
         raise AddressInUse(error.errno, f"listen unix {path}: {error.strerror or error}") from error
     return bound
 

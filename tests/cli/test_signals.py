@@ -7,7 +7,7 @@ import socket
 import subprocess
 import sys
 from pathlib import Path
-from signal import SIGINT, SIGTERM
+from signal import SIGHUP, SIGINT, SIGTERM
 
 import pytest
 
@@ -27,6 +27,18 @@ def audit(event, details):
         os.kill(os.getpid(), {number})
 
 sys.addaudithook(audit)
+sys.exit(main())
+"""
+AT_SET_NAME = """
+import signal, sys
+from kvstore.__main__ import main
+
+def interrupt(frame, event, _):
+    if frame.f_code.co_qualname == "cached_property.__set_name__":
+        sys.setprofile(None)
+        signal.raise_signal(signal.SIGINT)
+
+sys.setprofile(interrupt)
 sys.exit(main())
 """
 IN_C = """
@@ -125,6 +137,44 @@ def test_a_member_that_waits_for_others_exits_with_0(pid_1, tmp_path, silent, fl
     with running(tmp_path, *pid_1, *KVSTORE, *words) as process, listener.accept()[0]:
         os.kill(inner(process), number)
         assert ending(process) == 0
+
+
+def test_sighup_stops_a_member_in_order_with_an_exit_code_that_gets_it_restarted(tmp_path):
+    words = member("--initial-cluster=default={own}")
+    with running(tmp_path, "env", "--default-signal=HUP", *KVSTORE, *words) as process:
+        assert any("now serving" in line for line in process.stderr)
+        process.send_signal(SIGHUP)
+        log = process.stderr.read()
+        assert ending(process) == 128 + SIGHUP
+    assert '"signal":"SIGHUP"' in log
+    assert "closed etcd server" in log
+
+
+@LONG
+def test_sighup_is_logged_before_the_data_is_loaded_too(tmp_path, silent):
+    listener, url = silent
+    command = ("env", "--default-signal=HUP", *KVSTORE, *member(f"--join={url}"))
+    with running(tmp_path, *command) as process, listener.accept()[0]:
+        process.send_signal(SIGHUP)
+        assert '"signal":"SIGHUP"' in process.stderr.read()
+        assert ending(process) == 128 + SIGHUP
+
+
+@LONG
+def test_a_member_under_nohup_ignores_sighup(tmp_path):
+    words = member("--initial-cluster=default={own}")
+    with running(tmp_path, "nohup", *KVSTORE, *words) as process:
+        assert any("now serving" in line for line in process.stderr)
+        process.send_signal(SIGHUP)
+        process.terminate()
+        assert "SIGHUP" not in process.stderr.read()
+        assert ending(process) == 0
+
+
+def test_ctrl_c_while_an_import_creates_a_class_prints_no_traceback(tmp_path, silent):
+    command = (sys.executable, "-c", AT_SET_NAME, "get", "key", f"--endpoints={silent[1]}")
+    with running(tmp_path, *command) as process:
+        assert ending(process) in (-SIGINT, 128 + SIGINT)
 
 
 @LONG

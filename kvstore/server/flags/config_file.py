@@ -68,7 +68,9 @@ def read_config_file(path: str, report: Report = fail) -> Settings:
         if len(documents) > 1:
             settings.warn(f"ignored all but the first YAML document in {path}")
     except OSError as error:
-        report(ConfigError(f"--config-file: open {path}: {error.strerror}"))
+        unreadable = ConfigError(f"--config-file: open {path}: {error.strerror}")
+        unreadable.__cause__ = error
+        report(unreadable)
     except (yaml.YAMLError, ValueError, OverflowError, RecursionError) as error:
         text = " ".join(str(error).replace('"<byte string>", ', "").split())
         report(ConfigError(f"--config-file {path}: not YAML or JSON: {text}"))

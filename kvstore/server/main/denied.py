@@ -1,0 +1,83 @@
+"""The remedy for a start that failed because the member may not read or write a file.
+
+Files are not checked in advance: a data directory may hold some that the member never opens, such
+as ``lost+found``.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import pwd
+import shlex
+import stat
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from kvstore.server.storage.errors import BackendFailed
+
+_DENIALS: Final = (errno.EACCES, errno.EROFS)
+
+
+def remedy_if_denied(error: BaseException, own: Sequence[str] = ()) -> str:
+    """Return the sentences to append to an error if access to a file was denied, else nothing.
+
+    Args:
+        own: the member's directories, in which it must be able to write everything.
+    """
+    if (denial := _find_denial(error)) is None:
+        return ""
+    number, path = denial
+    directories = (Path(directory).absolute() for directory in own)
+    directory = next((each for each in directories if path.is_relative_to(each)), None)
+    if number == errno.EROFS:
+        return (
+            f". Mount {directory or path.parent} for writing, or under systemd name it in"
+            " ReadWritePaths="
+        )
+    return f". {_permission_remedy(_obstacle(path), directory)}"
+
+
+def _find_denial(error: BaseException | None) -> tuple[int, Path] | None:
+    """Return the error number and the path of the denial that has led to an error."""
+    while error is not None:
+        if isinstance(error, OSError) and error.errno in _DENIALS and error.filename:
+            return error.errno, Path(os.fsdecode(error.filename)).absolute()
+        if isinstance(error, BackendFailed):  # LMDB's errors have no number
+            for number in _DENIALS:
+                if str(error).endswith(os.strerror(number)):
+                    return number, _backend_file(error.path)
+        error = error.__cause__ or error.__context__
+    return None
+
+
+def _backend_file(path: str) -> Path:
+    """Return the database or its lock file, whichever is denied. LMDB names only the first."""
+    is_denied = os.path.exists(path) and not os.access(path, os.R_OK | os.W_OK)
+    return Path(path if is_denied else f"{path}-lock").absolute()
+
+
+def _obstacle(path: Path) -> Path:
+    """Return the file, or the directory that hides it or in which it cannot be created."""
+    return next(each for each in (path, *path.parents) if os.path.exists(each))
+
+
+def _permission_remedy(obstacle: Path, directory: Path | None) -> str:
+    found, user = obstacle.stat(), os.geteuid()
+    state = (
+        f"This member runs as {_name(user)}, and {obstacle} is {stat.filemode(found.st_mode)}"
+        f" and belongs to {_name(found.st_uid)}"
+    )
+    if directory is None or not obstacle.is_relative_to(directory):
+        return f"{state}. Give that user access to it, or use another path"
+    # By number, because a container's host does not know the name.
+    command = "chmod -R u+rwX" if found.st_uid == user else f"chown -R {user}"
+    return f"{state}. If the directory is this member's: {command} {shlex.quote(str(directory))}"
+
+
+def _name(user: int) -> str:
+    try:
+        return pwd.getpwuid(user).pw_name
+    except KeyError:
+        return f"user {user}"

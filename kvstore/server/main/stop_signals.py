@@ -1,0 +1,35 @@
+"""The signals that stop a member. Each is logged, so that no member ends without a reason."""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+from typing import Final
+
+log = logging.getLogger("server")
+
+HANGUP_EXIT: Final = 128 + signal.SIGHUP
+"""Exit code after SIGHUP. Its sender often wants a reload, and systemd restarts only failures."""
+
+
+def stop_signals() -> list[signal.Signals]:
+    """Return the signals on which a serving member stops in order."""
+    under_nohup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
+    return [signal.SIGTERM, signal.SIGINT, *([] if under_nohup else [signal.SIGHUP])]
+
+
+def log_signal(number: int) -> None:
+    """Log a signal in etcd's words."""
+    log.info("received signal; shutting down", extra={"signal": signal.Signals(number).name})
+
+
+def exit_on_hangup() -> None:
+    """Exit at once on SIGHUP, until the member serves. A start survives a crash at any point."""
+
+    def exit_now(number: int, _: object) -> None:
+        log_signal(number)
+        os._exit(HANGUP_EXIT)
+
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
+        signal.signal(signal.SIGHUP, exit_now)
