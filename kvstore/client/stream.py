@@ -18,8 +18,9 @@ from kvstore.api.rpcs import find_rpc
 from kvstore.client.connection import Connection
 from kvstore.client.dialer import Member
 from kvstore.client.errors import Unavailable, deadline_exceeded
-from kvstore.client.green import require_streams
-from kvstore.client.runtime import Metadata
+from kvstore.client.green import blocks_greenlets, require_streams
+from kvstore.client.runtime import Metadata, Runtime
+from kvstore.client.stream_reader import StreamReader
 
 
 class Stream:
@@ -30,6 +31,7 @@ class Stream:
     ) -> None:
         self._connection, self.member, self.metadata = connection, member, metadata
         self._changed = connection.runtime.condition()
+        self._reader = StreamReader(connection.runtime)
         self._received = 0
         self._closed = self.interrupted = self.reading = False
         self._error: grpc.RpcError | None = None
@@ -88,7 +90,7 @@ class Stream:
             self._connection.require_open()
         try:
             self.reading = True
-            response = await self._connection.runtime.read(self._open_call())
+            response = await self._choose_reader().read(self._open_call())
         except grpc.RpcError as error:
             raise self._error or error from None
         finally:
@@ -97,6 +99,12 @@ class Stream:
                 self.close()
         self._received += 1
         return response
+
+    def _choose_reader(self) -> Runtime | StreamReader:
+        runtime = self._connection.runtime
+        # Most streams are read by the main thread only once, and then in the background.
+        reads_on_in_main = self._received and runtime.interruptible() and not blocks_greenlets()
+        return self._reader if reads_on_in_main else runtime
 
     def _open_call(self) -> Any:
         if (call := self._call) is None or self._closed:
@@ -118,6 +126,7 @@ class Stream:
         self._connection.remove_closer(self.close)
         self.member.watches.pop(self, None)
         self._changed.notify()
+        self._reader.close()
         if self._call is not None and self._connection.runtime.interruptible():
             self._connection.runtime.start(self._cancel_soon())
         else:
