@@ -130,8 +130,8 @@ def test_a_path_below_a_closed_directory_names_that_directory(one, tmp_path, fla
     closed.mkdir()
     DENIALS["foreign"](closed)
     assert refusal(one, *flags.replace("{}", str(closed)).split()).endswith(
-        f"This member runs as root, and {closed} is drwx------ and belongs to user {OTHER_USER}."
-        " Give that user access to it, or use another path"
+        f"This member runs as root (uid 0), and {closed} is drwx------ and belongs to uid"
+        f" {OTHER_USER}. Give that user access to it, or use another path"
     )
 
 

@@ -33,8 +33,8 @@ def remedy_if_denied(error: BaseException, own: Sequence[str] = ()) -> str:
     directory = next((each for each in directories if path.is_relative_to(each)), None)
     if number == errno.EROFS:
         return (
-            f". Mount {directory or path.parent} for writing, or under systemd name it in"
-            " ReadWritePaths="
+            f". Mount {directory or path.parent} for writing. Under systemd, create it and name it"
+            " in ReadWritePaths="
         )
     return f". {_permission_remedy(_obstacle(path), directory)}"
 
@@ -78,6 +78,6 @@ def _permission_remedy(obstacle: Path, directory: Path | None) -> str:
 
 def _name(user: int) -> str:
     try:
-        return pwd.getpwuid(user).pw_name
+        return f"{pwd.getpwuid(user).pw_name} (uid {user})"
     except KeyError:
-        return f"user {user}"
+        return f"uid {user}"
