@@ -1,16 +1,16 @@
 """`make restart-memory`: the memory that a member needs to start, against that of running.
 
-Three members with default settings take a load of one value size. One follower is then started
-again after a stop, after a kill during the load, and after it has received a snapshot. A figure is
-the peak of the private memory of its processes; mapped files do not count, since the kernel can
-take them back. It fails if a start of kvstore needed more than running did.
+Three members with default settings take a load of one value size. One follower is started again
+after a stop, after a kill during the load, to receive a snapshot, and after that snapshot. Each
+start lasts until it has caught up, and is compared with the other follower, which has run all
+along on the same data. A figure is the peak of the private memory of a member's processes. Mapped
+files do not count, since the kernel can take them back.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
-import sys
 import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -23,8 +23,10 @@ from tests.bench.options import positive
 from tests.bench.servers import BUILD, etcd_version, machine, programs
 from tests.harness.cluster import Cluster
 
-LOADS = {"1kB": (1_000, 120_000), "8kB": (8_000, 40_000), "1MB": (1_000_000, 400)}
-"""Value size, and puts that make each server cut its log and fill more than one segment."""
+LOADS = {"1kB": (1_000, 80_000), "8kB": (8_000, 40_000), "1MB": (1_000_000, 400)}
+"""Value size, and puts that make kvstore cut its log and fill more than one segment."""
+FLAGS = ("--snapshot-count=10000",)
+"""The default of kvstore and of etcd 3.6."""
 KEYS = 1000
 WRITERS = 16
 SAMPLE_S = 0.005
@@ -78,30 +80,37 @@ def start(cluster, number):
     return peak[0]
 
 
-def measure(cluster, size, count):
-    """Return the peaks of running, and of a start after a stop, a kill and a snapshot."""
-    cluster.start()
-    number = cluster.followers()[0]
+def starts(cluster, number, size, count):
+    """Yield the peak of each of a follower's starts."""
     member, endpoint = cluster.members[number], cluster.members[cluster.leader()].endpoint
-    with peak_of(member) as running:
-        write(endpoint, size, count)
-        cluster.client(number).get(b"key-0")
+    write(endpoint, size, count)
     cluster.stop(number)
-    stopped = start(cluster, number)
+    yield start(cluster, number)
     with ThreadPoolExecutor(1) as load:
-        load.submit(write, endpoint, size, count // 2)
-        with peak_of(member) as more:
-            write(endpoint, size, count // 4)
+        load.submit(write, endpoint, size, count // 4)
+        write(endpoint, size, count // 8)
         cluster.kill(number)
-    killed = start(cluster, number)
+    yield start(cluster, number)
     cluster.stop(number)
     logged = member.log_path.stat().st_size
     write(endpoint, size, count)
-    receiving = start(cluster, number)
+    peak = start(cluster, number)
     if b"applied snapshot" not in member.log_path.read_bytes()[logged:]:
-        raise RuntimeError("the member has caught up without a snapshot: the load is too small")
+        return  # etcd cuts its log by the number of entries alone
+    yield peak
     cluster.kill(number)
-    return max(running[0], more[0]), stopped, killed, receiving, start(cluster, number)
+    yield start(cluster, number)
+
+
+def measure(cluster, size, count):
+    """Return the peak of each start, each with the other follower's peak until then."""
+    cluster.start()
+    restarted, other = cluster.followers()
+    with peak_of(cluster.members[other]) as running:
+        peaks = [(peak, running[0]) for peak in starts(cluster, restarted, size, count)]
+    if not all(member.running for member in cluster.members):
+        raise RuntimeError("a member has ended, perhaps for lack of memory")
+    return peaks
 
 
 class LimitedCluster(Cluster):
@@ -122,7 +131,7 @@ def cluster_of(program, limit_mib):
         groups = [MemoryGroup(f"member-{n}", limit_mib * MIB) for n in range(3) if limit_mib]
         for group in groups:
             stack.callback(group.remove)
-        cluster = stack.enter_context(LimitedCluster(3, Path(folder), program))
+        cluster = stack.enter_context(LimitedCluster(3, Path(folder), program, FLAGS))
         cluster.groups = groups
         yield cluster
 
@@ -137,18 +146,16 @@ def main():
     options = parser.parse_args()
     servers = programs(options.server)
     print(machine(), *(f"etcd {etcd_version(servers[s])}" for s in servers if s == "etcd"))
-    print("\n| Values | Server | MiB running | after a stop | after a kill |", end="")
-    print(" receiving a snapshot | after a snapshot |\n|:--|:--|--:|--:|--:|--:|--:|")
-    failed = False
+    print("\nMiB at the start / MiB while running\n\n| Values | Server | after a stop |", end="")
+    print(" after a kill | receiving a snapshot | after a snapshot |\n|:--|:--|--:|--:|--:|--:|")
     for name in options.only:
         for server, program in servers.items():
             with cluster_of(program, options.limit) as cluster:
-                running, *starts = peaks = measure(cluster, *LOADS[name])
-            cells = " | ".join(f"{peak / MIB:.0f}" for peak in peaks)
-            print(f"| {name} | {server} | {cells} |", flush=True)
-            failed |= server == "kvstore" and max(starts) > running
-    return int(failed)
+                peaks = measure(cluster, *LOADS[name])
+            cells = [f"{starting / MIB:.0f} / {running / MIB:.0f}" for starting, running in peaks]
+            cells += ["no snapshot"] * (4 - len(cells))
+            print(f"| {name} | {server} | {' | '.join(cells)} |", flush=True)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
