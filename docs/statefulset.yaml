@@ -38,6 +38,9 @@ spec:
   serviceName: kvstore-peers
   replicas: 3
   podManagementPolicy: Parallel # none is ready before there is a quorum
+  # A new pod has a new address, and DNS caches the old one for 30 s. The others must have found
+  # it before the next pod stops.
+  minReadySeconds: 30
   selector:
     matchLabels: {app: kvstore}
   template:

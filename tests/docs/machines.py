@@ -45,6 +45,10 @@ class Host:
         wait_until(lambda: text in log.read_text() or self.process.poll() is not None, HANG_S, text)
         assert text in log.read_text(), log.read_text()
 
+    def stop(self):
+        self.process.terminate()
+        assert self.process.wait() == 0
+
     def lose_the_disk(self):
         self.process.kill()
         self.process.wait()
@@ -62,8 +66,27 @@ def shell(script):
     return output
 
 
+def block(words):
+    """Return the page's one block of commands that has these words."""
+    [found] = [each for each in blocks("docs/machines.md", "sh") if words in each]
+    return found
+
+
+def unit_variables(words, host):
+    """Return what a block writes to the unit's file. The host's home stands in for its paths."""
+    text = re.sub("/etc/kvstore|/var/lib/kvstore", str(host.home), block(words))
+    return dict(re.findall(r"(?m)^(ETCD_\w+)=(.*)", text.replace("$host", host.address)))
+
+
+def restore(host, variables, snapshot):
+    """Run restore.sh as the page does, and return the ended process."""
+    command = ["sh", "-c", (ROOT / "docs/restore.sh").read_text()]
+    return subprocess.run(command, env=os.environ | variables, input=snapshot, capture_output=True)
+
+
 def page(hosts):
-    certs, first, connect, join, _ = blocks("docs/machines.md", "sh")
+    certs, first, connect = block("kvstore certs"), block("--initial-cluster="), block("user add")
+    join, exports = block("--join="), "".join(connect.splitlines(keepends=True)[:2])
     printed = shell(certs.replace("10.0.0.3; do", "10.0.0.3 10.0.0.4; do"))
     commands = re.findall(r"On .*:\n\n +(kvstore server(?:.*\\\n)*.*\n)", printed)
     assert commands[0] == first
@@ -73,15 +96,40 @@ def page(hosts):
         host.logs("ready to serve")
     shell(printed.partition("as root:")[2])
     shell(connect)
+    units = {host: unit_variables("useradd", host) for host in hosts[:3]}
+    for host, variables in units.items():
+        host.stop()
+        host.start("kvstore server", **variables)
+        host.logs("ready to serve")
     hosts[3].start(join)
     hosts[3].logs("and votes")
     hosts[2].lose_the_disk()
-    flags = "--join=https://10.0.0.1:2379 --join-replace"
-    hosts[2].start(f"{join.split()[0]} {commands[2].strip()} {flags}")
+    hosts[2].start("kvstore server", **units[hosts[2]] | unit_variables("tee -a", hosts[2]))
     hosts[2].logs("and votes")
-    exports = "".join(connect.splitlines(keepends=True)[:2])
     shell(f"{exports}kvstore get greeting --endpoints https://10.0.0.3:2379  # prints: hello\n")
     assert shell(f"{exports}kvstore member list").count(", false\n") == 4
+    shell(exports + block('"10.0.0.4" {print'))
+    assert hosts[3].process.wait(HANG_S) == 0
+    shell(f"{exports}{block('save backup.db --endpoints')}kvstore put greeting later")
+    go_back(units, Path("backup.db").read_bytes())
+    shell(f"{exports}kvstore get greeting  # prints: hello\n")
+
+
+def go_back(units, snapshot):
+    """Restore all hosts, after two mistakes that must change nothing."""
+    for host, variables in units.items():
+        before = sorted(host.home.iterdir())
+        assert b"is running" in restore(host, variables, snapshot).stderr
+        host.stop()
+        assert restore(host, variables, snapshot[:-1]).returncode
+        assert sorted(host.home.iterdir()) == before
+    for host, variables in units.items():
+        done = restore(host, variables, snapshot)
+        assert done.returncode == 0, done.stderr
+        assert list(host.home.glob("data.before-*/member/snap/db"))
+        host.start("kvstore server", **variables)
+    for host in units:
+        host.logs("ready to serve")
 
 
 def name_hosts(names):
@@ -114,6 +162,12 @@ def compose(hosts):
         host.logs("ready to serve")
         wait_until(lambda host=host: host.passes(*check), HANG_S, "the health check passes")
     assert shell("kvstore endpoint health --cluster --endpoints m2").count("is healthy") == 3
+    alone = hosts[3]
+    alone.stop()
+    assert not alone.passes(*check)
+    (alone.home / "config.yaml").write_text("data-dir: data")
+    run_image(alone, {"ETCD_CONFIG_FILE": "config.yaml"})
+    wait_until(lambda: alone.passes(*check), HANG_S, "the check passes without the metrics port")
 
 
 def statefulset(hosts):
@@ -140,7 +194,7 @@ def statefulset(hosts):
         start(pod)
     for host in hosts[:3]:
         host.logs("ready to serve")
-    later = dict(re.findall(r"(ETCD\w+)=(\S+)", blocks("docs/machines.md", "sh")[-1]))
+    later = dict(re.findall(r"(ETCD\w+)=(\S+)", block("kubectl set env")))
     hosts[2].lose_the_disk()
     for pod in ("kvstore-2", "kvstore-3"):
         start(pod, **later)
