@@ -74,7 +74,8 @@ def block(words):
 
 def unit_variables(words, host):
     """Return what a block writes to the unit's file. The host's home stands in for its paths."""
-    text = re.sub("/etc/kvstore|/var/lib/kvstore", str(host.home), block(words))
+    text = block(words).replace("/etc/kvstore/tls", f"{host.home}/certs")
+    text = text.replace("/var/lib/kvstore", str(host.home))
     return dict(re.findall(r"(?m)^(ETCD_\w+)=(.*)", text.replace("$host", host.address)))
 
 
