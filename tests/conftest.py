@@ -19,9 +19,7 @@ from tests.harness.launcher import Launcher
 pytest_plugins = ["tests.harness.cpu_times", "tests.harness.shards"]
 
 TESTS = Path(__file__).parent
-LONG_FOLDERS = [
-    TESTS / name for name in ("clients", "dashboard/web", "jepsen", "kube", "scenarios")
-]
+LONG_FOLDERS = [TESTS / name for name in ("clients", "dashboard/web", "kube", "scenarios")]
 """All that is in them is marked as long."""
 # No result may depend on chance, or on how busy a machine is. `make test-long` is thorough.
 settings.register_profile(
@@ -34,14 +32,18 @@ settings.register_profile(
 settings.register_profile("thorough", settings.get_profile("quick"), max_examples=300)
 settings.load_profile("quick")
 FIRST = (
-    *("client/test_faults.py", "jepsen/test_chaos.py", "jepsen/test_program.py"),
-    *("jepsen/test_strict.py", "kube/test_chaos.py", "kube/test_one_command.py"),
+    *("client/test_faults.py", "jepsen/chaos/test_chaos.py"),
+    *("jepsen/chaos/program/test_program.py", "jepsen/chaos/program/test_strict.py"),
+    *("kube/test_chaos.py", "kube/test_one_command.py"),
     *("kube/test_apiserver.py", "package/test_installed.py", "upgrade/test_upgrade.py"),
 )
 """Modules that take minutes in a long run."""
-CPU_BOUND = ("apply", "bbolt", "mvcc", "node", "raft", "sim", "simulation", "storage", "watch")
+CPU_BOUND = (
+    *("apply", "bbolt", "checkers", "checks", "mvcc", "node", "raft", "sim"),
+    *("simulated_cluster", "simulation", "storage", "watch", "world"),
+)
 """Folders whose tests hardly wait. They end each shard, so that the last workers fill the cores."""
-LAST = "sim/test_simulator.py"
+LAST = "simulated_cluster/test_simulator.py"
 """Its 200 seeds use both cores while the other workers finish. Beside all other tests, they would
 take a third more CPU time."""
 

@@ -94,7 +94,9 @@ def empty(what: str) -> None:
 
 def tests_of(path: Path) -> list[str]:
     """Return the tests of a source file's package, those that are named after the file first."""
-    folder = Path("tests", *path.parent.parts[1:])
+    folder = Path("tests", path.parent)
+    if not folder.is_dir():  # the parts of kvstore have their tests directly in `tests`
+        folder = Path("tests", *path.parent.parts[1:])
     while not folder.is_dir():
         folder = folder.parent
     return [*map(str, sorted(folder.glob(f"test_*{path.stem}*.py"))), str(folder)]

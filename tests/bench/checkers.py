@@ -8,8 +8,8 @@ from typing import Final
 
 from jepsen.checkers import linearizable, revisions
 from jepsen.history import Op, Outcome
-from tests.jepsen.broken import BROKEN
-from tests.jepsen.checks import CHECKS
+from tests.jepsen.checkers.broken import BROKEN
+from tests.jepsen.checkers.checks import CHECKS
 from tests.jepsen.served import serve_registers
 
 OPERATIONS: Final = 50_000

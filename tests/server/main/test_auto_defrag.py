@@ -1,4 +1,7 @@
-"""``--auto-defrag`` on real members. tests/sim/test_upkeep.py has its rules under faults."""
+"""``--auto-defrag`` on real members.
+
+tests/simulated_cluster/test_upkeep.py has its rules under faults.
+"""
 
 import contextlib
 

@@ -1,0 +1,183 @@
+"""``kvstore chaos --strict`` finds the bug in a service that checks nothing."""
+
+import re
+import shlex
+import sys
+from itertools import pairwise
+
+import pytest
+
+from jepsen.chaos import arguments
+from jepsen.chaos.faults import PROGRAM_MIX
+from jepsen.chaos.program import schedule, shrink
+from kvstore.testing.checks.verdict import judge
+from kvstore.testing.faults.catalogue import KINDS
+from tests.harness.recordings import load
+from tests.jepsen.programs import chaos_here
+
+QUICK = ("--seed=1", "--size=1", "--fault-seconds=0.3", "--pause-seconds=0.5")
+WRITER = "while :; do etcdctl put jobs/$((n += 1)) new; sleep 0.2; done &"
+GRPC = f"{WRITER} while :; do etcdctl watch --prefix jobs/; done"
+"""It watches from "now" again whenever its watch is compacted."""
+GATEWAY = """if True:
+    import contextlib, os, ssl, threading
+    from urllib.request import urlopen
+    def post(path, body):
+        tls = ssl.create_default_context(cafile=os.environ["ETCDCTL_CACERT"])
+        return urlopen(os.environ["ETCDCTL_ENDPOINTS"] + path, body, context=tls)
+    def follow():
+        with contextlib.suppress(Exception):
+            list(post("/v3/watch", b'{"create_request": {"key": "YQ=="}}'))
+    threading.Thread(target=follow, daemon=True).start()
+    while not threading.Event().wait(0.2):
+        with contextlib.suppress(OSError):
+            post("/v3/kv/put", b'{"key": "YQ=="}').close()
+"""
+"""It never replaces its watch."""
+
+
+@pytest.mark.long
+def test_an_error_fails_a_strict_run_over_the_gateway_with_tls(tmp_path):
+    options = [*QUICK, "--strict", "--tls", "--steps=cut-watch@1"]
+    code, output = chaos_here(tmp_path, *options, "--", sys.executable, "-c", GATEWAY)
+    assert code == 1, output
+    assert 'error watch-abandoned: The watch of the program on "a" was cut at' in output
+    assert "Invalid: the checks found watch-abandoned after cut-watch at" in output
+    assert "earlier release" not in output
+    assert [f.check for f in judge(load(tmp_path / "recording.jsonl")).found] == ["watch-abandoned"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("options", "printed"), [("--check=true", True), ("--strict --allow watch-gap", False)]
+)
+def test_a_finding_fails_no_run_that_is_lenient_or_allows_it(tmp_path, options, printed):
+    words = [*QUICK, "--fault-seconds=2", "--steps=compact-watch@1", *options.split()]
+    code, output = chaos_here(tmp_path, *words, "--", "bash", "-c", GRPC)
+    assert (code, "error watch-gap: " in output) == (0, printed), output
+
+
+@pytest.mark.long
+def test_a_finding_is_shrunk_to_its_fault(tmp_path, monkeypatch):
+    monkeypatch.setattr(shrink, "CONFIRMATIONS", 1)
+    options = [*QUICK, "--strict", "--tls", "--shrink", "--steps=fail@1,cut-watch@2,delay@3"]
+    code, output = chaos_here(tmp_path, *options, "--", sys.executable, "-c", GATEWAY)
+    assert code == 1, output
+    assert "watch-abandoned. It failed in 1 of 1 runs with only cut-watch (step 2)." in output
+    assert "--steps=cut-watch@2 " in output.partition("repeat those: ")[2]
+
+
+@pytest.mark.long
+def test_the_closing_faults_keep_a_lock_stuck_that_others_have_freed(tmp_path):
+    script = """lease() { etcdctl lease grant 2 | cut -d' ' -f2; }
+        while :; do
+            id=$(lease); etcdctl lease keep-alive $id & renewer=$!
+            printf 'create("job") = "0"\\n\\nput job "" --lease=%s\\n\\n\\n' $id | etcdctl txn |
+                grep -q SUCCESS && ! etcdctl del job || kill $renewer
+            sleep 0.3
+        done"""
+    options = [*QUICK, "--strict", "--seconds=4", "--faults=fail-release,expire-lease"]
+    code, output = chaos_here(tmp_path, *options, "--", "bash", "-c", script)
+    assert code == 1, output
+    assert "Invalid: the checks found lock-kept after fail-release at" in output
+    assert re.search(r"--steps=\S*expire-lease@\d+,fail-release@\d+ ", output)
+
+
+def test_no_closing_fault_comes_before_one_that_starts_a_program_afresh():
+    closing = [kind.name for kind in schedule.closing([*PROGRAM_MIX, "kill-copy", "pause-holder"])]
+    assert closing == [
+        "expire-lease",
+        "expire-tokens",
+        "compact-watch",
+        "cut-watch",
+        "fail-release",
+    ]
+    assert schedule.closing(["fail", "cut-watch"]) == []
+
+
+def test_a_watch_is_cut_before_a_compaction_can_end_it_for_good():
+    for seed in range(20):
+        steps = schedule.steps(seed, PROGRAM_MIX, 2, 1)
+        assert (
+            next(s.name for s in steps if s.name in ("cut-watch", "compact-watch")) == "cut-watch"
+        )
+
+
+@pytest.mark.long
+def test_a_command_of_an_earlier_release_runs_and_says_what_it_now_means(tmp_path):
+    writer = ("--", "sh", "-c", "while :; do etcdctl put a 1; sleep 0.1; done")
+    code, output = chaos_here(tmp_path / "old", *QUICK, "--steps=3", "--check=true", *writer)
+    assert code == 0, output
+    assert "These steps are now lose-answer@3. If an earlier release printed" in output
+    new = shlex.split(output.partition("repeat: kvstore chaos ")[2])
+    assert "--steps=lose-answer@3" in new
+    _, output = chaos_here(tmp_path / "seed", *QUICK, "--seconds=0.1", "--check=true", *writer)
+    assert "it now means other faults" in output
+
+
+def test_named_faults_come_in_the_order_of_the_last_release():
+    steps = schedule.steps(7, ["kill", "fail", "lose-answer", "compact-watch"], 2, 0.5)
+    assert " ".join(next(steps).name for _ in range(8)) == (
+        "compact-watch fail lose-answer kill lose-answer compact-watch fail kill"
+    )
+
+
+@pytest.mark.long
+def test_a_program_that_starts_slowly_gets_to_work_between_two_kills(tmp_path):
+    script = "sleep 2; while :; do etcdctl put a 1; sleep 0.1; done"
+    options = [*QUICK, "--pause-seconds=0.05", "--seconds=8", "--faults=kill-copy", "--check=true"]
+    code, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
+    assert code == 0, output
+    [program] = (p for p in load(tmp_path / "recording.jsonl").processes if p.name == "program")
+    kills = [end.time for end in program.exits if "kill-copy" in end.text]
+    assert len(kills) >= 2
+    for killed, again in pairwise(kills):
+        assert sum(killed < call.start < again for call in program.calls) >= 2
+
+
+@pytest.mark.long
+def test_a_copy_that_is_cut_off_waits_while_the_other_one_works(tmp_path):
+    script = "while :; do etcdctl --command-timeout=60s put $KVSTORE_COPY 1; sleep 0.1; done"
+    options = [*QUICK, "--copies=2", "--fault-seconds=4", "--steps=cut-copy@1", "--check=sleep 2"]
+    code, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
+    assert code == 0, output
+    recording = load(tmp_path / "recording.jsonl")
+    [cut] = recording.faults
+    for copy in recording.processes[:2]:
+        during = [call for call in copy.calls if cut.start + 10**9 < call.start < cut.end - 10**8]
+        assert bool(during) == (copy.name not in cut.targets)
+
+
+@pytest.mark.long
+def test_a_named_step_that_the_cluster_cannot_have_is_left_out(tmp_path):
+    options = [*QUICK, "--faults=fail", "--steps=cut@1", "--check=true"]
+    code, output = chaos_here(tmp_path, *options, "--", "bash", "-c", GRPC)
+    assert (code, "left out: cut (it needs two members)" in output) == (3, True), output
+
+
+@pytest.mark.long
+def test_a_missing_command_is_named_without_the_long_wait(tmp_path):
+    script = "until no-such-client get a; do sleep 0.05; done"
+    code, output = chaos_here(tmp_path, *QUICK, "--timeout=3000", "--", "bash", "-c", script)
+    assert (code, "it cannot find the command no-such-client" in output) == (3, True), output
+    assert "ETCDCTL_ENDPOINTS" not in output
+
+
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        ("--strict", "--strict works only with -- COMMAND"),
+        ("--allow watch-gab -- true", "there is no check 'watch-gab'; try watch-gap"),
+        ("--allow= -- true", "there is no check ''"),
+        ("--steps lose-anser@1 -- true", "did you mean lose-answer?"),
+        ("--steps fail@0 -- true", "expected steps such as fail@3"),
+    ],
+)
+def test_wrong_options_are_explained(words, said, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        arguments.parse(words.split())
+    assert said in capsys.readouterr().err
+
+
+def test_every_fact_that_names_a_kind_names_one_that_exists():
+    assert {kind.after for kind in KINDS.values()} - {""} <= set(KINDS)

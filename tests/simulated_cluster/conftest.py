@@ -1,0 +1,37 @@
+"""The option that repeats one seed: ``pytest tests/simulated_cluster -k one_seed --sim-seed=7``."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvstore.pb.auth_pb2 import Permission
+from tests.harness.story import (
+    Story,
+    ended_stories,  # noqa: F401
+)
+from tests.harness.story_users import KEY, change
+
+SEED = 3
+"""One is enough here: a long test runs hundreds on all cores."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--sim-seed", type=int, default=SEED, help="the seed to run in this process")
+
+
+@pytest.fixture
+def sim_seed(request: pytest.FixtureRequest) -> int:
+    return int(request.config.getoption("--sim-seed", default=SEED))
+
+
+@pytest.fixture
+def guarded() -> Story:
+    """Authentication is on, and user ``reader`` may read one key."""
+    story = Story(0)
+    change(story, "RoleAdd", name="readers")
+    change(story, "RoleGrantPermission", name="readers", perm=Permission(key=KEY))
+    for user, role in ("root", "root"), ("reader", "readers"):
+        change(story, "UserAdd", name=user, hashedPassword="unused")
+        change(story, "UserGrantRole", user=user, role=role)
+    change(story, "AuthEnable")
+    return story
