@@ -1,7 +1,11 @@
 """Tools that test a program under faults: real clusters, pytest fixtures and `simulate`.
 
-The pytest plugin (`plugin`) provides fixtures. `Cluster` does the same without pytest. Names are
-imported on first use, because every pytest run in the environment loads this package.
+Start with `cluster`: its `Cluster` runs real members, and has the `faults` as methods. `plugin`
+offers it as pytest fixtures. For `simulate`, start with `simulation`, which runs members in the
+simulated `world`. A run under faults leaves a `recording`, which `checks` judges and `report`
+shows. The repository's jepsen/README.md has a map of all fault tools.
+
+Names are imported on first use, because every pytest run in the environment loads this package.
 """
 
 from importlib import import_module
