@@ -261,7 +261,7 @@ def _summary(run: ProgramRun, outcome: Outcome, report: Path) -> str:
         lines += [
             printable(str(found)),
             f"  calls: {report}#{found.check}",
-            f"  fix: {found.manual}",
+            f"  fix: {found.advice}",
         ]
     lines += [
         *[""] * bool(run.found),

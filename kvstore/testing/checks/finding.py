@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum, auto
-from typing import Final
 
 from kvstore.testing.recording.calls import Call
 from kvstore.testing.recording.records import Fault
 from kvstore.text.words import count
-
-MANUAL: Final = "docs/reference/checks.md"
 
 
 class Level(StrEnum):
@@ -57,8 +54,3 @@ class Found:
     def __str__(self) -> str:
         more = f" {count(self.count - 1, 'more is', 'more are')} like it." * (self.count > 1)
         return f"{self.first.level} {self.check}: {self.first.text}{more}"
-
-    @property
-    def manual(self) -> str:
-        """Where the manual has its advice."""
-        return f"{MANUAL}#{self.check}"

@@ -65,7 +65,7 @@ def _found(found: Found, log: Log) -> str:
     return (
         f'<div class="finding" id="{found.check}"><p><span class="badge {style}">{level}</span>'
         f" <b>{found.check}</b> {text(sentences)}</p>{log.links(found.first.calls)}"
-        f'<p class="dim">{advice} The manual has this in {found.manual}.</p></div>'
+        f'<p class="dim">{advice}</p></div>'
     )
 
 

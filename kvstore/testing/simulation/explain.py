@@ -82,7 +82,7 @@ def hits(outcome: Outcome) -> str:
 
 
 def _finding(found: Found, report: str) -> list[str]:
-    return [printable(str(found)), f"  calls: {report}#{found.check}", f"  fix: {found.manual}"]
+    return [printable(str(found)), f"  calls: {report}#{found.check}", f"  fix: {found.advice}"]
 
 
 def _write(

@@ -70,6 +70,7 @@ def test_a_mistake_is_named_with_its_facts_and_does_not_fail_the_test(name):
     text = run(name)
     sentence = findings(text)[f"{CHECKS[name].level} {name}"]
     assert re.search(FACTS[name], sentence)
+    assert f"fix: {CHECKS[name].advice}" in text
     report = Path(re.search(rf"calls: (.*)#{name}", text)[1])
     section = report.read_text().partition(f'id="{name}"')[2].partition("<h2")[0]
     assert CHECKS[name].advice in html.unescape(re.sub("</?code>", "`", section))

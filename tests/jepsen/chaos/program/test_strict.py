@@ -42,6 +42,7 @@ def test_an_error_fails_a_strict_run_over_the_gateway_with_tls(tmp_path):
     code, output = chaos_here(tmp_path, *options, "--", sys.executable, "-c", GATEWAY)
     assert code == 1, output
     assert 'error watch-abandoned: The watch of the program on "a" was cut at' in output
+    assert "  fix: Treat the end of a watch as an error" in output
     assert "Invalid: the checks found watch-abandoned after cut-watch at" in output
     assert "earlier release" not in output
     assert [f.check for f in judge(load(tmp_path / "recording.jsonl")).found] == ["watch-abandoned"]
