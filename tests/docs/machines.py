@@ -15,7 +15,8 @@ import yaml
 from kvstore.testing import unshare
 from kvstore.testing.namespaces import Namespaces
 from kvstore.testing.processes import wait_until
-from tests.docs.terminal import BIN, HANG_S, PRINTS, ROOT, blocks
+from tests.docs.pages import ROOT, blocks, commands
+from tests.docs.terminal import BIN, HANG_S, check
 
 STAND_INS = """
 ssh() { (cd "hosts/$1" && "${@:2}"); }
@@ -59,22 +60,28 @@ class Host:
 
 
 def shell(script):
-    script, expected = PRINTS.sub(r"; printf '\\0'", script), PRINTS.findall(script)
-    output = subprocess.check_output(["bash", "-ec", STAND_INS + script], text=True)
-    for text, printed in zip(expected, output.split("\0")[:-1], strict=True):
-        assert text in printed, printed
-    return output
+    return subprocess.check_output(["bash", "-ec", STAND_INS + script], text=True)
 
 
 def block(words):
     """Return the page's one block of commands that has these words."""
-    [found] = [each for each in blocks("docs/machines.md", "sh") if words in each]
+    [found] = [each for each in blocks("docs/machines.md") if words in each.text]
     return found
+
+
+def follow(words, exports=""):
+    """Run the commands of a block and compare their output. Return that of the last."""
+    for command in commands(block(words)):
+        if command.text.startswith("export"):
+            exports += f"{command.text}\n"
+        printed = shell(f"{exports}{command.text} 2>&1")
+        check(command, printed, 0)
+    return printed
 
 
 def unit_variables(words, host):
     """Return what a block writes to the unit's file. The host's home stands in for its paths."""
-    text = block(words).replace("/etc/kvstore/tls", f"{host.home}/certs")
+    text = block(words).text.replace("/etc/kvstore/tls", f"{host.home}/certs")
     text = text.replace("/var/lib/kvstore", str(host.home))
     return dict(re.findall(r"(?m)^(ETCD_\w+)=(.*)", text.replace("$host", host.address)))
 
@@ -86,34 +93,35 @@ def restore(host, variables, snapshot):
 
 
 def page(hosts):
-    certs, first, connect = block("kvstore certs"), block("--initial-cluster="), block("user add")
-    join, exports = block("--join="), "".join(connect.splitlines(keepends=True)[:2])
-    printed = shell(certs.replace("10.0.0.3; do", "10.0.0.3 10.0.0.4; do"))
-    commands = re.findall(r"On .*:\n\n +(kvstore server(?:.*\\\n)*.*\n)", printed)
-    assert commands[0] == first
-    for host, command in zip(hosts[:3], commands, strict=True):
+    exports = "".join(f"{each.text}\n" for each in commands(block("user add"))[:2])
+    printed = follow("kvstore certs")
+    shell(block("scp ").text.replace("10.0.0.3; do", "10.0.0.3 10.0.0.4; do"))
+    starts = re.findall(r"On .*:\n\n +(kvstore server(?:.*\\\n)*.*\n)", printed)
+    assert starts[0] == block("--initial-cluster=").text
+    for host, command in zip(hosts[:3], starts, strict=True):
         host.start(command)
     for host in hosts[:3]:
         host.logs("ready to serve")
     shell(printed.partition("as root:")[2])
-    shell(connect)
+    follow("user add")
     units = {host: unit_variables("useradd", host) for host in hosts[:3]}
     for host, variables in units.items():
         host.stop()
         host.start("kvstore server", **variables)
         host.logs("ready to serve")
-    hosts[3].start(join)
+    hosts[3].start(block("--join=").text)
     hosts[3].logs("and votes")
     hosts[2].lose_the_disk()
     hosts[2].start("kvstore server", **units[hosts[2]] | unit_variables("tee -a", hosts[2]))
     hosts[2].logs("and votes")
-    shell(f"{exports}kvstore get greeting --endpoints https://10.0.0.3:2379  # prints: hello\n")
+    assert "hello" in shell(f"{exports}kvstore get greeting --endpoints https://10.0.0.3:2379")
     assert shell(f"{exports}kvstore member list").count(", false\n") == 4
-    shell(exports + block('"10.0.0.4" {print'))
+    follow('"10.0.0.4" {print', exports)
     assert hosts[3].process.wait(HANG_S) == 0
-    shell(f"{exports}{block('save backup.db --endpoints')}kvstore put greeting later")
+    follow("save backup.db --endpoints", exports)
+    shell(f"{exports}kvstore put greeting later")
     go_back(units, Path("backup.db").read_bytes())
-    shell(f"{exports}kvstore get greeting  # prints: hello\n")
+    assert "hello" in shell(f"{exports}kvstore get greeting")
 
 
 def go_back(units, snapshot):
@@ -195,7 +203,7 @@ def statefulset(hosts):
         start(pod)
     for host in hosts[:3]:
         host.logs("ready to serve")
-    later = dict(re.findall(r"(ETCD\w+)=(\S+)", block("kubectl set env")))
+    later = dict(re.findall(r"(ETCD\w+)=(\S+)", block("kubectl set env").text))
     hosts[2].lose_the_disk()
     for pod in ("kvstore-2", "kvstore-3"):
         start(pod, **later)

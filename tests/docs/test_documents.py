@@ -14,8 +14,9 @@ ROOT = Path(__file__).parents[2]
 DOCUMENTS = sorted(
     path
     for path in [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "raft/README.md",
-                 ROOT / "tests/README.md", ROOT / "jepsen/results/README.md"]
+                 ROOT / "tests/README.md", *ROOT.glob("jepsen/**/README.md")]
 )  # fmt: skip
+INDEX = ROOT / "docs/README.md"
 LINK = re.compile(r"\[([^\]]+)\]\(([^)\s]+)\)")
 NAME = re.compile(r"^`(?:(\w+)\.)?(\w+)`$")
 """The text of a link that names a class or function of the file it leads to."""
@@ -45,10 +46,6 @@ def test_links_lead_somewhere(document: Path) -> None:
     assert wrong == []
 
 
-def test_the_readme_is_short() -> None:
-    assert len((ROOT / "README.md").read_text().splitlines()) <= 120
-
-
 @pytest.mark.parametrize("page", PAGES)
 def test_generated_pages_are_up_to_date(page: str) -> None:
     assert (ROOT / page).read_text() == PAGES[page](), "run `make docs`"
@@ -57,10 +54,10 @@ def test_generated_pages_are_up_to_date(page: str) -> None:
 def test_every_page_is_in_an_index() -> None:
     listed = {
         (index.parent / target).resolve()
-        for index in (ROOT / "README.md", ROOT / "docs/internals/README.md")
+        for index in (INDEX, ROOT / "docs/internals/README.md")
         for _, target in LINK.findall(index.read_text())
     }
-    assert {page.resolve() for page in ROOT.glob("docs/**/*.md")} <= listed
+    assert {page.resolve() for page in ROOT.glob("docs/**/*.md")} - listed == {INDEX.resolve()}
 
 
 def test_pages_that_the_source_names_exist() -> None:

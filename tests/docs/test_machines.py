@@ -7,7 +7,8 @@ import sys
 
 import pytest
 
-from tests.docs.terminal import HANG_S, ROOT
+from tests.docs.pages import ROOT
+from tests.docs.terminal import HANG_S
 from tests.testing.nft import why_not
 
 pytestmark = pytest.mark.long

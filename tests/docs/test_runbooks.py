@@ -1,27 +1,23 @@
-"""The runbooks' commands run as printed, except that they use free ports.
+"""The pages for operators run as printed, and print what they show.
 
 `tests/kube/test_runbook.py` adds the real kube-apiserver.
 """
 
-from __future__ import annotations
-
-from pathlib import Path
+import shutil
 
 import pytest
 
-from tests.docs.terminal import BUMP, READY, Terminal, blocks
+from tests.client.peers import etcd_binary
+from tests.docs.pages import blocks, command, commands
+from tests.docs.terminal import BUMP, READY
 
 pytestmark = pytest.mark.long
 
+OPERATING, BACKUP = "docs/operating.md", "docs/backup.md"
 PORTS = {"m1": 2379, "m2": 22379, "m3": 32379}
 
 
-@pytest.fixture
-def terminal(tmp_path: Path) -> Terminal:
-    return Terminal(tmp_path)
-
-
-def member(name: str, cluster: str = "m1 m2 m3") -> str:
+def member(name, cluster="m1 m2 m3"):
     """Return the command that starts a member."""
     client, peer = (f"http://127.0.0.1:{PORTS[name] + offset}" for offset in (0, 1))
     peers = ",".join(f"{other}=http://127.0.0.1:{PORTS[other] + 1}" for other in cluster.split())
@@ -32,71 +28,126 @@ def member(name: str, cluster: str = "m1 m2 m3") -> str:
     )
 
 
-def eventually(command: str) -> str:
+def eventually(command):
     return f"until {command}; do sleep 0.2; done"
 
 
-def test_a_cluster_that_lost_its_quorum_serves_and_grows_again(terminal: Terminal) -> None:
-    diagnose, copy, force, check = blocks("docs/backup.md", "sh")[:4]
-    with terminal.running(member("m1"), ready=""):
-        with terminal.running(member("m2"), ready=""), terminal.running(member("m3"), READY):
+def value(terminal, key, port=2379):
+    return terminal.shell(f"kvstore get {key} --print-value-only --endpoints=127.0.0.1:{port}")
+
+
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
+def test_members_are_added_replaced_and_removed(terminal):
+    terminal.follow(blocks(OPERATING, "Start a member"))
+    terminal.shell("kvstore put before kept")
+    second, third = commands(*blocks(OPERATING, "Add a member"))
+    terminal.run(second)
+    with terminal.running(third):
+        pass
+    terminal.follow(blocks(OPERATING, "Replace a member"))
+    assert value(terminal, "before", 32379) == "kept\n"
+    look_up, remove = commands(*blocks(OPERATING, "Remove a member"))
+    terminal.run(look_up)
+    terminal.shell(eventually(f"{remove.text} >removed"))  # the page says to try again
+    terminal.run(remove._replace(text="cat removed"))
+    for heading in ("Rolling restart", "Monitoring"):
+        terminal.follow(blocks(OPERATING, heading))
+    terminal.follow(blocks("docs/upgrading.md"))
+
+
+def test_the_advice_on_nospace_ends_the_alarm(terminal):
+    terminal.enter_context(
+        terminal.running(f"{member('m1', 'm1')} --quota-backend-bytes=500000", READY)
+    )
+    terminal.shell('for n in {1..100}; do kvstore put k "$(printf %90000d $n)" || break; done')
+    terminal.shell(eventually("kvstore alarm list | grep NOSPACE"))
+    terminal.follow(blocks(OPERATING, "Alarms"))
+    assert terminal.shell("kvstore put a b") == "OK\n"
+
+
+def test_a_restore_goes_back_to_the_backup(terminal):
+    start = command(OPERATING, "--initial-cluster m1=")
+    with terminal.running(start):
+        terminal.shell("kvstore put k saved")
+        terminal.follow(blocks(BACKUP, "Back up"))
+        terminal.shell("kvstore put k lost")
+    terminal.follow(blocks(BACKUP, "Restore"))
+    terminal.run(start)
+    assert value(terminal, "k") == "saved\n"
+
+
+def test_a_directory_of_etcd_is_converted(terminal):
+    [start] = commands(*blocks(BACKUP, "Move from etcd"))
+    with terminal.running(start.edited("kvstore server", str(etcd_binary("etcd"))).text):
+        terminal.shell(eventually("kvstore put k etcd"))
+    terminal.run(start)
+    assert value(terminal, "k") == "etcd\n"
+    assert (terminal.directory / "m1.etcd/member.etcd").is_dir()
+
+
+def test_a_cluster_that_lost_its_quorum_serves_and_grows_again(terminal):
+    with terminal.running(member("m1")):
+        with terminal.running(member("m2")), terminal.running(member("m3"), READY):
             terminal.shell(eventually("kvstore put before kept"))
         terminal.shell(eventually("etcdctl endpoint status -w fields | grep '\"Leader\" : 0'"))
-        unhealthy = "kvstore status --dial-timeout=10s --command-timeout=10s && exit 1"
-        terminal.shell(diagnose.replace("kvstore status", unhealthy))
-    terminal.shell(f"rm -r m2.etcd m3.etcd\n{copy}")
+        [status] = commands(*blocks(BACKUP, "Lost quorum"))
+        terminal.run(status.edited("status", "status --dial-timeout=10s --command-timeout=10s"))
+    terminal.shell("rm -r m2.etcd m3.etcd")
 
-    with terminal.running(force, READY):
-        terminal.shell(f"{check}kvstore get before  # prints: kept")
+    terminal.follow(blocks(BACKUP, "Force a new cluster"))
+    terminal.close()
 
     with terminal.running(member("m1"), READY):
-        terminal.shell("etcdctl member add m2 --learner --peer-urls=http://127.0.0.1:22380")
-        with terminal.running(f"{member('m2', 'm1 m2')} --initial-cluster-state existing", READY):
-            promote = "etcdctl member promote $(etcdctl member list | grep m2, | cut -d, -f1)"
-            terminal.shell(eventually(promote))
-            terminal.shell("kvstore --endpoints=127.0.0.1:22379 get before  # prints: kept")
+        terminal.run(command(OPERATING, "--name m2"))
+        assert value(terminal, "before", 22379) == "kept\n"
 
 
-def test_a_cluster_goes_back_to_copies_and_the_lost_writes_can_be_read(terminal: Terminal) -> None:
-    put_back, rescue = blocks("docs/backup.md", "sh")[4:]
+def test_a_cluster_goes_back_to_copies_and_the_lost_writes_can_be_read(terminal):
+    put_back, status = blocks(BACKUP, "Go back to copies of the directories")
+    rescue = blocks("docs/reference/recovery.md", "What is lost")[0].text
 
-    def serve(script: str) -> None:
-        with (
-            terminal.running(member("m3"), ready=""),
-            terminal.running(member("m1"), ready=""),
-            terminal.running(member("m2"), READY),
-        ):
-            terminal.shell(script)
+    def start():
+        for name, ready in (("m3", ""), ("m1", ""), ("m2", READY)):
+            terminal.enter_context(terminal.running(member(name), ready))
 
-    on_m3 = "kvstore --endpoints=127.0.0.1:32379 get"
-    serve(f"kvstore put k copied; {on_m3} k")
+    def write(text):
+        start()
+        terminal.shell(f"kvstore put k {text}")
+        assert value(terminal, "k", 32379) == f"{text}\n"
+        terminal.close()
+
+    write("copied")
     terminal.shell("for m in m1 m2 m3; do cp -a $m.etcd $m.copy; done")
-    serve(f"kvstore put k lost; {on_m3} k")
+    write("lost")
 
-    copy, _, serve_alone = rescue.replace(":423", ":23").partition("\n")  # m1 is down then
-    terminal.shell(f"{put_back}{copy}")
+    terminal.follow([put_back])
 
-    serve("kvstore get k  # prints: copied")
+    start()
+    assert {value(terminal, "k", port) for port in PORTS.values()} == {"copied\n"}
+    terminal.follow([status])
+    terminal.close()
+    copy, _, serve_alone = rescue.replace(":423", ":23").partition("\n")  # m1 is down now
+    terminal.shell(copy)
     with terminal.running(serve_alone, READY):
-        terminal.shell("kvstore get k  # prints: lost")
+        assert value(terminal, "k") == "lost\n"
 
 
-def test_the_restore_for_kubernetes_expires_every_revision_seen(terminal: Terminal) -> None:
-    certs, server, back_up, restore = blocks("docs/kubernetes.md", "sh")[-4:]
-    exports = "".join(line for line in back_up.splitlines(True) if line.startswith("export"))
-    as_apiserver = exports.replace("client-root", "client-apiserver")
-    terminal.shell(certs)
-    with terminal.running(server, READY):
-        terminal.shell(f"{as_apiserver}kvstore put /registry/a saved")
-        terminal.shell(back_up)
-        terminal.shell(f"{as_apiserver}kvstore put /registry/a lost")
+def test_the_restore_for_kubernetes_expires_every_revision_seen(terminal):
+    page = "docs/kubernetes.md"
+    as_apiserver = (
+        "kvstore --endpoints=https://127.0.0.1:2379 --cacert=certs/ca.crt"
+        " --cert=certs/client-apiserver.crt --key=certs/client-apiserver.key"
+    )
+    terminal.follow(blocks(page, "Run your own kube-apiserver"))
+    terminal.shell(f"{as_apiserver} put /registry/a saved")
+    terminal.follow(blocks(page, "Back up"))
+    terminal.shell(f"{as_apiserver} put /registry/a lost")
+    terminal.close()
 
-    terminal.shell(restore)
+    terminal.follow(blocks(page, "Restore"))
 
-    with terminal.running(server, READY):
-        terminal.shell(
-            f"{as_apiserver}"
-            "kvstore get /registry/a  # prints: saved\n"
-            f'kvstore get /registry/a -w json  # prints: "revision":{BUMP + 2}\n'
-            "kvstore watch /registry/a --rev 4 2>&1 || true  # prints: has been compacted"
-        )
+    terminal.run(command(page, "kvstore server"))
+    assert "saved" in terminal.shell(f"{as_apiserver} get /registry/a")
+    assert f'"revision":{BUMP + 2}' in terminal.shell(f"{as_apiserver} get /registry/a -w json")
+    watch = f"{as_apiserver} watch /registry/a --rev 4 || true"
+    assert "has been compacted" in terminal.shell(watch)

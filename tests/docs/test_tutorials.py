@@ -1,129 +1,89 @@
-"""The tutorials' commands and examples run as printed, except that they use free ports.
+"""The pages for developers run as printed, and print what they show."""
 
-A comment ``# prints: TEXT`` in a page states part of a command's output.
-"""
-
-from __future__ import annotations
-
-import html
-import re
 import shutil
-from pathlib import Path
 
 import pytest
 
-from tests.docs.terminal import ROOT, Terminal, blocks
+from tests.docs.pages import Block, Command, blocks, command
 
-APPLICATION = """
-import asyncio, contextlib
-from kvstore.client import AsyncClient, ClientError
+pytestmark = pytest.mark.long
+needs_curl = pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 
-async def worker(name):
-    async with AsyncClient() as etcd:
-        while True:
-            with contextlib.suppress(ClientError):
-                await etcd.put("last", name)
-            await asyncio.sleep(1)
-
-async def books_balance(etcd):
-    return await etcd.value("last") in ("w1", "w2", "w3")
-"""
-"""What the README's simulated test leaves to the reader."""
+CLUSTER = command("docs/local-cluster.md", "make cluster ARGS").edited(" ARGS=--faults", "")
+DRAWN = r"^ +[\d.]+ s  .*\n|(?<=touched it: ).*|(?<=repeat: kvstore chaos ).*|\d+ faults? of.*"
+"""What a run of chaos prints about its faults, which are drawn anew each time."""
 
 
-@pytest.fixture
-def terminal(tmp_path: Path) -> Terminal:
-    return Terminal(tmp_path)
+def test_the_readme_starts_a_cluster_that_survives_its_leader(terminal):
+    start, output, use = blocks("README.md", "Start")
+    terminal.run(Command(start.text.partition("#")[0], f"…{output.text}"))
+    terminal.follow([use])
 
 
-@pytest.mark.long
-def test_the_readme_works(terminal: Terminal) -> None:
-    start, *commands, _chaos = blocks("README.md", "sh")
-    with terminal.running(start.splitlines()[0], ready="Ctrl-C stops"):
-        terminal.shell("".join(commands))
-        terminal.python(blocks("README.md", "python")[0])
+def test_the_readmes_test_fails_as_shown(terminal):
+    *simulated, _chaos = blocks("README.md", "Find a bug")
+    terminal.use_default_timeouts()
+    terminal.follow(simulated)
 
 
-@pytest.mark.long
-def test_the_readmes_test_passes(terminal: Terminal) -> None:
-    _client, test = blocks("README.md", "python")
-    terminal.python(APPLICATION + test.replace("seeds=200", "seeds=2"))
-
-
-@pytest.mark.long
-def test_the_simulated_example_passes_and_fails_with_the_bug_that_it_suggests(
-    terminal: Terminal,
-) -> None:
-    [example] = blocks("docs/simulation.md", "python")
-    terminal.python(example.replace("seeds=20", "seeds=3"))
-    with pytest.raises(AssertionError, match="KVSTORE_REPLAY="):
-        terminal.python(re.sub(r"lock(\.put.*# try etcd.put)", r"etcd\1", example))
-
-
-@pytest.mark.long
-def test_the_readmes_chaos_command_writes_a_report(terminal: Terminal) -> None:
+def test_chaos_finds_the_bug_in_etcd3gw_as_three_pages_show(terminal):
     """The run is cut short by naming the fault."""
-    command = blocks("README.md", "sh")[-1].strip().replace(" -- ", " --steps cut-watch@1 -- ")
-    terminal.shell(f"TMPDIR=. {command} || [ $? = 1 ]")
-    [report] = terminal.directory.glob("chaos-*/report.html")
-    [shown] = re.findall(r"> error watch-abandoned: (.*)", (ROOT / "README.md").read_text())
-    assert re.search(
-        re.sub(r"\d+(\\\.\d+)?", r"[\\d.]+", re.escape(shown)), html.unescape(report.read_text())
-    )
+    pages = ("README.md", "docs/chaos.md", "docs/library-bugs.md")
+    shown = [command(page, "etcd3gw_watch.py") for page in pages]
+    [text] = {each.edited(" -- ", " --steps cut-watch@1 -- ").text for each in shown}
+    terminal.shell(f"{text} >printed 2>&1 || [ $? = 1 ]")
+    for each in shown:
+        terminal.run(Command(f"cat printed; exit {int(each.fails)}", each.shown))
 
 
-@pytest.mark.long
-def test_the_commands_for_chaos_work(terminal: Terminal) -> None:
-    """The faults are named, so that the outcome does not depend on the seed."""
-    script = "".join(blocks("docs/chaos.md", "sh")).replace("_bug.sh", "_bug.sh || [ $? = 1 ]")
-    terminal.shell(script.replace("kvstore chaos", "TMPDIR=. kvstore chaos --faults=lose-answer"))
+@pytest.mark.parametrize("words", ["deposit_bug.sh", "deposit_fixed.sh", "etcdctl lock"])
+def test_the_commands_for_chaos_end_as_shown(terminal, words):
+    """With a single kind of fault, the verdict does not depend on the seed."""
+    shown = command("docs/chaos.md", words).omitting(DRAWN).omitting(r"paid in.*")
+    if "--faults" not in shown.text:
+        shown = shown.edited(" -- ", " --faults lose-answer -- ")
+    terminal.run(shown)
 
 
-@pytest.mark.long
-@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
-def test_the_commands_for_a_local_cluster_work(terminal: Terminal) -> None:
-    *plain, with_faults = blocks("docs/local-cluster.md", "sh")
-    with terminal.running("make cluster", ready="Ctrl-C stops"):
-        terminal.shell("".join(plain))
-    with terminal.running('make cluster ARGS="$ARGS --faults"', ready="Ctrl-C stops"):
-        terminal.shell(with_faults)
+def test_the_simulated_example_fails_and_is_fixed(terminal):
+    terminal.use_default_timeouts()
+    terminal.follow(blocks("docs/simulation.md"))
 
 
-@pytest.mark.long
-def test_the_commands_for_export_and_space_work(terminal: Terminal) -> None:
-    with terminal.running('make cluster ARGS="$ARGS --size=1 --no-ui"', ready="Ctrl-C stops"):
-        terminal.shell("".join(blocks("docs/commands.md", "sh")))
+@needs_curl
+def test_the_commands_for_a_local_cluster_work(terminal):
+    page = "docs/local-cluster.md"
+    for heading in ("Start it", "Read and write", "Inject faults"):
+        terminal.follow(blocks(page, heading))
+    terminal.close()
+    terminal.follow(blocks(page, "Break links and calls"))
 
 
-@pytest.mark.long
-def test_the_commands_for_the_dashboard_work(terminal: Terminal) -> None:
-    ui, status = blocks("docs/dashboard.md", "sh")
-    with terminal.running("make cluster", ready="Dashboard: http"):
-        terminal.shell(status)
-        with terminal.running(ui, ready="It can change keys"):
-            pass
+@pytest.mark.parametrize("page", ["commands", "dashboard", "python"])
+def test_the_examples_work_on_a_local_cluster(terminal, page):
+    terminal.run(CLUSTER)
+    terminal.follow(blocks(f"docs/{page}.md"))
 
 
-@pytest.mark.long
-def test_the_python_examples_work(terminal: Terminal) -> None:
-    with terminal.running("make cluster", ready="Ctrl-C stops"):
-        for example in blocks("docs/python.md", "python"):
-            terminal.python(example)
+@pytest.mark.parametrize("page", ["configuration", "testing"])
+def test_the_examples_that_need_no_cluster_work(terminal, page):
+    terminal.follow(blocks(f"docs/{page}.md"))
 
 
-@pytest.mark.long
-def test_the_command_for_one_member_starts_it(terminal: Terminal) -> None:
-    with terminal.running(blocks("docs/operating.md", "sh")[0], ready="ready to serve client"):
-        terminal.shell("etcdctl member list  # prints: started, m1")
+def test_the_examples_of_the_fixture_reference_work(terminal):
+    terminal.follow(blocks("docs/reference/fixtures.md"))
+    assert "2 passed" in terminal.shell("pytest -q test_*.py")
 
 
-@pytest.mark.long
-def test_the_examples_of_the_fixture_reference_work(terminal: Terminal) -> None:
-    for example in blocks("docs/reference/fixtures.md", "python"):
-        terminal.python(example)
+@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
+def test_the_commands_for_tls_and_users_work(terminal):
+    """openssl gets on its command line the password that it would ask for."""
+    terminal.follow(blocks("docs/security.md"))
+    [browser] = blocks("docs/reference/tls.md")
+    terminal.follow([Block("sh", browser.text.replace("-export", "-export -passout pass:a"))])
+    client = "python -c 'from kvstore.client import Client; print(Client().value(\"greeting\"))'"
+    assert terminal.shell(client) == "hello\n"
 
 
-@pytest.mark.parametrize("script", ["false\ntrue", "echo a  # prints: a\necho b  # prints: a"])
-def test_a_failed_command_or_wrong_output_is_noticed(terminal: Terminal, script: str) -> None:
-    with pytest.raises(AssertionError):
-        terminal.shell(script)
+def test_the_command_that_simulates_the_server_ends_as_shown(terminal):
+    terminal.run(command("docs/reliability.md", "make sim"))

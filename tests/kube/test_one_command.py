@@ -22,12 +22,14 @@ from kvstore.testing.kube.programs import KUBECTL, require
 from kvstore.testing.processes import free_ports
 from tests.cli.local_process import local
 from tests.clients.install import KUBERNETES
-from tests.docs.terminal import blocks
+from tests.docs.pages import blocks, command, commands, shows
 from tests.jepsen.programs import ENVIRONMENT, EXAMPLES, chaos
 from tests.kube.control_plane import missing, without_controllers
 
 if WHY_NOT := missing():
     pytest.skip(WHY_NOT, allow_module_level=True)
+
+PAGE = "docs/kubernetes.md"
 
 
 def shell(running, directory, script):
@@ -35,8 +37,8 @@ def shell(running, directory, script):
     exports = "\n".join(re.findall(r"^  (export .*)", running.printed, re.MULTILINE))
     path = f"{Path(require(KUBECTL)).parent}:{ENVIRONMENT['PATH']}"
     variables = {"PATH": path, "HOME": str(directory / "home"), "ETCDCTL_DIAL_TIMEOUT": "60s"}
-    command = ["bash", "-ec", f"{exports}\n{script}"]
-    return subprocess.check_output(command, cwd="/", env=variables, encoding="utf-8")
+    words = ["bash", "-ec", f"{exports}\n{script}"]
+    return subprocess.check_output(words, cwd="/", env=variables, encoding="utf-8")
 
 
 def test_the_last_port_is_kept_unless_a_member_is_going_to_listen_on_it(tmp_path):
@@ -58,20 +60,20 @@ def test_local_serves_kubectl_ends_all_its_programs_and_continues(tmp_path, monk
     with local(tmp_path, *options) as running:
         url = running.read_until(r"Kubernetes runs at (\S+),")[1]
         running.read_until("Ctrl-C")
-        assert "pods stay pending" in running.printed
-        printed = shell(running, tmp_path, blocks("docs/kubernetes.md", "sh")[1])
-        assert "by kubectl\n~ .spec.replicas: 5 → 7\n" in printed
-        assert "\nkind: Deployment\n" in printed
+        assert shows(command(PAGE, "kvstore local").shown + "…", running.printed), running.printed
+        for each in commands(*blocks(PAGE, "Read objects")):
+            printed = shell(running, tmp_path, each.text)
+            assert shows(each.shown, printed), printed
         context = ssl.create_default_context(cafile=tmp_path / "my data/kubernetes/ca.crt")
         with pytest.raises(urllib.error.HTTPError, match="401") as refused:
             urllib.request.urlopen(f"{url}/healthz", context=context, timeout=60)
         refused.value.close()
 
-        commands = {
+        programs = {
             pid: Path(f"/proc/{pid}/cmdline").read_text()
             for pid in procfs.descendants(running.process.pid)
         }
-        (apiserver,) = (pid for pid, line in commands.items() if "--etcd-servers" in line)
+        (apiserver,) = (pid for pid, line in programs.items() if "--etcd-servers" in line)
         os.kill(apiserver, signal.SIGKILL)
         running.read_until("kube-apiserver has ended.* kill -USR1")
         running.process.send_signal(signal.SIGUSR1)
@@ -79,7 +81,7 @@ def test_local_serves_kubectl_ends_all_its_programs_and_continues(tmp_path, monk
         running.process.send_signal(signal.SIGINT)
         assert running.end() == 0
     assert not [
-        pid for pid, line in commands.items() if "kube-" in line and Path(f"/proc/{pid}").exists()
+        pid for pid, line in programs.items() if "kube-" in line and Path(f"/proc/{pid}").exists()
     ]
 
     for name, value in without_controllers(tmp_path / "assets").items():
@@ -111,7 +113,7 @@ def test_the_fixture_loses_answers_on_both_sides(imported_client, control_plane,
     assert os.environ["KUBECONFIG"] == imported_client.KUBE_CONFIG_DEFAULT_LOCATION
     monkeypatch.setenv("PATH", os.path.dirname(require(KUBECTL)), prepend=os.pathsep)
     manual = {}
-    exec(blocks("docs/kubernetes.md", "python")[0], manual)
+    exec(blocks(PAGE, "In pytest")[0].text, manual)
     manual["test_a_write_that_fails_may_have_been_applied"](control_plane)
     beneath = control_plane.etcd.lose_answer(prefix="/registry/secrets/default/a", count=1)
     with beneath, pytest.raises(AssertionError, match="timed out"):

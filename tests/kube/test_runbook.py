@@ -10,12 +10,14 @@ from pathlib import Path
 import pytest
 
 from kvstore.testing import Cluster
-from tests.docs.terminal import BUMP, READY, Terminal, blocks
+from tests.docs.pages import blocks, command
+from tests.docs.terminal import BUMP, Terminal
 from tests.kube.control_plane import ControlPlane, missing
 
 if WHY_NOT := missing():
     pytest.skip(WHY_NOT, allow_module_level=True)
 
+PAGE = "docs/kubernetes.md"
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 
 
@@ -38,21 +40,21 @@ def create(control: ControlPlane, name: str) -> int:
 
 def test_kubernetes_returns_to_its_backup_and_expires_later_versions(tmp_path: Path) -> None:
     terminal = Terminal(tmp_path)
-    certs, server, back_up, restore = blocks("docs/kubernetes.md", "sh")[-4:]
-    apiserver = blocks("docs/kubernetes.md", "text")[-1]
-    terminal.shell(certs)
+    server = command(PAGE, "kvstore server")
+    apiserver = blocks(PAGE, "Run your own kube-apiserver")[-1].text
+    terminal.run(command(PAGE, "kvstore certs"))
     with (
-        terminal.running(server, READY),
+        terminal.running(server),
         running_apiserver(terminal, apiserver, tmp_path / "before") as control,
     ):
         create(control, "saved")
-        terminal.shell(back_up)
+        terminal.follow(blocks(PAGE, "Back up"))
         last_seen = create(control, "lost")
 
-    terminal.shell(restore)
+    terminal.follow(blocks(PAGE, "Restore"))
 
     with (
-        terminal.running(server, READY),
+        terminal.running(server),
         running_apiserver(terminal, apiserver, tmp_path / "after") as control,
     ):
         assert control.kubectl("get", "configmaps", "-o", "name").split() == ["configmap/saved"]
