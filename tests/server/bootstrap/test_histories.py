@@ -74,6 +74,32 @@ def test_a_founder_on_an_empty_disk_stops_if_its_cluster_calls_before_any_client
 
 
 @pytest.mark.long
+def test_a_lone_founder_stops_if_a_cluster_with_another_id_calls_it(hosts):
+    """A restore changes the cluster id, and so does a command without the other founders."""
+    m1, m2, m3 = hosts.cluster(3)
+    m2.client.put("real", "1")
+    m1.unmount()
+    m1.flags = [f"--initial-cluster=m1={m1.peer_url}"]
+    for _ in range(2):  # as a supervisor would
+        assert "another cluster" in m1.start().refusal()
+
+    m1.wipe()
+    assert m1.join(m2, "--join-replace").logs(VOTES).client.value("real") == "1"
+    assert len(m3.listed()) == 3
+
+
+@pytest.mark.long
+def test_calls_from_another_cluster_do_not_stop_a_member_with_data(hosts):
+    m1, m2, _ = hosts.founders(3)
+    m1.flags = [f"--initial-cluster=m1={m1.peer_url}"]
+    m1.start().serves().client.put("own", "1")
+    m2.start()
+    assert m1.logs("cluster ID mismatch").client.value("own") == "1"
+    m1.kill()
+    assert m1.start().logs("cluster ID mismatch").serves().client.value("own") == "1"
+
+
+@pytest.mark.long
 def test_a_majority_on_empty_disks_does_not_overwrite_the_member_with_the_data(hosts):
     m1, m2, m3 = hosts.cluster(3)
     m3.client.put("real", "1")
