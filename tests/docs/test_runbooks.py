@@ -36,14 +36,22 @@ def value(terminal, key, port=2379):
     return terminal.shell(f"kvstore get {key} --print-value-only --endpoints=127.0.0.1:{port}")
 
 
+def grow(terminal):
+    """Build the page's cluster of three, and leave m3 stopped. Return the members' commands."""
+    [founder] = commands(*blocks(OPERATING, "Start a member"))
+    second, third, first = commands(*blocks(OPERATING, "Add a member"))
+    with terminal.running(founder):
+        terminal.shell("kvstore put before kept")
+        terminal.run(second)
+        with terminal.running(third):
+            pass
+    terminal.run(first)
+    return first, second, third
+
+
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_members_are_added_replaced_and_removed(terminal):
-    terminal.follow(blocks(OPERATING, "Start a member"))
-    terminal.shell("kvstore put before kept")
-    second, third = commands(*blocks(OPERATING, "Add a member"))
-    terminal.run(second)
-    with terminal.running(third):
-        pass
+    grow(terminal)
     terminal.follow(blocks(OPERATING, "Replace a member"))
     assert value(terminal, "before", 32379) == "kept\n"
     look_up, remove = commands(*blocks(OPERATING, "Remove a member"))
@@ -66,14 +74,15 @@ def test_the_advice_on_nospace_ends_the_alarm(terminal):
 
 
 def test_a_restore_goes_back_to_the_backup(terminal):
-    start = command(OPERATING, "--initial-cluster m1=")
-    with terminal.running(start):
-        terminal.shell("kvstore put k saved")
-        terminal.follow(blocks(BACKUP, "Back up"))
-        terminal.shell("kvstore put k lost")
+    starts = grow(terminal)
+    terminal.follow(blocks(BACKUP, "Back up"))
+    terminal.shell(eventually("kvstore put before lost"))
+    terminal.close()
     terminal.follow(blocks(BACKUP, "Restore"))
-    terminal.run(start)
-    assert value(terminal, "k") == "saved\n"
+    for start in starts:
+        terminal.enter_context(terminal.running(start.text))
+    for port in PORTS.values():
+        assert value(terminal, "before", port) == "kept\n"
 
 
 def test_a_directory_of_etcd_is_converted(terminal):
