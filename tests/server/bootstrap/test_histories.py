@@ -89,6 +89,17 @@ def test_a_lone_founder_stops_if_a_cluster_with_another_id_calls_it(hosts):
 
 
 @pytest.mark.long
+def test_an_empty_member_that_wrong_flags_elsewhere_have_stopped_starts_again(hosts):
+    m1, m2, _ = hosts.founders(3)
+    m1.flags = [f"--initial-cluster=m1={m1.peer_url}"]
+    m1.start().serves()
+    m2.start()
+    assert "wrong --initial-cluster, stop its members" in m1.refusal()
+    m2.kill()
+    assert m1.start().serves().client.put("k", "v")
+
+
+@pytest.mark.long
 def test_calls_from_another_cluster_do_not_stop_a_member_with_data(hosts):
     m1, m2, _ = hosts.founders(3)
     m1.flags = [f"--initial-cluster=m1={m1.peer_url}"]
