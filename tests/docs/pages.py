@@ -23,7 +23,7 @@ VARYING = {
     r"\binfra\d|\bm\d(?= leads| →)": r"\w+",  # the member that happens to lead or to be called
     r"\b(?:leader|follower)\b": r"(?:leader|follower)",
 }
-"""What differs from run to run, each with the pattern that the real output must match there."""
+"""Maps each kind of text that varies between runs to the pattern for the real output."""
 _VARYING = re.compile("|".join(f"({each})" for each in VARYING))
 _FAILURE = re.compile(r"^(Error:|Invalid:|! |E  |flag )", re.MULTILINE)
 

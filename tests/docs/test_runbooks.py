@@ -101,6 +101,7 @@ def test_a_cluster_that_lost_its_quorum_serves_and_grows_again(terminal):
         terminal.shell(eventually("etcdctl endpoint status -w fields | grep '\"Leader\" : 0'"))
         [status] = commands(*blocks(BACKUP, "Lost quorum"))
         terminal.run(status.edited("status", "status --dial-timeout=10s --command-timeout=10s"))
+        assert "RAFT INDEX" in terminal.shell("kvstore endpoint status -w table")
     terminal.shell("rm -r m2.etcd m3.etcd")
 
     terminal.follow(blocks(BACKUP, "Force a new cluster"))
@@ -109,6 +110,14 @@ def test_a_cluster_that_lost_its_quorum_serves_and_grows_again(terminal):
     with terminal.running(member("m1"), READY):
         terminal.run(command(OPERATING, "--name m2"))
         assert value(terminal, "before", 22379) == "kept\n"
+
+        # The reference says that etcd's way works too.
+        add = "etcdctl member add m3 --learner --peer-urls=http://127.0.0.1:32380"
+        terminal.shell(eventually(add))
+        with terminal.running(f"{member('m3')} --initial-cluster-state existing", READY):
+            promote = "etcdctl member promote $(etcdctl member list | grep m3, | cut -d, -f1)"
+            terminal.shell(eventually(promote))
+            assert value(terminal, "before", 32379) == "kept\n"
 
 
 def test_a_cluster_goes_back_to_copies_and_the_lost_writes_can_be_read(terminal):

@@ -1,17 +1,18 @@
 """The pages for developers run as printed, and print what they show."""
 
+import html
 import shutil
 
 import pytest
 
-from tests.docs.pages import Block, Command, blocks, command
+from tests.docs.pages import Block, Command, blocks, command, shows
 
 pytestmark = pytest.mark.long
 needs_curl = pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 
 CLUSTER = command("docs/local-cluster.md", "make cluster ARGS").edited(" ARGS=--faults", "")
 DRAWN = r"^ +[\d.]+ s  .*\n|(?<=touched it: ).*|(?<=repeat: kvstore chaos ).*|\d+ faults? of.*"
-"""What a run of chaos prints about its faults, which are drawn anew each time."""
+"""Matches the output about faults, which differ in each run of chaos."""
 
 
 def test_the_readme_starts_a_cluster_that_survives_its_leader(terminal):
@@ -34,6 +35,9 @@ def test_chaos_finds_the_bug_in_etcd3gw_as_three_pages_show(terminal):
     terminal.shell(f"{text} >printed 2>&1 || [ $? = 1 ]")
     for each in shown:
         terminal.run(Command(f"cat printed; exit {int(each.fails)}", each.shown))
+    [report] = terminal.directory.glob("chaos-*/report.html")
+    finding = shown[-1].shown.partition("error watch-abandoned: ")[2]
+    assert finding and shows(f"…{finding}", html.unescape(report.read_text()))
 
 
 @pytest.mark.parametrize("words", ["deposit_bug.sh", "deposit_fixed.sh", "etcdctl lock"])

@@ -1,4 +1,4 @@
-"""What the conftest of a folder imports if its tests call `simulate`."""
+"""Fixtures for tests that call `simulate`. A folder's conftest imports them."""
 
 import sys
 import tempfile
