@@ -55,6 +55,8 @@ class Role(StrEnum):
     PROGRAM = auto()
     CHECK = auto()
     """It judges the program, so its calls prove nothing about faults."""
+    LOAD = auto()
+    """It gives the program work. No fault is aimed at it, and nothing judges its calls."""
     SHARED = auto()
     """It makes calls for copies of the program that cannot be told apart."""
     SERVER = auto()
