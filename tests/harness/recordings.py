@@ -29,6 +29,7 @@ def load(path):
 def make(fields):
     if (kind := CLASSES.get(fields.pop("is", ""))) is None:
         return fields
+    fields.pop("applied", None)  # `KeyHistory` derives it again
     return kind(**{name: convert(hints(kind)[name], value) for name, value in fields.items()})
 
 

@@ -6,5 +6,6 @@ run           the `Recording`: processes, the store's events and the faults
 recorder      collects it, within a bound
 file          saves it
 key_history   who wrote each version of a key, and who held each lock
+unanswered    which call made a revision, if that call got no answer
 causes        which faults a process has felt
 """

@@ -4,6 +4,9 @@ The first line is the `Recording` without its processes and changes. Each `Proce
 its calls and output, and then its calls; the changes come last. Every object names its class in
 "is", and omits the fields that have their defaults. Bytes are text in which invalid UTF-8 appears
 as surrogates. The format may change between releases.
+
+A write that was applied although its caller got no answer also has "applied", with the fields of
+`UnansweredWrite` that tie it to its revision. They follow from the rest of the file.
 """
 
 from __future__ import annotations
@@ -15,7 +18,9 @@ from dataclasses import fields, replace
 from pathlib import Path
 from typing import Any, Final
 
+from kvstore.testing.recording.key_history import KeyHistory
 from kvstore.testing.recording.run import Recording
+from kvstore.testing.recording.unanswered import UnansweredWrite
 
 FILE_NAME: Final = "recording.jsonl"
 
@@ -28,16 +33,26 @@ def save(recording: Recording, directory: Path) -> None:
 
 
 def _objects(recording: Recording) -> Iterator[object]:
+    history = KeyHistory(recording.processes, recording.changes)
+    applied = {write.call: _applied(write) for write in history.unanswered}
     yield replace(recording, processes=(), changes=())
     for process in recording.processes:
         yield replace(process, calls=(), output=())
-        yield from process.calls
+        for call in process.calls:
+            yield _fields(call) | {"applied": applied[call]} if call in applied else call
     yield from recording.changes
 
 
+def _applied(write: UnansweredWrite) -> dict[str, int]:
+    names = ("revision", "time", "late_ns", "rivals", "may_be_expiry")
+    return {name: value for name in names if (value := getattr(write, name))}
+
+
 def _plain(value: Any) -> object:
-    if isinstance(value, bytes):
-        return value.decode(errors="surrogateescape")
+    return value.decode(errors="surrogateescape") if isinstance(value, bytes) else _fields(value)
+
+
+def _fields(value: Any) -> dict[str, object]:
     kind: Any = type(value)
     own = ((name, getattr(value, name), default) for name, default in _defaults(kind))
     return {"is": kind.__name__} | {name: v for name, v, default in own if v != default}

@@ -14,17 +14,20 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Final, NamedTuple
 
-from kvstore.testing.recording.calls import OK, Action, Call, Operation
+from kvstore.testing.recording.calls import Call
 from kvstore.testing.recording.run import Change, Process
+from kvstore.testing.recording.unanswered import (
+    Senders,
+    Sent,
+    UnansweredWrite,
+    has_lost_success,
+    is_unanswered,
+)
 from kvstore.text.words import quoted
 
 UNKNOWN: Final = "(unknown)"
 _VARIABLE: Final = re.compile(rb"[0-9a-fA-F-]+")
 _DIGIT: Final = re.compile(rb"[0-9]")
-_IN_FLIGHT_NS: Final = 10_000_000_000
-"""How long after its client has given up a request may still be applied."""
-_MAX_IN_FLIGHT: Final = 100
-"""The last unanswered writes of a key that are considered for one event."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,12 +80,6 @@ class Notice:
     text: str
 
 
-class _Unanswered(NamedTuple):
-    who: str
-    call: Call
-    operation: Operation
-
-
 class KeyHistory:
     """The versions of all keys.
 
@@ -90,8 +87,10 @@ class KeyHistory:
         in_order: the versions of all keys together.
         claims: the leased keys at the end.
         handovers: those of each lock. Its holder has the oldest of its leased keys.
+        holders: the same for readers: when each lock changed hands, and to whom ("" for nobody).
         users: the processes that have had a key of each lock.
         notices: ends of leases and changes of a lock's holder, in order.
+        unanswered: the writes that were applied although their callers got no answer, in order.
     """
 
     def __init__(self, processes: Sequence[Process], changes: Iterable[Change]) -> None:
@@ -99,17 +98,17 @@ class KeyHistory:
         self.in_order: list[Version] = []
         self.claims: dict[bytes, Claim] = {}
         self.handovers: dict[bytes, list[Handover]] = defaultdict(list)
+        self.holders: dict[bytes, list[tuple[int, str]]] = defaultdict(list)
         self.users: dict[bytes, set[str]] = defaultdict(set)
         self.notices: list[Notice] = []
+        self.unanswered: list[UnansweredWrite] = []
         self._writers: dict[int, tuple[str, Call]] = {}
         self._owners: dict[int, str] = {}
         self._revokes: dict[int, tuple[str, int]] = {}
-        self._unanswered: dict[bytes, list[_Unanswered]] = defaultdict(list)
+        self._senders = Senders(processes)
         for process in processes:
             for call in process.calls:
                 self._on_call(process.name, call)
-        for same_key in self._unanswered.values():
-            same_key.sort(key=lambda each: each.call.start)
         self._queues: dict[bytes, dict[bytes, Claim]] = defaultdict(dict)
         self._last_holders: dict[bytes, str] = {}
         for _, group in groupby(changes, lambda change: change.revision):
@@ -118,10 +117,6 @@ class KeyHistory:
     def _on_call(self, who: str, call: Call) -> None:
         if call.revision:
             self._writers.setdefault(call.revision, (who, call))
-        elif call.code != OK and not call.read_at and not call.refused:
-            for operation in call.operations():
-                if operation.action in (Action.PUT, Action.DELETE):
-                    self._unanswered[operation.key].append(_Unanswered(who, call, operation))
         if call.method == "LeaseGrant" and call.lease:
             self._owners[call.lease] = who
         elif call.method == "LeaseRevoke" and not call.refused:
@@ -129,10 +124,17 @@ class KeyHistory:
 
     def _on_revision(self, changes: list[Change]) -> None:
         first, expired = changes[0], False
-        writer, call = self._writers.get(first.revision) or self._sender(first)
+        named = self._writers.get(first.revision)
+        lease = 0 if named else self._ended_lease(changes)
+        senders = [Sent(*named)] if named else self._senders.of(changes, lease)
+        if senders:
+            self._tie(senders, changes, may_be_expiry=bool(lease))
+        in_flight = [each for each in senders if _is_on_keys(each.call)]
+        is_certain = not lease and len({each.who for each in in_flight}) == 1
+        writer, call = named or (in_flight[-1] if is_certain else ("", None))
         writer, claim = writer or self._owners.get(first.lease, ""), self.claims.get(first.key)
         words = writer or UNKNOWN
-        if not writer and claim and first.value is None and not self._in_flight(first):
+        if not writer and claim and first.value is None and not in_flight:
             words, expired = self._end_lease(claim, changes)
         locks: dict[bytes, None] = {}
         for change in changes:
@@ -144,24 +146,35 @@ class KeyHistory:
         for lock in locks:
             self._note_holder(lock, first)
 
-    def _in_flight(self, change: Change) -> list[_Unanswered]:
-        """Return the unanswered writes that may have made an event."""
-        same_key = self._unanswered.get(change.key, [])
-        begun = bisect_right(same_key, change.time, key=lambda each: each.call.start)
-        return [
-            each
-            for each in same_key[max(0, begun - _MAX_IN_FLIGHT) : begun]
-            if change.time <= each.call.end + _IN_FLIGHT_NS
-            and change.value == (each.operation.value or None)
-        ]
+    def _ended_lease(self, changes: list[Change]) -> int:
+        """Return the lease whose end would have made these events, or 0."""
+        claims = (self.claims.get(each.key) if each.value is None else None for each in changes)
+        leases = {claim.lease if claim else 0 for claim in claims}
+        return leases.pop() if len(leases) == 1 else 0
 
-    def _sender(self, change: Change) -> tuple[str, Call | None]:
-        """Return who has sent this very write without getting an answer, if only one has."""
-        may_be_expiry = change.value is None and change.key in self.claims
-        senders = [] if may_be_expiry else self._in_flight(change)
-        if len({each.who for each in senders}) != 1:
-            return "", None
-        return senders[-1].who, senders[-1].call
+    def _tie(self, senders: list[Sent], changes: list[Change], *, may_be_expiry: bool) -> None:
+        """Put a revision down to the last of its possible senders, and note a missing answer."""
+        who, call = senders[-1]
+        if call.revision and not is_unanswered(call):
+            return
+        # After a rollback, other calls make the same revisions again.
+        is_its_own = call.start <= changes[0].time and self._senders.spend(call)
+        if not is_its_own or not is_unanswered(call):
+            return
+        replaced = (own[-1] for each in changes if (own := self.versions.get(each.key)))
+        newer = (each.change for each in replaced if each.call and each.call.start >= call.end)
+        write = UnansweredWrite(
+            who=who,
+            call=call,
+            changes=changes,
+            time=self._senders.first_seen(call, changes[0]),
+            rivals=sum(is_unanswered(each.call) for each in senders[:-1]),
+            may_be_expiry=may_be_expiry and not has_lost_success(call),
+            overwritten=next(newer, None),
+        )
+        # A client that stops waiting for a lock expects to have been in its queue.
+        if call.failed or write.late_ns:
+            self.unanswered.append(write)
 
     def _end_lease(self, claim: Claim, changes: list[Change]) -> tuple[str, bool]:
         """Return the cause in words, and whether it was an expiry."""
@@ -192,6 +205,7 @@ class KeyHistory:
         holder, handovers = next(iter(self._queues[lock].values()), None), self.handovers[lock]
         if not handovers or handovers[-1].holder is not holder:
             handovers.append(Handover(change.revision, holder))
+            self.holders[lock].append((change.time, holder.owner if holder else ""))
         if holder is None:
             del self._queues[lock]
             return
@@ -205,6 +219,11 @@ class KeyHistory:
         handovers = self.handovers.get(lock, [])
         passed = bisect_right(handovers, revision, key=lambda each: each.revision)
         return handovers[passed - 1].holder if passed else None
+
+
+def _is_on_keys(call: Call) -> bool:
+    """Return whether a call names its keys. The writer of the others follows from their lease."""
+    return call.method not in ("LeaseRevoke", "Lock", "Campaign")
 
 
 def lock_of(key: bytes, lease: int) -> bytes:
