@@ -24,16 +24,20 @@ def text(value: str | bytes, limit: int | None = MAX_TEXT) -> str:
     return escape(printable(value, limit))
 
 
-def document(title: str, validity: Validity, sentence: str, markup: Iterable[str]) -> str:
-    """Return a page that begins with its verdict."""
+def document(
+    title: str, validity: Validity, sentence: str, markup: Iterable[str], *, caveat: str = ""
+) -> str:
+    """Return a page that begins with its verdict. With a caveat, it does not look like a pass."""
+    verdict = validity.capitalize() + ", with findings" * bool(caveat)
+    colour, below = ("caveat", f"\n{text(caveat)}") if caveat else (validity, "")
     style = files("kvstore.testing.report").joinpath("style.css").read_text(encoding="utf-8")
     head = [
         "<!doctype html><html lang=en><meta charset=utf-8>",
         '<meta name=viewport content="width=device-width, initial-scale=1">',
         f'<meta http-equiv=Content-Security-Policy content="{_POLICY}">',
-        f"<title>{validity.capitalize()}: {text(title, 200)}</title><style>{style}</style>",
+        f"<title>{verdict}: {text(title, 200)}</title><style>{style}</style>",
         f"<h1>{text(title, 200)}</h1>",
-        f'<p class="verdict {validity}">{text(sentence)}</p>',
+        f'<p class="verdict {colour}">{text(sentence)}{below}</p>',
     ]
     return "\n".join([*head, *filter(None, markup), "</html>"])
 

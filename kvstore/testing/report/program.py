@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator
-from itertools import cycle
+from collections.abc import Iterator, Sequence
+from itertools import chain, cycle
 from typing import Final
 
 from kvstore.testing.checks.finding import Found, Level
 from kvstore.testing.recording.key_history import KeyHistory
-from kvstore.testing.recording.records import NS_PER_S, Explain
+from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.recording.run import Process, Recording
-from kvstore.testing.report import key_tables, page, svg
+from kvstore.testing.recording.unanswered import UnansweredWrite
+from kvstore.testing.report import cause_lanes, key_tables, page, svg, tenures, unanswered_writes
 from kvstore.testing.report.page import text
 from kvstore.testing.report.program_log import Log, stays_open, style_of
 from kvstore.testing.report.program_run import ProgramRun, Shrunk
@@ -23,6 +24,8 @@ BARS: Final = 200
 """Intervals on the timeline."""
 MAX_LANES: Final = 24
 """Processes on the timeline. Those that failed come first if there are more."""
+MAX_WRITES: Final = 40
+"""Writes without an answer that are listed."""
 CALLS_HEIGHT: Final = 26
 STREAM_ROWS: Final = (9, 5, 13)
 """Pixels from the top of their lane at which streams are drawn, in turn."""
@@ -39,11 +42,13 @@ def render(run: ProgramRun) -> str:
     """Return the page. Its size does not grow with the number of calls and lines."""
     recording = run.recording
     history = KeyHistory(recording.processes, recording.changes)
-    log = Log(recording, history.notices, run.found)
-    failure = None if log.failure is None else log.failure.time
+    keys = [*(key for each in run.found for key in each.first.keys), *run.keys]
+    writes, others = unanswered_writes.choose(history.unanswered, keys, MAX_WRITES)
+    log = Log(recording, history, run.found, writes)
     sections = {
         "Findings": "".join(_found(each, log) for each in run.found),
-        "Timeline": _timeline(recording, run.explain, failure),
+        "Timeline": _timeline(run, history, log, keys, writes),
+        "Writes without an answer": _unanswered(writes, others, log),
         "Before the first failure": log.before_failure(),
         "Keys": key_tables.render(history, [each.first for each in run.found]),
         "Log": log.whole(),
@@ -54,7 +59,28 @@ def render(run: ProgramRun) -> str:
     }
     notes = [f"<p>{text(note)}</p>" for note in run.notes]
     parts = [*notes, f'<p class="dim">{_totals(recording)}</p>', *page.sections(sections)]
-    return page.document(f"Chaos: {run.program}", run.validity, run.sentence, parts)
+    title = f"Chaos: {run.program}"
+    return page.document(title, run.validity, run.sentence, parts, caveat=_caveat(run))
+
+
+def _caveat(run: ProgramRun) -> str:
+    """Return what the checks have found in a run that is valid all the same."""
+    if run.validity is not Validity.VALID or not run.found:
+        return ""
+    names = {level: [f.check for f in run.found if f.first.level is level] for level in Level}
+    parts = (f"{count(len(own), level)} ({', '.join(own)})" for level, own in names.items() if own)
+    fails = f" With {run.strict_option}, an error fails the run." * bool(names[Level.ERROR])
+    return f"The checks found {' and '.join(parts)}.{fails}"
+
+
+def _unanswered(
+    writes: Sequence[UnansweredWrite], others: Sequence[UnansweredWrite], log: Log
+) -> str:
+    if not writes:
+        return ""
+    meaning = "<p>These writes were applied, although their callers got an error or gave up.</p>"
+    rest = f'<p class="dim">{unanswered_writes.left_out(others)}</p>' if others else ""
+    return meaning + log.links({write.call for write in writes}) + rest
 
 
 def _found(found: Found, log: Log) -> str:
@@ -87,17 +113,39 @@ def _totals(run: Recording) -> str:
     return f"{faults}. {calls}. {lines} of output."
 
 
-def _timeline(run: Recording, explain: Explain, failure: int | None) -> str:
-    axis = Timeline(0, max(_times(run)))
+def _timeline(
+    report: ProgramRun,
+    history: KeyHistory,
+    log: Log,
+    keys: Sequence[bytes],
+    writes: Sequence[UnansweredWrite],
+) -> str:
+    run, failure = report.recording, log.failure.time if log.failure else None
+    causes = [*(f.first.time for f in report.found), *(w.time for w in history.unanswered)]
+    axis = Timeline(0, max(chain(_times(run), causes)))
     processes = list(run.processes)
     if omitted := processes[MAX_LANES:]:
         processes.sort(key=lambda process: not any(end.failed for end in process.exits))
-    lanes = [caption("Program", _KEY | ({} if failure is None else {"wrong": "process failed"}))]
+    lanes = [
+        *cause_lanes.findings(report.found, axis),
+        *cause_lanes.locks(tenures.of_run(run, history, keys), axis),
+        *cause_lanes.writes(history.unanswered, {log.anchor(w): w for w in writes}, axis),
+        caption("Program", _KEY | ({} if failure is None else {"wrong": "process failed"})),
+    ]
     drawn = ("".join(_lanes(process, axis)) for process in processes[:MAX_LANES])
     lanes += [f'<div class="process">{own}</div>' for own in drawn]
     if omitted:
         lanes.append(caption(f"{count(len(omitted), 'process', 'processes')} not drawn", {}))
-    return axis.draw(lanes, run.faults, run.samples, explain, healing=run.healing, wrong=failure)
+    lines = [(cause_lanes.STYLES[each.first.level], each.first.time) for each in report.found]
+    return axis.draw(
+        lanes,
+        run.faults,
+        run.samples,
+        report.explain,
+        healing=run.healing,
+        wrong=failure,
+        findings=lines,
+    )
 
 
 def _times(run: Recording) -> Iterator[int]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from itertools import groupby
@@ -16,11 +16,12 @@ from typing import Final, TypeVar
 
 from kvstore.testing.checks.finding import Found
 from kvstore.testing.recording.calls import OPEN, STREAMS, Call
-from kvstore.testing.recording.key_history import Notice
+from kvstore.testing.recording.key_history import KeyHistory
 from kvstore.testing.recording.records import NS_PER_S, aim, reigns
 from kvstore.testing.recording.run import Line, Process, Recording
+from kvstore.testing.recording.unanswered import UnansweredWrite
 from kvstore.testing.report.page import text
-from kvstore.testing.report.sentences import MAX_KEY, MAX_LINE, describe
+from kvstore.testing.report.sentences import MAX_KEY, MAX_LINE, describe, late
 from kvstore.text.words import count, without_ansi
 
 MAX_ROWS: Final = 300
@@ -40,6 +41,7 @@ class Kind(Enum):
     CALL = "call"
     FAILED = "failed call"
     HIT = "faulted call"
+    LATE = "late write"
     OPENED = "opened stream"
     STDOUT = "output line"
     STDERR = "stderr line"
@@ -55,13 +57,14 @@ _BEFORE_FAILURE: Final = {
     Kind.CALL: 4,
     Kind.FAILED: 2,
     Kind.HIT: 3,
+    Kind.LATE: 2,
     Kind.LEASE: 2,
     Kind.FINDING: 2,
     Kind.STDOUT: 5,
     Kind.STDERR: 16,  # a traceback should fit
 }
 """How many of a process's last entries of each kind lead up to its failure."""
-_OTHERS_BEFORE_FAILURE: Final = {Kind.PHASE: 3, Kind.HIT: 2, Kind.FINDING: 2}
+_OTHERS_BEFORE_FAILURE: Final = {Kind.PHASE: 3, Kind.HIT: 2, Kind.LATE: 2, Kind.FINDING: 2}
 """The same for the cluster and the other processes, whose faults can be the cause too."""
 _NEAR_FAILURE: Final = 5
 """Entries of any process just before the failure."""
@@ -71,13 +74,27 @@ _RECENT_NS: Final = 2 * NS_PER_S
 
 @dataclass(slots=True)
 class Entry:
-    """One row of the log. A call counts at its end, when the program got the answer."""
+    """One row of the log. A call counts at its end, when the program got the answer.
+
+    Attributes:
+        write: what the call did without an answer. A late one has a second row, at its own time.
+    """
 
     time: int
     kind: Kind
     who: str
     style: str
     what: Call | Line | str
+    write: UnansweredWrite | None = None
+
+    @property
+    def words(self) -> str:
+        """The row without its time and process."""
+        if self.write is not None and self.kind is Kind.LATE:
+            return late(self.write)
+        if isinstance(self.what, Call):
+            return describe(self.what, opened=self.kind is Kind.OPENED, write=self.write)
+        return without_ansi(self.what.text) if isinstance(self.what, Line) else self.what
 
 
 def style_of(call: Call) -> str:
@@ -101,9 +118,16 @@ class Log:
     """
 
     def __init__(
-        self, run: Recording, notices: Sequence[Notice] = (), found: Sequence[Found] = ()
+        self,
+        run: Recording,
+        history: KeyHistory | None = None,
+        found: Sequence[Found] = (),
+        writes: Iterable[UnansweredWrite] = (),
     ) -> None:
-        entries = [*_of_cluster(run), *(e for p in run.processes for e in _of_process(p))]
+        """Args: writes: those of `history.unanswered` whose rows are never folded."""
+        notices, unanswered = (history.notices, history.unanswered) if history else ((), ())
+        tied = {write.call: write for write in unanswered}
+        entries = [*_of_cluster(run), *(e for p in run.processes for e in _of_process(p, tied))]
         entries += (Entry(n.time, Kind.LEASE, n.who, "leader", n.text) for n in notices)
         entries += map(_of_finding, found)
         self.entries = sorted(entries, key=lambda entry: entry.time)
@@ -111,17 +135,22 @@ class Log:
         self.failure = None if first is None else self.entries[first]
         self._lead_up = set() if first is None else self._leading_to(first)
         cited = {call for each in found for call in each.first.calls}
+        cited.update(write.call for write in writes)
         self._cited = {
-            entry.what: number
+            number: entry.what
             for number, entry in enumerate(self.entries if cited else ())
             if isinstance(entry.what, Call) and entry.what in cited
         }
 
-    def links(self, calls: Iterable[Call]) -> str:
-        """Return the calls of a finding as markup. Each leads to its place in `whole`."""
-        numbers = sorted({self._cited[call] for call in calls})
+    def links(self, calls: Collection[Call]) -> str:
+        """Return the rows of calls of findings or `writes`. Each leads to its own in `whole`."""
+        numbers = (number for number, call in self._cited.items() if call in calls)
         rows = (f'<a href="#entry-{n}">{_entry(self.entries[n])}</a>' for n in numbers)
         return f'<div class="log">{"".join(rows)}</div>'
+
+    def anchor(self, write: UnansweredWrite) -> str:
+        """Return the id of the last row of one of `writes`."""
+        return f"entry-{max(n for n, call in self._cited.items() if call is write.call)}"
 
     def whole(self) -> str:
         """Return the log as markup, or "" if it is empty."""
@@ -130,8 +159,8 @@ class Log:
         for number, entry in enumerate(self.entries):
             phase += entry.kind is Kind.PHASE
             groups[entry.kind][phase].append(number)
-        shown = {*self._lead_up, *self._cited.values()}
-        anchors = {id(self.entries[n]): f"entry-{n}" for n in self._cited.values()}
+        shown = {*self._lead_up, *self._cited}
+        anchors = {id(self.entries[n]): f"entry-{n}" for n in self._cited}
         groups.pop(Kind.CALL, None)
         for phases in groups.values():
             most = max(ROWS_PER_PHASE, _fair_share(list(map(len, phases.values())), FEW_ROWS))
@@ -161,18 +190,22 @@ class Log:
         gaps = '<p class="dim">Dotted lines stand for entries left out.</p>' * ("<hr>" in excerpt)
         return excerpt and f'<div class="log">{excerpt}</div>{gaps}'
 
-    def outline(self, most: int) -> list[Entry]:
-        """Return few entries for a terminal: the faults, what they hit, and the last steps."""
-        kinds = {Kind.PHASE: most // 4, Kind.HIT: 3, Kind.FINDING: 2, Kind.LEASE: 2}
+    def outline(self, most: int) -> set[int]:
+        """Return the numbers of few entries, for a terminal.
+
+        They are the faults, what they hit, the last steps, and all findings and cited calls.
+        """
+        kinds = {Kind.PHASE: most // 4, Kind.HIT: 3, Kind.LEASE: 2}
         steps = [n for n in sorted(self._lead_up) if not _is_routine(self.entries[n])]
-        shown = {*steps[-most // 3 :], *self._cited.values()}
-        found = next((n for n, e in enumerate(self.entries) if e.kind is Kind.FINDING), math.inf)
+        findings = [n for n, e in enumerate(self.entries) if e.kind is Kind.FINDING]
+        shown = {*steps[-most // 3 :], *self._cited, *findings}
+        found = min(findings, default=math.inf)
         for kind, limit in kinds.items():
             numbers = [
                 n for n, e in enumerate(self.entries) if e.kind is kind and e.style != "missed"
             ]
             shown.update([n for n in numbers if kind is not Kind.LEASE or n < found][-limit:])
-        return [self.entries[number] for number in sorted(shown)]
+        return shown
 
     def _leading_to(self, failure: int) -> set[int]:
         """Return the numbers of the failure and of the entries that may explain it."""
@@ -220,13 +253,15 @@ def _of_finding(found: Found) -> Entry:
     return Entry(first.time, Kind.FINDING, first.who, "wrong", f"{first.level} {found.check}")
 
 
-def _of_process(process: Process) -> Iterator[Entry]:
+def _of_process(process: Process, tied: Mapping[Call, UnansweredWrite]) -> Iterator[Entry]:
     kinds = {"ok": Kind.CALL, "failed": Kind.FAILED, "fault": Kind.HIT}
     for call in process.calls:
         if stays_open(call):
             yield Entry(call.start, Kind.OPENED, process.name, "ok", call)
-        style = style_of(call)
-        yield Entry(max(call.start, call.end), kinds[style], process.name, style, call)
+        style, write = style_of(call), tied.get(call)
+        yield Entry(max(call.start, call.end), kinds[style], process.name, style, call, write)
+        if write is not None and write.late_ns:
+            yield Entry(write.time, Kind.LATE, process.name, "late", call, write)
     for line in process.output:
         kind = Kind.STDERR if line.stderr else Kind.STDOUT
         yield Entry(line.time, kind, process.name, "plain", line)
@@ -275,13 +310,9 @@ def _fold(entries: Sequence[Entry], most: int) -> str:
 
 
 def _entry(entry: Entry, anchor: str = "") -> str:
-    what = entry.what
-    if isinstance(what, Call):
-        markup = text(describe(what, opened=entry.kind is Kind.OPENED), None)
-    elif isinstance(what, Line):
-        markup = f"<code>{text(without_ansi(what.text), MAX_LINE)}</code>"
-    else:
-        markup = text(what, MAX_LINE)
+    markup = text(entry.words, None if isinstance(entry.what, Call) else MAX_LINE)
+    if isinstance(entry.what, Line):
+        markup = f"<code>{markup}</code>"
     named = f'id="{anchor}" ' if anchor else ""
     return f'<div {named}class="row {entry.style}">{_cells(entry.time, entry.who, markup)}</div>'
 

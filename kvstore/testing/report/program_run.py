@@ -27,6 +27,8 @@ class ProgramRun:
     Attributes:
         sentence: the verdict, as printed in the terminal.
         program, repeat: the command under test, and the command that repeats the run.
+        keys: those that a failure is about, besides the keys of the findings.
+        strict_option: how the user makes the checks' errors fail a run.
         notes: sentences below the verdict, such as what was not recorded.
         facts: name -> value: seed, versions, machine.
         left_out: fault -> why it could not be injected here.
@@ -38,6 +40,8 @@ class ProgramRun:
     program: str
     repeat: str
     found: Sequence[Found] = ()
+    keys: Sequence[bytes] = ()
+    strict_option: str = "--strict"
     shrunk: Shrunk | None = None
     notes: Sequence[str] = ()
     facts: Mapping[str, str] = field(default_factory=dict)

@@ -7,6 +7,8 @@ from itertools import islice
 from typing import Final
 
 from kvstore.testing.recording.calls import OK, OPEN, VERBS, Action, Call, Operation, Txn, Watch
+from kvstore.testing.recording.run import Change
+from kvstore.testing.recording.unanswered import UnansweredWrite
 from kvstore.text.words import count, duration, keys_words, printable, quoted
 
 MAX_LINE: Final = 400
@@ -15,8 +17,8 @@ MAX_ITEMS: Final = 4
 """Compares, operations or keys that are spelled out in one list."""
 
 
-def describe(call: Call, *, opened: bool = False) -> str:
-    """Return a call and its outcome as one line of text."""
+def describe(call: Call, *, opened: bool = False, write: UnansweredWrite | None = None) -> str:
+    """Return a call and its outcome as one line of text. `write` is what it did unanswered."""
     where = f"on {call.member}" if call.member else ""
     what = printable(asked(call), MAX_LINE) or printable(call.key, MAX_KEY)
     request = " ".join(filter(None, (printable(call.method, MAX_KEY), what, printable(where))))
@@ -27,11 +29,37 @@ def describe(call: Call, *, opened: bool = False) -> str:
     # A client closes the stream of a watch that has broken.
     message = "" if call.given_up and any(each.broken for each in call.watches) else call.message
     details = [printable(message, 200), printable(got(call), MAX_LINE) * answered]
-    details.append(made if call.code == OK or not made else f"but applied as {made}")
+    if write is not None:
+        later = " later" * bool(write.late_ns)
+        details.append(f"but applied{later} as revision {write.revision}{_doubt(write)}")
+    else:
+        details.append(made if call.code == OK or not made else f"but applied as {made}")
     answer = ": ".join(filter(None, [call.code, ", ".join(filter(None, details))]))
     faults = ", ".join(dict.fromkeys(hit.fault for hit in call.hits))
     hit = f", hit by {faults}" if faults else ""
     return f"{request} → {answer}{hit} ({duration(max(0, call.end - call.start))})"
+
+
+def late(write: UnansweredWrite) -> str:
+    """Return what a write did after its call had ended, as one line of text."""
+    what = _listed(map(changed, write.changes), len(write.changes))
+    ended = "its caller gave up" if write.call.given_up else "its call had failed"
+    when = f"applied {duration(write.late_ns)} after {ended}, at revision {write.revision}"
+    newer = write.overwritten
+    over = f", over the newer write of revision {newer.revision}" if newer else ""
+    return f"{what}: {when}{over}{_doubt(write)}"
+
+
+def changed(change: Change) -> str:
+    """Return what an event does to its key."""
+    key = quoted(change.key)
+    return f"deletes {key}" if change.value is None else f"writes {key} = {change.value}"
+
+
+def _doubt(write: UnansweredWrite) -> str:
+    others = [f"{count(write.rivals, 'other call')} without an answer"] * bool(write.rivals)
+    others += ["the lease's expiry"] * write.may_be_expiry
+    return f" ({' or '.join(others)} could have done the same)" if others else ""
 
 
 def asked(call: Call) -> str:

@@ -34,6 +34,12 @@ class Timeline:
         place = self._place(start, end)
         return f'<div class="bar {style}" {place} title="{text(title, 400)}">{inside}</div>'
 
+    def mark(self, style: str, time: float, title: str, anchor: str) -> str:
+        """Return a mark at one moment, with a tooltip, that leads to an element of the page."""
+        tip = text(title, 400)
+        link = f'href="#{text(anchor)}" title="{tip}" aria-label="{tip}"'
+        return f'<a class="mark {style}" style="left:{self.share(time):.2%}" {link}></a>'
+
     def draw(
         self,
         lanes: Iterable[str],
@@ -43,12 +49,14 @@ class Timeline:
         *,
         healing: int | None = None,
         wrong: int | None = None,
+        findings: Iterable[tuple[str, int]] = (),
     ) -> str:
         """Return the faults, the leader and then `lanes`.
 
         Args:
             healing: when the faults were over, if the run got that far.
             wrong: a moment to mark with a line through all lanes.
+            findings: more such moments, each with its style.
         """
         if healing is not None and self.end - healing < NS_PER_S // 10:
             healing = None  # the run ended with its last fault
@@ -58,6 +66,7 @@ class Timeline:
             for style, time in (("healing", healing), ("wrong", wrong))
             if time is not None
         ]
+        behind += [f'<i class="line {style}" {self._place(t, t)}></i>' for style, t in findings]
         parts = [self._axis(), *self._faults(faults, explain)]
         if healing is not None:
             title = f"All faults are over at {healing / NS_PER_S:.1f} s, and the cluster recovers"

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvstore.testing.recording.calls import Action, Span
 from kvstore.testing.recording.key_history import KeyHistory, Version
+from kvstore.testing.report.sentences import changed
 from kvstore.testing.simulation.trial import Outcome
-from kvstore.text.words import quoted
 
 MAX_WRITES: Final = 12
 MAX_PER_KEY: Final = 4
@@ -16,8 +16,8 @@ LAST_CALLS: Final = 6
 """The last calls of the failing process, whose reads are likely to be what it has checked."""
 
 
-def writes(outcome: Outcome, history: KeyHistory) -> list[Version]:
-    """Return the last versions of the keys that the error names, and of those that were read."""
+def keys(outcome: Outcome, history: KeyHistory) -> list[bytes]:
+    """Return the keys that the error names, and then those that were read."""
     message = str(outcome.error).encode(errors="backslashreplace")
     newest_first = dict.fromkeys(version.change.key for version in reversed(history.in_order))
     read = outcome.broken[2] if outcome.broken else list(_last_reads(outcome))
@@ -27,10 +27,14 @@ def writes(outcome: Outcome, history: KeyHistory) -> list[Version]:
     def is_read(key: bytes) -> bool:
         return key in single or any(span.covers(key) for span in wide)
 
-    keys = [key for key in newest_first if is_read(key) or (len(key) > 3 and key in message)]
-    keys.sort(key=lambda key: (key not in message, key not in single))
-    each = max(1, min(MAX_PER_KEY, MAX_WRITES // max(1, min(len(keys), MAX_WRITES // 2))))
-    return [version for key in keys for version in history.versions[key][-each:]][:MAX_WRITES]
+    chosen = [key for key in newest_first if is_read(key) or (len(key) > 3 and key in message)]
+    return sorted(chosen, key=lambda key: (key not in message, key not in single))
+
+
+def writes(history: KeyHistory, about: Sequence[bytes]) -> list[Version]:
+    """Return the last versions of some keys, of which the first matter most."""
+    each = max(1, min(MAX_PER_KEY, MAX_WRITES // max(1, min(len(about), MAX_WRITES // 2))))
+    return [version for key in about for version in history.versions[key][-each:]][:MAX_WRITES]
 
 
 def _last_reads(outcome: Outcome) -> Iterator[Span]:
@@ -49,7 +53,5 @@ def writer(version: Version) -> str:
 
 def words(version: Version) -> str:
     """Return an event as the rest of its row."""
-    change = version.change
-    key, by = quoted(change.key), "" if version.call else f", by {version.writer}"
-    what = f"deletes {key}" if change.value is None else f"writes {key} = {change.value}"
-    return f"{what} at revision {change.revision}{by}"
+    change, by = version.change, "" if version.call else f", by {version.writer}"
+    return f"{changed(change)} at revision {change.revision}{by}"

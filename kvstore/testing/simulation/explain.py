@@ -6,7 +6,7 @@ import os
 import shlex
 import tempfile
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Sequence
 from itertools import zip_longest
 from pathlib import Path
 from typing import Final
@@ -15,20 +15,16 @@ from kvstore.api.version import own_version
 from kvstore.testing.checks.finding import Found
 from kvstore.testing.faults.catalogue import KINDS
 from kvstore.testing.recording import causes, file
-from kvstore.testing.recording.calls import Call
 from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.recording.run import Line
 from kvstore.testing.report import program
-from kvstore.testing.report.program_log import Entry, Kind, Log
+from kvstore.testing.report.program_log import Log
 from kvstore.testing.report.program_run import ProgramRun
-from kvstore.testing.report.sentences import describe
-from kvstore.testing.simulation import evidence
+from kvstore.testing.simulation import evidence, timeline
 from kvstore.testing.simulation.trial import Outcome
-from kvstore.text.words import count, printable, without_ansi
+from kvstore.text.words import count, printable
 
 REPLAY: Final = "KVSTORE_REPLAY"
-MAX_ROWS: Final = 24
-MAX_COLUMNS: Final = 200
 LEFT_OVER: Final = (
     "Earlier seeds have passed, and may have left state in a global or in a fixture such as"
     " tmp_path. tempfile.mkdtemp() gives each seed a directory of its own."
@@ -56,13 +52,13 @@ def explain(outcome: Outcome, name: str, notes: Sequence[str], *, shrunk_from: i
         sentence = f"At revision {outcome.broken[1]}, {outcome.broken[0]} does not hold. {sentence}"
     report = _write(outcome, name, Validity.INVALID, sentence, notes)
     findings = [line for found in outcome.verdict.found for line in _finding(found, report)]
-    lines = ["", *notes, sentence, *_timeline(outcome), *findings, f"report: {report}"]
+    lines = ["", *notes, sentence, *timeline.lines(outcome), *findings, f"report: {report}"]
     return "\n".join([*lines, f"replay: {replay_command(outcome)}"])
 
 
 def finding(outcome: Outcome, name: str, check: str, seeds: int) -> list[str]:
     """Write the report of a seed that has passed, and return the text on one of its findings."""
-    sentence = f"Seed {outcome.plan.seed} passes, but the checks have findings."
+    sentence = f"Seed {outcome.plan.seed} passes."
     report = _write(outcome, name, Validity.VALID, sentence, ())
     found = (each for each in outcome.verdict.found if each.check == check)
     where = f"  in {count(seeds, 'seed')}, such as: {replay_command(outcome)}"
@@ -96,6 +92,8 @@ def _write(
         program=name,
         repeat=replay_command(outcome),
         found=outcome.verdict.found,
+        keys=evidence.keys(outcome, outcome.verdict.history) if outcome.error else (),
+        strict_option="strict=True",
         notes=notes,
         facts={"seed": str(outcome.plan.seed), "kvstore": own_version(), "time": "virtual"},
         explain=lambda kind: KINDS[kind].meaning,
@@ -120,42 +118,12 @@ def replay_command(outcome: Outcome) -> str:
     )
 
 
-def _timeline(outcome: Outcome) -> Iterator[str]:
-    run = outcome.recording
-    history = outcome.verdict.history
-    log = Log(run, history.notices, outcome.verdict.found)
-    writes = evidence.writes(outcome, history)
-    made = {version.call for version in writes}
-    rows = [row for row in log.outline(MAX_ROWS - len(writes) // 2) if not _is_in(row, made)]
-    rows += (
-        Entry(v.change.time, Kind.CALL, evidence.writer(v), "ok", evidence.words(v)) for v in writes
-    )
-    rows.sort(key=lambda entry: (entry.time, entry.kind is Kind.FAILURE))
-    width = max((len(entry.who) for entry in rows), default=0)
-    for entry in rows:
-        yield f"{entry.time / NS_PER_S:8.3f} s  {entry.who:{width}}  {_words(entry)}"
-
-
-def _is_in(entry: Entry, calls: Collection[Call | None]) -> bool:
-    """Return whether it is one of some calls, and says no more than that it wrote."""
-    return isinstance(entry.what, Call) and entry.what in calls and not entry.what.hits
-
-
-def _words(entry: Entry) -> str:
-    what = entry.what
-    if isinstance(what, Call):
-        words = describe(what, opened=entry.kind is Kind.OPENED)
-    else:
-        words = without_ansi(what.text) if isinstance(what, Line) else what
-    return printable(words, MAX_COLUMNS)
-
-
 def difference(first: Outcome, second: Outcome) -> str:
     """Return the first call or exit in which two runs of one plan differ."""
 
     def rows(outcome: Outcome) -> list[str]:
         entries = (e for e in Log(outcome.recording).entries if not isinstance(e.what, Line))
-        return [f"{e.time / NS_PER_S:.6f} s {e.who} {_words(e)}" for e in entries]
+        return [f"{e.time / NS_PER_S:.6f} s {e.who} {timeline.words(e)}" for e in entries]
 
     for one, other in zip_longest(rows(first), rows(second), fillvalue="nothing"):
         if one != other:

@@ -1,0 +1,31 @@
+"""Chooses which of the writes that were applied without an answer a reader gets to see."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from kvstore.testing.recording.unanswered import UnansweredWrite
+from kvstore.text.words import count
+
+
+def choose(
+    writes: Sequence[UnansweredWrite], keys: Iterable[bytes], most: int
+) -> tuple[list[UnansweredWrite], list[UnansweredWrite]]:
+    """Return up to `most` writes, and the others. `keys` are those that the failure is about."""
+    suspects = set(keys)
+
+    def rank(write: UnansweredWrite) -> tuple[bool, ...]:
+        on_suspect = any(change.key in suspects for change in write.changes)
+        return on_suspect, write.overwritten is not None, write.late_ns > 0
+
+    # Among equals the earliest come first, since they begin the harm.
+    ranked = sorted(writes, key=rank, reverse=True)
+    return ranked[:most], ranked[most:]
+
+
+def left_out(writes: Sequence[UnansweredWrite]) -> str:
+    """Return a sentence that counts the writes that were not chosen."""
+    late = sum(write.late_ns > 0 for write in writes)
+    of_them = f", {late:,} of them after the call had ended" * bool(late)
+    more = count(len(writes), "more write was", "more writes were")
+    return f"{more} applied without an answer{of_them}."

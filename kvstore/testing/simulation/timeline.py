@@ -1,0 +1,100 @@
+"""The short timeline of a failed run, for the terminal. It marks every gap."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from typing import Final
+
+from kvstore.testing.recording.calls import Call
+from kvstore.testing.recording.key_history import KeyHistory, Version
+from kvstore.testing.recording.records import NS_PER_S
+from kvstore.testing.recording.unanswered import UnansweredWrite
+from kvstore.testing.report import unanswered_writes
+from kvstore.testing.report.program_log import Entry, Kind, Log
+from kvstore.testing.simulation import evidence
+from kvstore.testing.simulation.trial import Outcome
+from kvstore.text.words import count, printable
+
+MAX_ROWS: Final = 24
+"""Rows besides the findings with their calls, the writes without an answer, and the gaps."""
+MAX_UNANSWERED: Final = 6
+MAX_COLUMNS: Final = 200
+_NO_TIME: Final = f"{'⋮':>8}  "
+
+_Row = tuple[Entry, bool]
+"""An entry, and whether it is shown."""
+
+
+def lines(outcome: Outcome) -> Iterator[str]:
+    """Yield the rows in order of time, and then the count of the writes that had no room."""
+    history, found = outcome.verdict.history, outcome.verdict.found
+    about = evidence.keys(outcome, history)
+    suspects = [*about, *(key for each in found for key in each.first.keys)]
+    unanswered, others = unanswered_writes.choose(history.unanswered, suspects, MAX_UNANSWERED)
+    versions = [*evidence.writes(history, about), *_overwritten(history, unanswered)]
+    log = Log(outcome.recording, history, found, unanswered)
+    cited = {call for each in found for call in each.first.calls}
+    rows = _rows(log, list({id(each): each for each in versions}.values()), cited)
+    runs = [(shown, [e for e, _ in run]) for shown, run in groupby(rows, key=lambda row: row[1])]
+    # A single entry takes no more room than the mark of its gap.
+    runs = [(shown or len(entries) == 1, entries) for shown, entries in runs]
+    width = max((len(e.who) for shown, entries in runs if shown for e in entries), default=0)
+    for shown, entries in runs:
+        if shown:
+            yield from (f"{e.time / NS_PER_S:8.3f} s  {e.who:{width}}  {words(e)}" for e in entries)
+        else:
+            yield f"{_NO_TIME}  {'':{width}}  {_gap(entries)}"
+    if others:
+        yield unanswered_writes.left_out(others)
+
+
+def words(entry: Entry) -> str:
+    """Return a row without its time and process."""
+    # The end of a long request must not push out what became of an unanswered write.
+    return printable(entry.words, None if entry.write else MAX_COLUMNS)
+
+
+def _overwritten(history: KeyHistory, writes: Sequence[UnansweredWrite]) -> Iterator[Version]:
+    for newer in filter(None, (write.overwritten for write in writes)):
+        yield from (each for each in history.versions[newer.key] if each.change is newer)
+
+
+def _rows(log: Log, versions: Sequence[Version], cited: set[Call]) -> list[_Row]:
+    """Return all entries in order, with a row for each version. No write is told twice."""
+    shown = log.outline(MAX_ROWS - len(versions) // 2)
+    made = {version.call for version in versions}
+    first_leader = next((entry for entry in log.entries if entry.kind is Kind.LEADER), None)
+    rows: list[_Row] = []
+    told_late = set()
+    for number, entry in enumerate(log.entries):
+        call = entry.what if isinstance(entry.what, Call) else None
+        only_wrote = call is not None and call in made and entry.kind is Kind.CALL
+        is_told = only_wrote and call not in cited
+        # Clients check their connections on their own, and every run begins with a leader.
+        is_health_check = call is not None and call.method == "Check" and number not in shown
+        if is_told or is_health_check or entry is first_leader:
+            continue
+        # The row of a version must not hide that its caller never heard of it.
+        is_shown = number in shown or (entry.write is not None and call in made)
+        rows.append((entry, is_shown))
+        if is_shown and entry.write and entry.kind is Kind.LATE:
+            told_late.add(entry.write.revision)
+    rows += (
+        (Entry(v.change.time, Kind.CALL, evidence.writer(v), "ok", evidence.words(v)), True)
+        for v in versions
+        if v.change.revision not in told_late
+    )
+    return sorted(rows, key=lambda row: (row[0].time, row[0].kind is Kind.FAILURE))
+
+
+def _gap(entries: Sequence[Entry]) -> str:
+    """Count the entries that are left out. Writes count apart, since they change the store."""
+    nouns = Counter(_noun(entry) for entry in entries)
+    return f"({', '.join(count(number, noun) for noun, number in nouns.items())} left out)"
+
+
+def _noun(entry: Entry) -> str:
+    wrote = isinstance(entry.what, Call) and entry.what.revision and entry.kind is Kind.CALL
+    return "write" if wrote else entry.kind.value
