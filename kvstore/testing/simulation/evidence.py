@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from typing import Final
 
+from kvstore.testing.checks.finding import Found
 from kvstore.testing.recording.calls import Action, Span
 from kvstore.testing.recording.key_history import KeyHistory, Version
+from kvstore.testing.recording.unanswered import UnansweredWrite
 from kvstore.testing.report.sentences import changed
 from kvstore.testing.simulation.trial import Outcome
 
@@ -35,6 +38,19 @@ def writes(history: KeyHistory, about: Sequence[bytes]) -> list[Version]:
     """Return the last versions of some keys, of which the first matter most."""
     each = max(1, min(MAX_PER_KEY, MAX_WRITES // max(1, min(len(about), MAX_WRITES // 2))))
     return [version for key in about for version in history.versions[key][-each:]][:MAX_WRITES]
+
+
+def overwritten(
+    history: KeyHistory, found: Sequence[Found], unanswered: Sequence[UnansweredWrite]
+) -> Iterator[Version]:
+    """Yield the versions that a late write, or a finding's call by another writer, replaced."""
+    for newer in filter(None, (write.overwritten for write in unanswered)):
+        yield from (each for each in history.versions[newer.key] if each.change is newer)
+    for finding in (each.first for each in found):
+        for key in finding.keys:
+            for old, new in pairwise(history.versions.get(key, ())):
+                if new.call in finding.calls and old.writer != new.writer:
+                    yield old
 
 
 def _last_reads(outcome: Outcome) -> Iterator[Span]:

@@ -8,9 +8,8 @@ from itertools import groupby
 from typing import Final
 
 from kvstore.testing.recording.calls import Call
-from kvstore.testing.recording.key_history import KeyHistory, Version
+from kvstore.testing.recording.key_history import Version
 from kvstore.testing.recording.records import NS_PER_S
-from kvstore.testing.recording.unanswered import UnansweredWrite
 from kvstore.testing.report import unanswered_writes
 from kvstore.testing.report.program_log import Entry, Kind, Log
 from kvstore.testing.simulation import evidence
@@ -33,9 +32,9 @@ def lines(outcome: Outcome) -> Iterator[str]:
     about = evidence.keys(outcome, history)
     suspects = [*about, *(key for each in found for key in each.first.keys)]
     unanswered, others = unanswered_writes.choose(history.unanswered, suspects, MAX_UNANSWERED)
-    versions = [*evidence.writes(history, about), *_overwritten(history, unanswered)]
-    log = Log(outcome.recording, history, found, unanswered)
     cited = {call for each in found for call in each.first.calls}
+    versions = [*evidence.writes(history, about), *evidence.overwritten(history, found, unanswered)]
+    log = Log(outcome.recording, history, found, unanswered)
     rows = _rows(log, list({id(each): each for each in versions}.values()), cited)
     runs = [(shown, [e for e, _ in run]) for shown, run in groupby(rows, key=lambda row: row[1])]
     # A single entry takes no more room than the mark of its gap.
@@ -54,11 +53,6 @@ def words(entry: Entry) -> str:
     """Return a row without its time and process."""
     # The end of a long request must not push out what became of an unanswered write.
     return printable(entry.words, None if entry.write else MAX_COLUMNS)
-
-
-def _overwritten(history: KeyHistory, writes: Sequence[UnansweredWrite]) -> Iterator[Version]:
-    for newer in filter(None, (write.overwritten for write in writes)):
-        yield from (each for each in history.versions[newer.key] if each.change is newer)
 
 
 def _rows(log: Log, versions: Sequence[Version], cited: set[Call]) -> list[_Row]:

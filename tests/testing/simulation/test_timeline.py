@@ -90,6 +90,7 @@ def test_every_finding_and_its_calls_are_in_the_timeline_at_their_time():
     assert sorted(rows, key=lambda row: float(row[0])) == rows
     assert any(re.fullmatch(r"a +\w+ write-without-lock", words) for _, words in rows)
     assert any(re.match(r'a +Put "owner" = "a3" on m\d → OK', words) for _, words in rows)
+    assert any(re.match(r'b +writes "owner" = "b3"', words) for _, words in rows)
 
 
 @pytest.mark.parametrize("seed", range(6))
