@@ -7,7 +7,7 @@ settings     what pytest asks for, through `plugin`
 trial        one run of the test with one seed
 api          `Simulation`, which the test gets
 chaos        the faults that a seed draws from the catalogue
-invariants   `always` and `sometimes`
+invariants   `always` and `sometimes`; `returns` tells a computed None from no result
 freezes      pauses a process in the middle of its code
 process      a user's function, which can be paused, killed and cut off
 channel      what grpc.aio is to that function

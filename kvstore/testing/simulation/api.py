@@ -93,8 +93,9 @@ class Simulation:
     def always(self, check: Callable[[View], object]) -> None:
         """Call ``check(store)`` now and after every revision, until the test returns.
 
-        The seed fails at once if it raises an exception, or returns something false. None passes,
-        unless a lambda that only reads the store returns it.
+        The seed fails at once if it raises an exception, or returns something false. A check that
+        returns nothing passes, and a None that it has computed is false. So is a list or a tuple
+        that contains False, such as ``(False, "why")``.
         `store` has ``value(key)``, ``entry(key)``, ``scan(prefix)`` and ``revision``.
         """
         __tracebackhide__ = True

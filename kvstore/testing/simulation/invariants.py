@@ -7,14 +7,20 @@ from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import takewhile
-from typing import Any, AnyStr
+from typing import Any, AnyStr, Final
 
 from kvstore.client.values import Entry, encode, entry_of, prefix_end
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.testing.faults.calls import SCRATCH_KEY
 from kvstore.testing.recording.calls import Span
+from kvstore.testing.simulation.returns import NOTHING, result_of, unwatched
 
 __tracebackhide__ = True
+
+_ABOUT_NONE: Final = (
+    ". A None that a check computes, such as the value of a missing key, is false. If the check"
+    " should pass here, return True, or write it as a def that ends without a return value"
+)
 
 
 class Contents:
@@ -64,7 +70,7 @@ class View:
         contents = self._now(Span(start, prefix_end(start)))
         places = range(bisect_left(contents.keys, start), len(contents.keys))
         keys = takewhile(lambda key: key.startswith(start), map(contents.keys.__getitem__, places))
-        return [entry_of(contents.pairs[key], prefix) for key in keys]
+        return unwatched(lambda: [entry_of(contents.pairs[key], prefix) for key in keys])
 
     def _now(self, span: Span) -> Contents:
         if self._contents.revision != self.revision:
@@ -108,7 +114,7 @@ class Invariants:
             function = condition if _takes_a_view(condition) else partial(_without_view, condition)
             self._sometimes.setdefault(name, []).append(function)
             condition = function(View(self._contents))
-        self.reached[name] |= bool(_plain("sometimes", condition))
+        self.reached[name] |= _is_true(_plain("sometimes", condition))
 
     def look(self) -> None:
         """Apply all to the present revision. An exception fails the run."""
@@ -117,7 +123,7 @@ class Invariants:
                 self._require(check)
             for name, functions in self._sometimes.items():
                 results = (_plain("sometimes", each(View(self._contents))) for each in functions)
-                self.reached[name] = self.reached[name] or any(results)
+                self.reached[name] = self.reached[name] or any(map(_is_true, results))
         except KeyboardInterrupt:
             raise
         except BaseException as error:
@@ -131,9 +137,10 @@ class Invariants:
     def _require(self, check: Callable[[View], object]) -> None:
         view, name = View(self._contents), _name(check)
         try:
-            result = _plain("always", check(view))
-            if not result and (result is not None or _is_a_condition(check)):
-                raise Broken(f"{name} returned {result!r} at revision {view.revision}")
+            result = _plain("always", result_of(check, view))
+            if result is not NOTHING and not _is_true(result):
+                advice = _ABOUT_NONE if result is None else ""
+                raise Broken(f"{name} returned {result!r} at revision {view.revision}{advice}")
         except BaseException:
             self.broken = self.broken or (name, view.revision, list(view._read))
             raise
@@ -147,20 +154,15 @@ def _takes_a_view(function: Callable[..., object]) -> bool:
     return True
 
 
-def _is_a_condition(check: Any) -> bool:
-    """Return whether it is a lambda that only reads the store, whose None is a missing key."""
-    names = {
-        *vars(View),
-        *Entry.__dataclass_fields__,
-        "revision",
-        "int",
-        "len",
-        "all",
-        "any",
-        "sum",
-    }
-    is_lambda = getattr(check, "__name__", "") == "<lambda>"
-    return is_lambda and names.issuperset(check.__code__.co_names)
+def _is_true(result: object) -> bool:
+    """Return whether a result is true. A list or a tuple is false if it contains False."""
+    return bool(result) and not _contains_false(result)
+
+
+def _contains_false(result: object) -> bool:
+    if isinstance(result, list | tuple):
+        return any(map(_contains_false, result))
+    return result is False
 
 
 def _without_view(function: Callable[[], object], _: View) -> object:

@@ -1,11 +1,21 @@
 """`always` sees every revision whole, and `sometimes` must come true."""
 
+# ruff: noqa: RET502, RET503 (users write checks that return a value only sometimes)
+
 import asyncio
+import cProfile
+import functools
+import logging
 import re
+import sys
+import threading
+import unittest
+from collections import defaultdict, deque
 
 import pytest
 
 from kvstore.client import Put
+from kvstore.testing.simulation.invariants import Broken, Contents, Invariants
 from tests.testing.simulation.once import failure, simulated
 
 
@@ -108,3 +118,246 @@ def test_sometimes_needs_one_seed_in_which_it_is_true(form):
     assert len(simulated(body_for("1"), seeds=[1, 2, 3])) == 3
     _, text = failure(body_for("7"), seeds=[1, 2, 3])
     assert text == 'sometimes: "lucky" never came true in 3 seeds'
+
+
+KEY = "owner"
+
+
+def always(check):
+    """Apply a check to an empty store."""
+    Invariants(Contents(), pytest.fail).always(check)
+
+
+def assert_empty(store, count=0):
+    assert len(store.scan("")) == count
+
+
+def returns_early(store):
+    if store.value(KEY) is None:
+        return
+    return store.value(KEY).isdigit()
+
+
+def returns_none_early(store):
+    with threading.Lock():
+        if store.value(KEY) is None:
+            return None
+        return store.value(KEY).isdigit()
+
+
+def false_if_bad(store):
+    for entry in store.scan(""):
+        if not entry.value:
+            return False
+
+
+def positive(store):
+    entry = store.entry(KEY)
+    return entry and int(entry.value) > 0
+
+
+def owner(store):
+    entry = store.entry(KEY)
+    return entry.value if entry else None
+
+
+def logs_and_returns(store):
+    value = store.value(KEY)
+    print(value)
+    return value
+
+
+def overwrites(store):
+    result = assert_empty(store)
+    if store.revision:
+        result = store.value(KEY)
+    return result
+
+
+def falls_back(store):
+    result = assert_empty(store)
+    try:
+        int("x")
+    except ValueError:
+        result = store.value(KEY)
+    return result
+
+
+def bare_return_is_not_taken(store):
+    if not store.revision:
+        return
+    return store.value(KEY)
+
+
+class Finalized(dict):
+    def __del__(self):
+        pass
+
+
+class Holder:
+    def __init__(self, check):
+        self.check = check
+
+    def __call__(self, store):
+        return self.check(store)
+
+
+def decorated(check):
+    @functools.wraps(check)
+    def wrapper(*args, **kwargs):
+        return check(*args, **kwargs)
+
+    return wrapper
+
+
+def logged(check):
+    def wrapper(store):
+        result = check(store)
+        for word in ("checked", result):
+            print(word)
+        return result
+
+    return wrapper
+
+
+def guarded(check):
+    def wrapper(store):
+        try:
+            with threading.Lock():
+                return check(store)
+        finally:
+            print("checked")
+
+    return wrapper
+
+
+def retried(check):
+    def wrapper(store):
+        for attempt in (lambda _: int("x"), check):
+            try:
+                return attempt(store)
+            except ValueError:
+                continue
+        return False
+
+    return wrapper
+
+
+WRAPPERS = [
+    lambda check: check,
+    lambda check: lambda s: check(s),
+    lambda check: Holder(check).__call__,
+    functools.partial,
+    Holder,
+    decorated,
+    logged,
+    guarded,
+    retried,
+]
+PASSING = {
+    "asserts": assert_empty,
+    "has a bare return": returns_early,
+    "says return None": returns_none_early,
+    "returns only False": false_if_bad,
+    "wraps an assertion": lambda s: assert_empty(s, 0),
+    "binds an argument": functools.partial(assert_empty, count=0),
+    "asserts on a condition": lambda s: s.revision and assert_empty(s),
+    "asserts twice": lambda s: assert_empty(s) or assert_empty(s),
+    "lists assertions": lambda s: [assert_empty(s), assert_empty(s)],
+    "skips an assertion": lambda s: assert_empty(s, 1) if s.value(KEY) else None,
+    "uses unittest": lambda s: unittest.TestCase().assertEqual(s.revision, 1),  # noqa: PT009
+    "appends": lambda s: defaultdict(list)[KEY].append(s.value(KEY)),
+    "is a mutator": [].append,
+    "appends to a deque": lambda s: deque().appendleft(s.revision),
+    "appends a scan": lambda s: [].append(s.scan("")),
+    "adds": lambda s: set().add(s.revision),
+    "updates": lambda s: Finalized().update(a=s.revision),
+    "prints": lambda s: print(s.value(KEY)),
+    "logs": lambda s: logging.getLogger(__name__).debug("%s", s.revision),
+    "gives a reason": lambda s: (True, "why"),
+    "lists a zero": lambda s: [0],
+}
+FAILING = {
+    "reads a missing value": lambda s: s.value(KEY),
+    "reads a missing entry": lambda s: s.entry(KEY),
+    "matches nothing": lambda s: re.fullmatch("[0-9]+", "x"),
+    "stops at a missing entry": positive,
+    "chooses None": owner,
+    "gets from a dict": lambda s: {}.get(s.revision),
+    "pops a None": lambda s: [None].pop(),
+    "indexes": lambda s: [assert_empty(s), s.value(KEY)][1],
+    "prints first": logs_and_returns,
+    "asserts first": lambda s: assert_empty(s) or s.value(KEY),
+    "does not reach its assertion": lambda s: s.value(KEY) and assert_empty(s),
+    "chooses a missing value": lambda s: s.value(KEY) if s.revision else None,
+    "ends in or None": lambda s: s.value(KEY) or None,
+    "overwrites its result": overwrites,
+    "overwrites it in a handler": falls_back,
+    "does not take its bare return": bare_return_is_not_taken,
+    "runs a finalizer": lambda s: Finalized().get(KEY),
+    "gives a reason": lambda s: (False, "why"),
+    "lists a False": lambda s: [True, False],
+    "lists reasons": lambda s: [(True, "why"), (False, "why not")],
+}
+
+
+@pytest.mark.parametrize("case", PASSING)
+def test_a_check_passes_if_it_returns_nothing_or_something_true(case):
+    for wrap in WRAPPERS * 10:  # often enough for Python to specialize the bytecode
+        always(wrap(PASSING[case]))
+
+
+@pytest.mark.parametrize("case", FAILING)
+def test_a_check_fails_if_it_computes_none_or_its_result_contains_false(case):
+    for wrap in WRAPPERS * 10:
+        with pytest.raises(Broken, match=r"returned .* at revision 1"):
+            always(wrap(FAILING[case]))
+
+
+def test_a_none_of_unknown_origin_fails_with_advice():
+    with pytest.raises(Broken, match="return True, or write it as a def that ends without"):
+        always(lambda s: [1].__delitem__(0))
+
+
+def test_a_check_that_has_returned_nothing_still_fails_once_it_computes_none():
+    def check(store):
+        if store.value("started"):
+            return store.value(KEY)
+
+    async def body(sim):
+        sim.always(check)
+        await sim.async_client().put("started", "1")
+
+    assert "check returned None at revision 2" in failure(body)[1]
+
+
+def test_a_tracer_sees_the_lines_of_a_check():
+    lines, before = [], sys.gettrace()
+
+    def trace(frame, event, _):
+        if event == "line" and frame.f_code is assert_empty.__code__:
+            lines.append(frame.f_lineno)
+        return trace
+
+    sys.settrace(trace)
+    try:
+        always(assert_empty)
+    finally:
+        sys.settrace(before)
+    assert lines == [assert_empty.__code__.co_firstlineno + 1]
+
+
+def test_a_profiler_goes_on_after_a_check():
+    with cProfile.Profile() as profile:
+        always(assert_empty)
+        decorated(print)
+    assert decorated.__code__ in [entry.code for entry in profile.getstats()]
+
+
+def test_sometimes_takes_a_false_with_a_reason_for_false():
+    invariants = Invariants(Contents(), pytest.fail)
+    invariants.sometimes("value", (False, "why"))
+    invariants.sometimes("function", lambda: (False, "why"))
+    invariants.sometimes("true", lambda store: (True, "why"))
+    invariants.look()
+    assert invariants.reached == {"value": False, "function": False, "true": True}

@@ -1,0 +1,255 @@
+"""Tells a function that returns nothing from one that has computed None.
+
+Both give the caller the same object, so the call is watched. A profile function sees where each
+function returns, and the bytecode says where the value at that place came from. Coverage and
+debuggers use the trace function, which stays as it is.
+
+The trade-off: a None of unknown origin counts as computed. Python reports no call of a slot, such
+as ``d.__setitem__(key, value)``, and a None is not followed through attributes or containers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import bisect
+import dis
+import heapq
+import operator
+import queue
+import sys
+import warnings
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator
+from functools import lru_cache, partial
+from itertools import pairwise
+from types import BuiltinFunctionType, CodeType, FrameType
+from typing import Any, Final, NamedTuple, TypeVar
+
+__tracebackhide__ = True
+
+T = TypeVar("T")
+
+NOTHING: Final = object()
+"""The result of a function that has returned nothing."""
+
+_PROCEDURES: Final = frozenset(
+    {print, setattr, delattr, operator.setitem, heapq.heappush, bisect.insort, warnings.warn}
+)
+_MUTABLE: Final = (list, set, dict, deque, bytearray, queue.SimpleQueue, asyncio.Future)
+_MUTATORS: Final = frozenset(
+    {
+        *("add", "append", "appendleft", "extend", "extendleft", "insert", "update"),
+        *("clear", "discard", "remove", "reverse", "rotate", "sort", "move_to_end"),
+        *("difference_update", "intersection_update", "symmetric_difference_update"),
+        *("put", "put_nowait", "set_result", "set_exception"),
+    }
+)
+"""The built-in methods of `_MUTABLE` that never have a result."""
+
+_JUMPS: Final = frozenset(dis.hasjrel)
+_ALWAYS_JUMP: Final = ("JUMP_FORWARD", "JUMP_BACKWARD")
+_EXITS: Final = ("RETURN_", "RAISE_", "RERAISE")
+_NO_RESULT: Final = ("POP_", "STORE_", "DELETE_", "JUMP_", "NOP", "NOT_TAKEN", "EXTENDED_ARG")
+"""How the names begin of the instructions that leave no result on the stack."""
+
+
+def result_of(function: Callable[[Any], object], argument: object) -> object:
+    """Call a function once. Return its result, or `NOTHING` if it has returned nothing."""
+    origins = _Origins()
+    result = _profiled(origins.on_event, _call, function, argument)
+    if result is not None:
+        return result
+    while isinstance(function, partial):  # Python does not report what a partial calls in C
+        function = function.func
+    return NOTHING if origins.returned_nothing or _is_procedure(function) else None
+
+
+def unwatched(function: Callable[..., T], *arguments: object) -> T:
+    """Call a function that never returns None. Watching would make it five times as slow."""
+    return _profiled(None, function, *arguments)
+
+
+def _profiled(
+    on_event: Callable[[FrameType, str, Any], None] | None,
+    function: Callable[..., T],
+    *arguments: object,
+) -> T:
+    before: Any = sys.getprofile()
+    sys.setprofile(on_event)
+    try:
+        return function(*arguments)
+    finally:
+        if before is None or callable(before):
+            sys.setprofile(before)
+        else:
+            before.enable()  # cProfile, on Python 3.11
+
+
+def _call(function: Callable[[Any], object], argument: object) -> object:
+    return function(argument)
+
+
+def _is_procedure(function: object) -> bool:
+    """Return whether it is a built-in that never has a result."""
+    return isinstance(function, BuiltinFunctionType) and (
+        function in _PROCEDURES
+        or (function.__name__ in _MUTATORS and isinstance(function.__self__, _MUTABLE))
+    )
+
+
+class _Origins:
+    """Finds out whether `_call` returns nothing."""
+
+    def __init__(self) -> None:
+        self.returned_nothing = False
+        self._calls: dict[FrameType, dict[int, bool]] = defaultdict(dict)
+        """For each running frame, whether the call at an offset has returned nothing."""
+
+    def on_event(self, frame: FrameType, event: str, argument: object) -> None:
+        if event == "c_return":
+            self._calls[frame][frame.f_lasti] = _is_procedure(argument)
+        elif event == "return":
+            calls = self._calls.pop(frame, None)
+            if argument is None:
+                self._on_none(frame, calls or {})
+
+    def _on_none(self, frame: FrameType, calls: dict[int, bool]) -> None:
+        is_nothing = _returns_nothing(frame.f_code, frame.f_lasti, tuple(calls.items()))
+        if frame.f_code is _call.__code__:
+            self.returned_nothing = bool(is_nothing)
+        elif is_nothing is not None and (caller := frame.f_back):
+            # A finalizer can run at the same offset, and must not excuse a computed None.
+            known = self._calls[caller]
+            known[caller.f_lasti] = is_nothing and known.get(caller.f_lasti, True)
+
+
+@lru_cache(maxsize=1024)
+def _returns_nothing(
+    code: CodeType, offset: int, calls: tuple[tuple[int, bool], ...]
+) -> bool | None:
+    """Return whether a frame that ends at an offset returns nothing; None if it raises or yields.
+
+    Args:
+        calls: the offsets of its calls that may have given None, and whether that was nothing.
+    """
+    body = _Body(code)
+    end = body.index(offset)
+    if not body.instructions[end].opname.startswith("RETURN_"):
+        return None
+    if any(is_empty and body.passes_on(body.index(call), end) for call, is_empty in calls):
+        return True
+    if code.co_name == "<lambda>":  # `... else None` is its only way to return nothing
+        return body.chooses_none(end, {body.index(call) for call, _ in calls})
+    return body.has_no_value(end)
+
+
+class _Holders(NamedTuple):
+    """Where a value is: at these distances from the top of the stack, and in these variables."""
+
+    slots: frozenset[int]
+    variables: frozenset[str]
+
+    def after(self, instruction: dis.Instruction, *, jump: bool) -> _Holders:
+        name, operand = instruction.opname, instruction.argval
+        if name == "SWAP":
+            swapped = {0: operand - 1, operand - 1: 0}
+            return self._replace(slots=frozenset(swapped.get(s, s) for s in self.slots))
+        if "_FAST" in name:
+            return self._after_access(name, operand)
+        growth = dis.stack_effect(instruction.opcode, instruction.arg, jump=jump)
+        lowest = 0 if name.startswith(_NO_RESULT) else 1  # a result overwrites the top
+        return self._replace(slots=self._moved(growth, lowest))
+
+    def _after_access(self, name: str, operand: str | tuple[str, str]) -> _Holders:
+        """Load, store or delete variables. From Python 3.13 on, one instruction can do two."""
+        holders, names = self, [operand] if isinstance(operand, str) else operand
+        for verb, variable in zip(name.split("_FAST"), names, strict=False):
+            if verb.endswith("LOAD"):
+                loaded = {0} if variable in holders.variables else set()
+                holders = holders._replace(slots=holders._moved(1) | loaded)
+            elif verb.endswith("STORE"):
+                stored = {variable} if 0 in holders.slots else set()
+                holders = _Holders(holders._moved(-1), holders.variables - {variable} | stored)
+        return holders
+
+    def _moved(self, growth: int, lowest: int = 0) -> frozenset[int]:
+        return frozenset(slot + growth for slot in self.slots if slot + growth >= lowest)
+
+
+class _Body:
+    """The instructions of a function."""
+
+    def __init__(self, code: CodeType) -> None:
+        bytecode: Any = dis.Bytecode(code)
+        self.instructions: list[dis.Instruction] = list(bytecode)
+        self._handlers = bytecode.exception_entries
+
+    def index(self, offset: int) -> int:
+        """Return which instruction has an offset, which may point into its inline cache."""
+        return bisect.bisect_right(self.instructions, offset, key=lambda each: each.offset) - 1
+
+    def has_no_value(self, end: int) -> bool:
+        """Return whether a return is bare, is ``return None``, or is the end of the function."""
+        source, *others = (self.instructions[index] for index in self._sources(end))
+        if others or not _is_none(source):
+            return False
+        # From Python 3.12 on, `return x if c else None` has two returns. One spans the statement.
+        return not any(
+            other.opname == "RETURN_VALUE"
+            and not _is_none(before)
+            and before.opname != "POP_TOP"  # after leaving a `with`, a return spans all of it
+            and _is_inside(source, other)
+            for before, other in pairwise(self.instructions)
+        )
+
+    def chooses_none(self, end: int, calls: set[int]) -> bool:
+        """Return whether a return has got a constant None, since only `calls` gave another."""
+        sources = {index: self.instructions[index] for index in self._sources(end)}
+        return any(map(_is_none, sources.values())) and all(
+            _is_none(source) or (source.opname.startswith("CALL") and index not in calls)
+            for index, source in sources.items()
+        )
+
+    def _sources(self, end: int) -> Iterator[int]:
+        """Yield the instructions that can supply the value of a return."""
+        last = self.instructions[end]
+        yield end if last.opname == "RETURN_CONST" else end - 1
+        for index, each in enumerate(self.instructions if last.opname == "RETURN_VALUE" else ()):
+            if each.opcode in _JUMPS and each.argval == last.offset:
+                yield index - 1 if each.opname == "JUMP_FORWARD" else index
+
+    def passes_on(self, call: int, end: int) -> bool:
+        """Return whether a return gets the result of a call, on every path between them."""
+        if not self.instructions[call].opname.startswith("CALL"):
+            return False
+        seen = {(call + 1, _Holders(frozenset({0}), frozenset()))}
+        pending = list(seen)
+        while pending:
+            following = set(self._following(*pending.pop())) - seen
+            seen |= following
+            pending += following
+        arrivals = [holders for index, holders in seen if index == end]
+        return bool(arrivals) and all(0 in holders.slots for holders in arrivals)
+
+    def _following(self, index: int, holders: _Holders) -> Iterator[tuple[int, _Holders]]:
+        instruction = self.instructions[index]
+        if instruction.opcode in _JUMPS:
+            yield self.index(instruction.argval), holders.after(instruction, jump=True)
+        if not instruction.opname.startswith(_EXITS + _ALWAYS_JUMP):
+            yield index + 1, holders.after(instruction, jump=False)
+        for handler in self._handlers:
+            if handler.start <= instruction.offset < handler.end:
+                yield self.index(handler.target), holders._replace(slots=frozenset())
+
+
+def _is_none(instruction: dis.Instruction) -> bool:
+    return instruction.opname in ("LOAD_CONST", "RETURN_CONST") and instruction.argval is None
+
+
+def _is_inside(inner: dis.Instruction, outer: dis.Instruction) -> bool:
+    """Return whether the source of one instruction begins within another's."""
+    line, _, column, _ = inner.positions or dis.Positions()
+    first_line, last_line, first_column, end_column = outer.positions or dis.Positions()
+    if None in (line, column, first_line, last_line, first_column, end_column):
+        return line == first_line  # python -X no_debug_ranges
+    return (first_line, first_column) < (line, column) < (last_line, end_column)
