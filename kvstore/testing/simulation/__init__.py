@@ -3,6 +3,7 @@
 search       the decorator, which tries seeds until one fails
 failure      shrinks a failure; `explain` tells of it, with the writes that `evidence` chooses
 tally        what the seeds that passed have tried; `workers` runs seeds in several processes
+covered      brings what coverage.py measures in those processes back to the parent
 settings     what pytest asks for, through `plugin`
 trial        one run of the test with one seed
 api          `Simulation`, which the test gets

@@ -17,6 +17,7 @@ from multiprocessing.connection import Connection, Pipe, wait
 from multiprocessing.process import BaseProcess
 from typing import Final, NoReturn
 
+from kvstore.testing.simulation import covered
 from kvstore.testing.simulation.event_loop import SimulationError
 from kvstore.testing.simulation.tally import Result
 from kvstore.testing.simulation.trial import Plan, Test
@@ -85,7 +86,8 @@ def _receive(worker: Connection) -> Result | str:
 
 def _fork(test: Test, children: dict[Connection, BaseProcess]) -> Connection:
     ours, theirs = Pipe()
-    child = get_context("fork").Process(target=_serve, args=(test, theirs, [ours, *children]))
+    arguments = (test, theirs, [ours, *children], covered.current())
+    child = get_context("fork").Process(target=_serve, args=arguments)
     with warnings.catch_warnings():  # about other threads, none of which the child needs
         warnings.simplefilter("ignore", DeprecationWarning)
         child.start()
@@ -94,11 +96,13 @@ def _fork(test: Test, children: dict[Connection, BaseProcess]) -> Connection:
     return ours
 
 
-def _serve(test: Test, parent: Connection, parents_ends: list[Connection]) -> NoReturn:
+def _serve(
+    test: Test, parent: Connection, parents_ends: list[Connection], coverage: object
+) -> NoReturn:
     for connection in parents_ends:  # so that each child notices the end of the parent
         connection.close()
     try:
-        with test.watchdog.watching():
+        with covered.measuring(coverage, parent.send), test.watchdog.watching():
             while (seed := parent.recv()) is not None:
                 parent.send(replace(Result.of(test.run(Plan(seed))), outcome=None))
     except (EOFError, ConnectionError, KeyboardInterrupt):
@@ -111,7 +115,7 @@ def _serve(test: Test, parent: Connection, parents_ends: list[Connection]) -> No
 
 
 def _end(children: dict[Connection, BaseProcess]) -> None:
-    """Let each child finish its seed, and kill the ones that do not."""
+    """Let each child finish its seed and report its coverage, and kill the ones that do not."""
     try:
         for worker in children:
             with contextlib.suppress(OSError):
@@ -119,7 +123,8 @@ def _end(children: dict[Connection, BaseProcess]) -> None:
         for worker in children:
             with contextlib.suppress(EOFError, OSError):
                 while worker.poll(FINISH_S):
-                    worker.recv()
+                    if isinstance(message := worker.recv(), covered.Measured):
+                        covered.add(message)
     finally:
         for worker, child in children.items():
             worker.close()

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import ctypes
+import json
 import os
 import pty
 import re
@@ -317,6 +318,27 @@ def test_options_set_the_seeds_the_time_and_the_processes(run_pytest):
     assert f"5 seeds passed ({first} to " in text
     assert "1 seed passed (1)" in run_pytest("--simulate-seconds=0.001", EDIT="fixed").stdout.str()
     assert "expected a whole number from 1" in run_pytest("--simulate-seeds=0").stderr.str()
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "pytest --cov=. --cov-report=",
+        "pytest --cov=. --cov-report= --cov-branch -n1",
+        "coverage run --source=. -m pytest",
+    ],
+)
+def test_coverage_counts_what_the_forked_processes_have_run(pytester, command):
+    pytester.makepyfile(test_it=COUNTER)
+
+    def covered(jobs):
+        options = ["-Werror", "--simulate-seeds=2", f"--simulate-jobs={jobs}"]
+        words = [sys.executable, "-m", *command.split(), *options]
+        subprocess.run(words, env=os.environ | {"EDIT": "fixed"}, check=True)
+        subprocess.run([sys.executable, "-m", "coverage", "json"], check=True)
+        return json.loads((pytester.path / "coverage.json").read_text())["files"]["test_it.py"]
+
+    assert covered(jobs=2) == covered(jobs=1)
 
 
 def test_a_long_search_shows_its_progress_on_a_terminal(pytester):

@@ -1,0 +1,63 @@
+"""Brings what coverage.py measures in a forked process back to its parent.
+
+A child cannot save its own data: without coverage's parallel mode, it would erase the parent's
+file. coverage.py is not a dependency, and is used only if it is already measuring.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import sys
+import warnings
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+
+@dataclass(frozen=True, slots=True)
+class Measured:
+    """What a child has run, by file: lines, or pairs of lines with `has_arcs`."""
+
+    executed: dict[str, list[int] | list[tuple[int, int]]]
+    has_arcs: bool
+    plugins: dict[str, str]
+
+
+@contextlib.contextmanager
+def measuring(inherited: Any, report: Callable[[Measured], None]) -> Iterator[None]:
+    """In a child, measure with the settings of the parent's `current`, and report at the end."""
+    if inherited is None:
+        yield
+        return
+    own = type(inherited)(data_file=None, config_file=False)
+    own.config = copy.deepcopy(inherited.config)
+    own.start()
+    try:
+        yield
+    finally:
+        own.stop()
+    data = _data_of(own)
+    read, files = data.arcs if data.has_arcs() else data.lines, data.measured_files()
+    plugins = {file: data.file_tracer(file) for file in files}
+    report(Measured({file: read(file) for file in files}, data.has_arcs(), plugins))
+
+
+def add(measured: Measured) -> None:
+    """In the parent, count what a child has run."""
+    if (coverage := current()) is not None and measured.executed:
+        data = _data_of(coverage)
+        (data.add_arcs if measured.has_arcs else data.add_lines)(measured.executed)
+        data.add_file_tracers(measured.plugins)
+
+
+def current() -> Any:
+    """Return the `Coverage` object that is measuring, or None."""
+    coverage = getattr(sys.modules.get("coverage"), "Coverage", None)
+    return coverage.current() if coverage else None
+
+
+def _data_of(coverage: Any) -> Any:
+    with warnings.catch_warnings():  # about modules that have not run, though later tests may
+        warnings.simplefilter("ignore")
+        return coverage.get_data()
