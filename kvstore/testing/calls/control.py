@@ -46,7 +46,7 @@ class Control(Interceptor[Shared]):
         return watches, partial(self._heal, resume)
 
     def compact(self, watches: list[Watch], revision: int) -> int:
-        """End silent watches as compacted; return how many were still open."""
+        """End the silent watches that need a revision below this one; return how many."""
         streams = self._shared.watch_streams
         return self._call(
             lambda: sum(w.stream in streams and w.stream.compact(w, revision) for w in watches)

@@ -36,6 +36,7 @@ class Watch:
     """One watch.
 
     Attributes:
+        start_revision: the one that it asked for; 0 for "from now".
         created: the member's first response.
         silenced_by: the faults that hold back its responses.
     """
@@ -43,6 +44,7 @@ class Watch:
     stream: WatchStream
     range: Range
     record: recorded.Watch | None
+    start_revision: int
     created: Any = None
     silenced_by: set[object] = field(default_factory=set)
     held: list[Response] = field(default_factory=list)
@@ -76,7 +78,8 @@ class WatchStream:
         if request.HasField("create_request"):
             create = request.create_request
             record = self._record.watch(create) if self._record else None
-            self._creating.append(Watch(self, (create.key, create.range_end), record))
+            keys = (create.key, create.range_end)
+            self._creating.append(Watch(self, keys, record, create.start_revision))
         elif request.HasField("cancel_request"):
             number = request.cancel_request.watch_id
             # The member may have ended a silent one already.
@@ -138,8 +141,12 @@ class WatchStream:
             self._release(watch)
 
     def compact(self, watch: Watch, revision: int) -> bool:
-        """End a silent watch as etcd does after a compaction (WCH-14); False if it has ended."""
-        if watch not in self._silent:
+        """End a silent watch as etcd does after a compaction (WCH-14); return whether it did.
+
+        The watch has been silent since before `revision`. So it needs a compacted revision, unless
+        it starts at `revision` or later (WCH-48).
+        """
+        if watch not in self._silent or watch.start_revision >= revision:
             return False
         response = rpc_pb2.WatchResponse(
             header=watch.created.header,

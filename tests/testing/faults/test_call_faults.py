@@ -316,6 +316,28 @@ def test_a_compacted_watch_cannot_resume(cluster, rpc, client, key):
     assert client.get(calls.SCRATCH_KEY) is None
 
 
+@pytest.mark.parametrize("ahead", [0, 1])
+def test_a_compaction_spares_a_watch_that_starts_at_its_revision_or_later(
+    cluster, rpc, client, key, ahead
+):
+    # The fault puts and deletes a key, and compacts at the deletion.
+    compacted = rpc.call("KV/Range", rpc_pb2.RangeRequest(key=key)).header.revision + 2
+    behind, spared = client.watch(key, compacted - 1), client.watch(key, compacted + ahead)
+    assert cluster.compact_watch(prefix=key).hits == 1
+    assert next(behind) == ([], compacted)
+    client.put(key)
+    assert next(spared) == ([b"1"], 0)
+
+
+def test_a_compaction_misses_if_all_watches_start_in_the_future(cluster, rpc, client, key):
+    now = rpc.call("KV/Range", rpc_pb2.RangeRequest(key=key)).header.revision
+    watch = client.watch(key, now + 3)
+    with pytest.raises(FaultMissed, match=f"that starts before revision {now + 2}"):
+        cluster.compact_watch(prefix=key)
+    client.put(key)
+    assert next(watch) == ([b"1"], 0)
+
+
 def test_a_compaction_that_fails_halfway_leaves_no_key(cluster, client, key, monkeypatch):
     call, errors = cluster._admin.call, [grpc.RpcError("the leader has died")]
 
