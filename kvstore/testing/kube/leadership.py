@@ -3,12 +3,16 @@
 Such an exit is how client-go's election stops leading, so it is not a failure. Two exits look
 similar and are failures: a crash at the first error, long before the Lease is in danger, and the
 exit of a process that still took itself for the leader well after the Lease had expired.
+
+A Lease shows only its duration, so the other times are estimates. By default, client-go's Lease
+lasts 15 s, and its leader renews every 2 s and gives up after trying for 10 s (RenewDeadline).
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from dataclasses import dataclass
 from itertools import pairwise
 from statistics import median_low
 from typing import Final
@@ -50,37 +54,109 @@ def has_lost_lease(calls: Sequence[Call], outages: Sequence[Period], now: int, b
 
 
 def _is_lost(calls: list[Call], outages: Sequence[Period], now: int, before: int) -> bool:
-    renewals = [call for call in calls if call.holds_lease][-_INTERVALS - 1 :]
-    last, duration = renewals[-1], (renewals[-1].ttl or 0) * NS_PER_S
-    if renewals[1:] and last.end > renewals[-2].start + duration and now <= last.end + EXIT_NS:
-        renewals.pop()  # it has come too late
-        last = renewals[-1]
-    later = [call for call in calls if call.start > last.start]
-    interval = median_low([b.start - a.start for a, b in pairwise(renewals)] or [duration // 3])
-    endangered = last.start + min(duration, max(duration // 4, interval * 3 // 2))
-    if last.start > before or any(_releases(call) and call.start < endangered for call in later):
+    """Return whether the calls on one Lease excuse an exit."""
+    term = _Term.of(calls, outages, now)
+    if term.renewal.start > before or term.was_released():
         return False
+    # Another holder is proof. Trouble is not, until it has lasted: that is a crash at an error.
+    was_replaced = bool(term.takeovers())
+    was_kept_from_renewing = bool(term.troubled_calls() or term.outages) and now >= term.endangered
+    return (was_replaced or was_kept_from_renewing) and now <= term.exit_deadline() + EXIT_NS
 
-    expiry = last.end + duration
-    taken = [call.end for call in later if call.method == "get" and _shows_another(call, last)]
-    failed = [
-        call
-        for call in later
-        if call.start < expiry and (call.failed or call.code == OPEN or call.hits or _slow(call))
-    ]
-    outages = [(start, end) for start, end in outages if end > last.start]
-    if not taken and not ((failed or outages) and now >= endangered):
+
+@dataclass(frozen=True, slots=True)
+class _Term:
+    """The time since a process last renewed a Lease.
+
+    Attributes:
+        interval: its usual time between renewals.
+        calls, outages: those since the renewal.
+    """
+
+    renewal: Call
+    duration: int
+    interval: int
+    calls: Sequence[Call]
+    outages: Sequence[Period]
+
+    @classmethod
+    def of(cls, calls: Sequence[Call], outages: Sequence[Period], now: int) -> _Term:
+        renewals = [call for call in calls if call.holds_lease][-_INTERVALS - 1 :]
+        duration = (renewals[-1].ttl or 0) * NS_PER_S
+        if _came_too_late(renewals, duration, now):
+            renewals.pop()
+        last = renewals[-1]
+        intervals = [b.start - a.start for a, b in pairwise(renewals)]
+        return cls(
+            renewal=last,
+            duration=duration,
+            interval=median_low(intervals or [duration // 3]),  # a guess, after a single renewal
+            calls=[call for call in calls if call.start > last.start],
+            outages=[(start, end) for start, end in outages if end > last.start],
+        )
+
+    @property
+    def expiry(self) -> int:
+        """When the Lease ends at the latest: the renewal was applied before it was answered."""
+        return self.renewal.end + self.duration
+
+    @property
+    def endangered(self) -> int:
+        """From when a correct leader may give up."""
+        # The first error comes one interval after the renewal. The half sets an exit at that error
+        # apart from one after a retry, which comes at two intervals.
+        after_first_error = self.interval * 3 // 2
+        # Frequent renewals bring that close to the renewal, while the Lease is still safe. The
+        # quarter is a margin, well below the two thirds for which client-go tries by default.
+        no_longer_safe = self.duration // 4
+        # However rarely it renews, a leader may give up once its Lease has run out.
+        return self.renewal.start + min(self.duration, max(no_longer_safe, after_first_error))
+
+    def was_released(self) -> bool:
+        """Return whether it gave the Lease up freely. A later release is part of losing it."""
+        return any(_releases(call) and call.start < self.endangered for call in self.calls)
+
+    def takeovers(self) -> list[int]:
+        """Return when it read that the Lease had another holder, or none."""
+        reads = (call for call in self.calls if call.method == "get")
+        return [call.end for call in reads if _shows_another(call, self.renewal)]
+
+    def troubled_calls(self) -> list[Call]:
+        """Return the calls that could have saved the Lease, but failed, hung or were delayed."""
+        in_time = (call for call in self.calls if call.start < self.expiry)
+        return [c for c in in_time if c.failed or c.code == OPEN or c.hits or _slow(c)]
+
+    def warning_times(self) -> list[int]:
+        """Return when troubled calls told it that it was losing the Lease."""
+        troubled = self.troubled_calls()
+        hanging = next((c for c in self.calls[-1:] if c.given_up or c.code == OPEN), None)
+        if hanging is None:
+            return [call.end for call in troubled]
+        # It waited for its last call until it exited, so that call told it nothing. Nor did the
+        # errors in the first half of the Lease, since they did not make it give up.
+        halfway = self.renewal.start + self.duration // 2
+        return [call.end for call in troubled if call is not hanging and call.end > halfway]
+
+    def exit_deadline(self) -> int:
+        """Return when it must have decided to exit."""
+        signs = [*self.takeovers()[:1], *self.warning_times()]
+        if not signs and not self.outages:
+            # Only its own timer can stop it, and must do so before another copy can take over.
+            return self.expiry
+        known = max([self.expiry, *signs])
+        for start, end in self.outages:
+            if start <= known + self.duration:  # it was cut off or frozen before it had to exit
+                known = max(known, end)
+        # It may then try until its RenewDeadline, which client-go keeps below the duration.
+        return known + self.duration
+
+
+def _came_too_late(renewals: Sequence[Call], duration: int, now: int) -> bool:
+    """Return whether the last renewal was answered after the expiry, as the process was exiting."""
+    if len(renewals) < 2:
         return False
-    told = failed
-    if later and (later[-1].given_up or later[-1].code == OPEN):
-        # It has waited for that one until its exit, and early errors had not made it give up.
-        told = [c for c in failed if c is not later[-1] and c.end > last.start + duration // 2]
-    if not (taken or told or outages):
-        return now <= expiry + EXIT_NS
-    known = max([expiry, *taken[:1], *(call.end for call in told)])
-    for start, end in outages:
-        known = max(known, end) if start <= known + duration else known
-    return now <= known + duration + EXIT_NS
+    previous, last = renewals[-2:]
+    return last.end > previous.start + duration and now <= last.end + EXIT_NS
 
 
 def _releases(call: Call) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -49,33 +50,11 @@ class Causes:
         return [fault for fault in self._faults if id(fault) in felt and fault.start <= until]
 
     def _felt(self, process: Process, until: int) -> Iterable[Fault | None]:
+        """Yield the faults that marked its calls, then those that its symptoms point to."""
         calls = [call for call in process.calls if call.start <= until]
         yield from (self._of_hit(hit) for call in calls for hit in call.hits if hit.time <= until)
-        disturbed = _Periods(filter(None, map(_disturbance, calls)))
-        alarms = _Periods((c.start, c.end) for c in calls if c.method in _SHOW_ALARMS)
-        outages = _Outages(() if self._has_refusals else calls)
-        watches = _Periods((c.start, c.end) for c in calls if c.watches)
-        failures = _Periods((end.time, end.time) for end in process.exits if end.failed)
-        parties = {process.name, *(call.member for call in calls)}
-        first_lease = next((call.start for call in calls if call.lease or call.renewals), None)
-        for fault in self._faults:
-            reach, during = self._reach[fault.name], (fault.start, fault.end + AFTERMATH_NS)
-            if reach is Reach.PROCESSES:
-                felt = process.name in fault.targets
-            elif reach is Reach.LEASES:
-                felt = first_lease is not None and first_lease <= fault.end
-            elif reach is Reach.DATA:
-                felt = bool(calls) and calls[0].start <= fault.end
-            elif reach is Reach.ALARM:
-                felt = disturbed.meet(*during) or alarms.meet(fault.start, fault.end)
-            elif reach is Reach.WATCHES:
-                felt = disturbed.meet(*during) or watches.meet(fault.start, fault.end)
-            elif reach is Reach.CONNECTIONS:
-                shown = disturbed.meet(*during) or outages.show(fault) or failures.meet(*during)
-                felt = shown and not parties.isdisjoint(fault.targets)
-            else:
-                felt = reach is Reach.MEMBERS and (disturbed.meet(*during) or outages.show(fault))
-            yield fault if felt else None
+        symptoms = _Symptoms(process, calls, has_refusals=self._has_refusals)
+        yield from (f for f in self._faults if symptoms.show(f, self._reach[f.name]))
 
     def _of_hit(self, hit: Hit) -> Fault | None:
         """Return the last fault of that name. A client notices an expired token however late."""
@@ -116,11 +95,66 @@ class Causes:
         return self._faults[max(0, begun - 20) : begun][::-1]
 
 
+class _Symptoms:
+    """The traces that faults leave in a process, apart from the proxy's marks."""
+
+    def __init__(self, process: Process, calls: Sequence[Call], *, has_refusals: bool) -> None:
+        self._name = process.name
+        self._members = {call.member for call in calls}
+        self._first_call = calls[0].start if calls else math.inf
+        self._first_lease = next((c.start for c in calls if c.lease or c.renewals), math.inf)
+        self._disturbed = _Periods(filter(None, map(_disturbance, calls)))
+        self._alarm_reads = _Periods.of(call for call in calls if call.method in _SHOW_ALARMS)
+        self._watches = _Periods.of(call for call in calls if call.watches)
+        self._crashes = _Periods((end.time, end.time) for end in process.exits if end.failed)
+        # If refused connections are recorded, they are failed calls, and need no inference.
+        self._outages = _Outages(() if has_refusals else calls)
+
+    def show(self, fault: Fault, reach: Reach) -> bool:
+        """Return whether the process felt a fault."""
+        match reach:
+            case Reach.CALLS:  # the proxy marks every call that such a fault hits
+                return False
+            case Reach.PROCESSES:
+                return self._name in fault.targets
+            case Reach.LEASES:  # its lease can end without any failed call
+                return self._first_lease <= fault.end
+            case Reach.DATA:  # whatever it had read or written may be gone
+                return self._first_call <= fault.end
+            case Reach.ALARM:  # a successful answer can show the alarm too
+                return self._was_disturbed(fault) or self._alarm_reads.meet(fault.start, fault.end)
+            case Reach.WATCHES:  # late events leave no trace in a call, so an open watch is enough
+                return self._was_disturbed(fault) or self._watches.meet(fault.start, fault.end)
+            case Reach.MEMBERS:
+                return self._lost_service(fault)
+            case Reach.CONNECTIONS:
+                return self._lost_connection(fault)
+
+    def _was_disturbed(self, fault: Fault) -> bool:
+        """Return whether a call failed or was slow during a fault, or just after it."""
+        return self._disturbed.meet(fault.start, fault.end + AFTERMATH_NS)
+
+    def _lost_service(self, fault: Fault) -> bool:
+        return self._was_disturbed(fault) or self._outages.show(fault)
+
+    def _lost_connection(self, fault: Fault) -> bool:
+        # Only connections from or to a target break.
+        is_party = self._name in fault.targets or not self._members.isdisjoint(fault.targets)
+        # A process that exits at a refused connection has made no call that could show it.
+        crashed = self._crashes.meet(fault.start, fault.end + AFTERMATH_NS)
+        return is_party and (self._lost_service(fault) or crashed)
+
+
 class _Periods:
     def __init__(self, periods: Iterable[tuple[int, int]]) -> None:
         ordered = sorted(periods)
         self._starts = [start for start, _ in ordered]
         self._latest_ends = list(accumulate((end for _, end in ordered), max))
+
+    @classmethod
+    def of(cls, calls: Iterable[Call]) -> _Periods:
+        """Return the periods in which calls were open."""
+        return cls((call.start, call.end) for call in calls)
 
     def meet(self, start: int, end: int) -> bool:
         """Return whether any of them overlaps a period."""
