@@ -3,8 +3,13 @@
 verdict     `judge`, which chaos and the simulation both call
 rules       one file for each check
 finding     what a check reports
+patience    the time that a process has to answer an incident
+calm        how long a run goes on after healing
 run         the recording with the indexes that checks share
-spans       finds the last use of a range of keys
+leased_keys how long each of them lasted
+reloads     whether a process started afresh after a lost watch
+spans       finds the first use of a range of keys
 
-Every check takes time and memory in proportion to the recording, apart from sorting.
+A check judges each incident by what follows it within the patience. What a later fault makes the
+process do is no excuse. Checks sort and search, and never compare each call with each other one.
 """

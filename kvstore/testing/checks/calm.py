@@ -1,29 +1,39 @@
-"""How long a run goes on after healing, for the checks that say "never"."""
+"""How long a run goes on after healing, so that the last incidents can be judged."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from kvstore.testing.checks.verdict import Verdict
+from kvstore.testing.checks.verdict import CALM_S, Verdict
 from kvstore.testing.recording.records import NS_PER_S
 
-MAX_CALM_S: Final = 25.0
-"""Longest time after healing that a run waits for an incident to be mended or to become certain."""
 _SETTLE_S: Final = 0.1
 """Time for the effects of the last fault to show."""
 _LOOK_S: Final = 2.5
 _MARGIN_S: Final = 0.01
+_SETBACKS_S: Final = 15.0
+"""Time that a run allows for setbacks, which move the end of the patience."""
+
+
+def longest_wait_s(patience_s: float) -> float:
+    """Return the longest time that a run waits for an incident to be answered."""
+    return patience_s + _SETBACKS_S
 
 
 def waits(
     since_healing_s: Callable[[], float],
     judge: Callable[[], Verdict],
     least_s: float,
-    most_s: float = MAX_CALM_S,
+    most_s: float,
 ) -> Iterator[float]:
-    """Yield times to wait: until `least_s` after healing, and then while an incident is open."""
-    if (left_s := max(least_s, _SETTLE_S) - since_healing_s()) > 0:
-        yield left_s + _MARGIN_S
-    while (wait_ns := judge().wait_ns) and since_healing_s() < most_s:
-        yield min(wait_ns / NS_PER_S + _MARGIN_S, _LOOK_S)
+    """Yield times to wait: until `least_s` after healing, and then while an incident is open.
+
+    The first error of a strict run ends them.
+    """
+    while (left_s := max(least_s, _SETTLE_S) - since_healing_s()) > 0:
+        yield min(left_s, CALM_S) + _MARGIN_S
+        if left_s > CALM_S and judge().errors:
+            return
+    while (verdict := judge()).wait_ns and not verdict.errors and since_healing_s() < most_s:
+        yield min(verdict.wait_ns / NS_PER_S + _MARGIN_S, _LOOK_S)

@@ -24,7 +24,8 @@ class Finding:
 
     Attributes:
         time: when the incident began.
-        certain_at: the process must live until then, or it might still have mended it.
+        certain_at: the process must live until then, or it might still have answered it. NEVER
+            says that a call is still missing which would show that it has not.
         text: one or two sentences.
         calls, keys: those that show it.
         fault: the one that led to it, if one did.

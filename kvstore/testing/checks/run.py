@@ -7,21 +7,20 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from itertools import pairwise
+from itertools import chain, pairwise
 from typing import Final, NamedTuple
 
-from kvstore.testing.checks import selectors
+from kvstore.testing.checks import leased_keys, patience, selectors
+from kvstore.testing.checks.leased_keys import LeasedKey
+from kvstore.testing.checks.spans import NEVER, Use
 from kvstore.testing.recording import causes
 from kvstore.testing.recording.calls import Action, Call, Renewal, Span, Watch
 from kvstore.testing.recording.key_history import KeyHistory
 from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.testing.recording.run import Change, Process, Reach, Recording, Role
 
-CALM_NS: Final = 10 * NS_PER_S
-"""Time without faults that a process gets before a check says "never" of it."""
-BACKOFF_NS: Final = 65 * NS_PER_S
-"""Time that a client of kube-apiserver gets after an error. client-go waits for up to a minute."""
-NEVER: Final = 1 << 62
+_SLACK_NS: Final = NS_PER_S // 5
+"""A process that sleeps for exactly the patience needs a moment more to send its call."""
 _EVENT_LAG_NS: Final = 2 * NS_PER_S
 """Time that the store's last events may take to reach the recording."""
 
@@ -37,6 +36,10 @@ class Read(NamedTuple):
     action: Action | None
     call: Call
     partial: bool = False
+
+    @property
+    def use(self) -> Use:
+        return Use(self.span, self.revision, self.call.start)
 
 
 @dataclass(eq=False)
@@ -69,6 +72,22 @@ class Life:
                 by_lease[renewal.lease].append((renewal, call))
         return {lease: sorted(own, key=lambda r: r[0].time) for lease, own in by_lease.items()}
 
+    @cached_property
+    def grants(self) -> dict[int, Renewal]:
+        """The start of each lease, as if it were a first renewal."""
+        granted = (call for call in self.calls if call.method == "LeaseGrant" and call.answered)
+        return {call.lease: Renewal(call.end, call.lease, call.ttl) for call in granted}
+
+    def told_of_end(self, lease: int) -> int:
+        """Return when the server first told it that a lease had ended, or NEVER."""
+        return self._told.get(lease, NEVER)
+
+    @cached_property
+    def _told(self) -> dict[int, int]:
+        told = [(c.end, lease) for c in self.calls if c.finds_no_lease for lease in c.leases()]
+        told += [(r.time, r.lease) for call in self.calls for r in call.renewals if r.ttl == 0]
+        return {lease: time for time, lease in sorted(told, reverse=True)}
+
     def reads(self) -> Iterator[Read]:
         """Yield all that it has read."""
         for call in self.calls:
@@ -89,18 +108,15 @@ class Run:
     Attributes:
         since: nothing before this time is judged, since calls or revisions there are not reliable.
         blind_spot: why `since` is not 0, as a clause. A rollback has none: the user chose it.
+        patience: in nanoseconds.
     """
 
-    def __init__(self, recording: Recording) -> None:
+    def __init__(self, recording: Recording, patience_s: float | None = None) -> None:
         self.recording, self.causes = recording, causes.Causes(recording)
-        shared = [p for p in recording.processes if p.role is Role.SHARED and p.calls]
-        last_shared = max((call.end + 1 for p in shared for call in p.calls), default=0)
-        rollbacks = [f.end for f in recording.faults if recording.reach[f.name] is Reach.DATA]
-        self.since = max(recording.whole_from, last_shared, *rollbacks)
-        self.blind_spot = "the recording had no room for earlier calls" * bool(recording.whole_from)
-        if shared:
-            self.blind_spot = f"the calls of {shared[0].name} belong to no single copy"
+        self.since, self.blind_spot = _reliable_since(recording)
         self.on_kubernetes = any(p.role is Role.SERVER for p in recording.processes)
+        default_s = patience.default_s(kubernetes=self.on_kubernetes)
+        self.patience = round((patience_s or default_s) * NS_PER_S) + _SLACK_NS
         self._processes = [
             replace(process, calls=[call for call in process.calls if call.end >= self.since])
             for process in recording.processes
@@ -111,6 +127,7 @@ class Run:
         }
         self.lives = [life for own in self._lives.values() for life in own if life.calls]
         self._in_span: dict[Span, list[Change]] = {}
+        self._deadlines: dict[Life, patience.Deadlines] = {}
 
     @cached_property
     def history(self) -> KeyHistory:
@@ -122,20 +139,31 @@ class Run:
         ended = bisect_left(lives, time, key=lambda life: life.end)
         return lives[ended] if ended < len(lives) else None
 
-    def calm_after(self, time: int) -> int:
-        """Return when a process has had enough time without faults to mend an incident."""
-        healing = self.recording.healing
-        return NEVER if healing is None else max(time, healing) + CALM_NS
+    def due(self, life: Life, incident: int) -> int:
+        """Return when a process must have answered an incident."""
+        return self.undisturbed(life, incident + self.patience)
 
-    def after_backoff(self, setback: int) -> int:
-        """Return when a process has tried again after an error, however long it backs off."""
-        return max(setback, self._last_refusal) + BACKOFF_NS if self.on_kubernetes else 0
+    def undisturbed(self, life: Life, deadline: int) -> int:
+        """Move a deadline past all that may have kept a process from meeting it."""
+        if life not in self._deadlines:
+            # After these, a client may wait for its own timeout before the program backs off.
+            unseen = self.patience + patience.REACTION_NS
+            setbacks = chain(
+                patience.freezes(self.recording, life.process.name, unseen),
+                patience.outages(self.recording, unseen),
+                patience.bad_calls(life.calls, self.patience),
+            )
+            self._deadlines[life] = patience.Deadlines(setbacks)
+        return self._deadlines[life].moved(deadline)
 
     @cached_property
-    def _last_refusal(self) -> int:
-        """The end of the last errors that no call shows."""
-        faults, reach = self.recording.faults, self.recording.reach
-        return max((f.end for f in faults if reach[f.name] is Reach.CONNECTIONS), default=0)
+    def leased_keys(self) -> dict[Life, list[LeasedKey]]:
+        """The leased keys that each life has had, oldest first."""
+        of_life: dict[Life, list[LeasedKey]] = defaultdict(list)
+        for leased in leased_keys.of(self.history):
+            if life := self.life(leased.claim.owner, leased.start):
+                of_life[life].append(leased)
+        return of_life
 
     def events(self, watch: Watch, after: int, before: int = NEVER) -> Iterator[Change]:
         """Yield the events for a watch between two revisions."""
@@ -186,6 +214,16 @@ def wants(watch: Watch, change: Change) -> bool:
 def when(time: int, fault: Fault | None) -> str:
     """Return "at 3.2 s, after kill m1 at 3.1 s"."""
     return f"at {time / NS_PER_S:.1f} s" + (f", after {causes.name(fault)}" if fault else "")
+
+
+def _reliable_since(recording: Recording) -> tuple[int, str]:
+    """Return `Run.since` and `Run.blind_spot`."""
+    rollbacks = [f.end for f in recording.faults if recording.reach[f.name] is Reach.DATA]
+    since = max([recording.whole_from, *rollbacks])
+    if shared := [p for p in recording.processes if p.role is Role.SHARED and p.calls]:
+        last_shared = max(call.end + 1 for process in shared for call in process.calls)
+        return max(since, last_shared), f"the calls of {shared[0].name} belong to no single copy"
+    return since, "the recording had no room for earlier calls" if recording.whole_from else ""
 
 
 def _revision(change: Change) -> int:

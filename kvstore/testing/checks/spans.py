@@ -1,50 +1,53 @@
-"""Finds the highest number, such as the last time, among the ranges that overlap a given one."""
+"""Finds when a process first used a range of keys, from a given time or revision on."""
 
 from __future__ import annotations
 
-import heapq
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Iterable
-from typing import Final
+from itertools import accumulate
+from typing import Final, NamedTuple
 
 from kvstore.testing.recording.calls import Span
 
-NONE: Final = -1
-_BLOCK: Final = 512
+NEVER: Final = 1 << 62
 
 
-class Highest:
-    """A fixed set of ranges, each with a number."""
+class Use(NamedTuple):
+    """A read or a watch that began at `start`, and holds up to `through`: a time or a revision."""
 
-    def __init__(self, numbered: Iterable[tuple[Span, int]]) -> None:
-        best: dict[Span, int] = {}
-        for span, number in numbered:
-            if number > best.get(span, NONE):
-                best[span] = number
-        spans = sorted(best)
-        self._starts, self._numbers = [s.key for s in spans], [best[s] for s in spans]
-        self._blocks = [max(self._numbers[n : n + _BLOCK]) for n in range(0, len(spans), _BLOCK)]
-        wide = [span for span in spans if span.end]
-        self._borders = sorted({key for span in wide for key in (span.key, span.limit)})
-        self._covering: list[int] = []
-        """The highest number of the ranges that cover the keys from each border to the next."""
-        begun: list[tuple[int, bytes]] = []
-        for border in self._borders:
-            while wide and wide[0].key <= border:
-                span = heapq.heappop(wide)
-                heapq.heappush(begun, (-best[span], span.limit))
-            while begun and begun[0][1] <= border:
-                heapq.heappop(begun)
-            self._covering.append(-begun[0][0] if begun else NONE)
+    span: Span
+    through: int
+    start: int
 
-    def overlapping(self, span: Span) -> int:
-        """Return the highest number, or NONE. A range overlaps if it covers or begins in `span`."""
-        passed = bisect_right(self._borders, span.key)
-        low, high = (bisect_left(self._starts, key) for key in (span.key, span.limit))
-        first, last = -(-low // _BLOCK), high // _BLOCK
-        if first < last:
-            inside = self._numbers[low : first * _BLOCK] + self._blocks[first:last]
-            inside += self._numbers[last * _BLOCK : high]
-        else:
-            inside = self._numbers[low:high]
-        return max([self._covering[passed - 1] if passed else NONE, *inside])
+
+class Uses:
+    """A fixed set of uses."""
+
+    def __init__(self, uses: Iterable[Use]) -> None:
+        self._of_span: dict[Span, list[Use]] = defaultdict(list)
+        for use in uses:
+            self._of_span[use.span].append(use)
+        self._single = sorted(span for span in self._of_span if not span.end)
+        self._wide = {span: _Starts(own) for span, own in self._of_span.items() if span.end}
+        self._overlapping: dict[Span, list[_Starts]] = {}
+
+    def first(self, span: Span, through: int) -> int:
+        """Return the first start of the uses that overlap a range and hold that far, or NEVER."""
+        if span not in self._overlapping:
+            low, high = (bisect_left(self._single, Span(key)) for key in (span.key, span.limit))
+            inside = _Starts(use for key in self._single[low:high] for use in self._of_span[key])
+            wide = (starts for other, starts in self._wide.items() if other.overlaps(span))
+            self._overlapping[span] = [inside, *wide]
+        return min(starts.first(through) for starts in self._overlapping[span])
+
+
+class _Starts:
+    def __init__(self, uses: Iterable[Use]) -> None:
+        ordered = sorted((use.through, use.start) for use in uses)
+        self._throughs = [through for through, _ in ordered]
+        backwards = accumulate((start for _, start in reversed(ordered)), min, initial=NEVER)
+        self._earliest = list(backwards)[::-1]
+
+    def first(self, through: int) -> int:
+        return self._earliest[bisect_left(self._throughs, through)]

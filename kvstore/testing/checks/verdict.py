@@ -4,18 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.testing.checks.finding import Finding, Found, Level
 from kvstore.testing.checks.rules import CHECKS, Check
-from kvstore.testing.checks.run import CALM_NS, Run
+from kvstore.testing.checks.run import Life, Run
+from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.recording import causes
 from kvstore.testing.recording.key_history import KeyHistory
 from kvstore.testing.recording.records import NS_PER_S, Fault, Validity
 from kvstore.testing.recording.run import Exit, Process, Recording, Role
 from kvstore.text.words import count
 
-CALM_S: Final = CALM_NS / NS_PER_S
+CALM_S: Final = 10.0
+"""Time for which a strict run goes on after healing, since an incident can be slow to show."""
 _CALLERS: Final = (Role.PROGRAM, Role.SHARED)
 
 
@@ -31,6 +33,7 @@ class Verdict:
         touching: the faults that the program felt. After a failure, those that may have caused it.
         notes: what the checks could not judge.
         wait_ns: if the run went on for this long, an open incident would be mended or certain.
+        awaits_answer: an open incident will be an error unless its process answers it.
     """
 
     validity: Validity
@@ -42,6 +45,7 @@ class Verdict:
     touching: Sequence[Fault] = ()
     notes: Sequence[str] = ()
     wait_ns: int = 0
+    awaits_answer: bool = False
 
     @property
     def failed_check(self) -> str:
@@ -49,40 +53,33 @@ class Verdict:
         return self.errors[0] if self.errors and not self.failure else ""
 
 
-def judge(recording: Recording, *, strict: bool = False, allowed: Collection[str] = ()) -> Verdict:
+class _Result(NamedTuple):
+    """The outcome of one check. `open` are the findings that are not certain yet."""
+
+    found: Found | None
+    open: Sequence[Finding]
+
+
+def judge(
+    recording: Recording,
+    *,
+    strict: bool = False,
+    allowed: Collection[str] = (),
+    patience_s: float | None = None,
+) -> Verdict:
     """Judge by the exits, by the checks if `strict`, and by whether any fault was felt."""
-    run = Run(recording)
-    results, crashes = [], []
-    for check in (check for name, check in CHECKS.items() if name not in allowed):
-        try:
-            results.append(_apply(check, run))
-        except Exception as error:  # a bug of ours must not cost the rest of the verdict
-            crashes.append(f"the check {check.name} has crashed with {error!r}")
-    found = sorted((each for each, _ in results if each), key=lambda each: each.first.level)
+    run = Run(recording, patience_s)
+    results, crashes = _apply_all(run, allowed)
+    found = sorted((each.found for each in results if each.found), key=lambda f: f.first.level)
     errors = [each for each in found if strict and each.first.level is Level.ERROR]
-    callers = [p for p in recording.processes if p.role in _CALLERS and p.calls]
-    failures = [(end, p) for p in recording.processes for end in p.exits if end.failed]
-    validity, reason, failure = Validity.INVALID, "", ""
-    if failures:
-        end, process = min(failures, key=lambda each: each[0].time)
-        failure = f"{'' if ' ' in process.name else 'the '}{process.name} {end.text}"
-        circumstances, touching = _circumstances(run, callers, end, process)
-        reason = failure + circumstances
+    still_open = [finding for each in results for finding in each.open]
+    failure, circumstances, touching = _first_failure(run)
+    if failure or errors:
+        validity, reason = Validity.INVALID, (failure + circumstances) or _errors_words(errors)
     else:
-        last_call = max((call.end for process in callers for call in process.calls), default=-1)
-        touching = run.causes.touching(callers, recording.end if recording.scripted else last_call)
-        if errors:
-            reason = f"the checks found {' and '.join(map(_with_fault, errors))}"
-        elif not touching:
-            validity, reason = Validity.UNKNOWN, "no fault touched it"
-        elif strict and (crashes or run.blind_spot):
-            validity, reason = Validity.UNKNOWN, crashes[0] if crashes else _blind_spot(run)
-        elif strict and run.on_kubernetes and (early := _ended_with_a_watch(run)):
-            validity, reason = Validity.UNKNOWN, early
-        else:
-            validity = Validity.VALID
-    wait_ns = max((wait for _, wait in results), default=0)
-    notes = _notes(run, wait_ns) if strict and validity is Validity.VALID else []
+        reason = _doubt(run, crashes, strict=strict) if touching else "no fault touched it"
+        validity = Validity.UNKNOWN if reason else Validity.VALID
+    notes = _notes(run, still_open) if strict and validity is Validity.VALID else []
     return Verdict(
         validity=validity,
         history=run.history,
@@ -92,24 +89,69 @@ def judge(recording: Recording, *, strict: bool = False, allowed: Collection[str
         found=found,
         touching=touching,
         notes=[*notes, *(f"Findings may be missing: {each}." for each in crashes)],
-        wait_ns=wait_ns,
+        wait_ns=max((each.certain_at - recording.end for each in still_open), default=0),
+        awaits_answer=any(each.level is Level.ERROR for each in still_open),
     )
 
 
-def _apply(check: Check, run: Run) -> tuple[Found | None, int]:
-    """Return the findings that the recording supports, and how long the others need."""
-    first: Finding | None = None
-    number = wait = 0
+def _apply_all(run: Run, allowed: Collection[str]) -> tuple[list[_Result], list[str]]:
+    """Return the results of the checks, and a clause for each one that has crashed."""
+    results, crashes = [], []
+    for check in (check for name, check in CHECKS.items() if name not in allowed):
+        try:
+            results.append(_apply(check, run))
+        except Exception as error:  # a bug of ours must not cost the rest of the verdict
+            crashes.append(f"the check {check.name} has crashed with {error!r}")
+    return results, crashes
+
+
+def _apply(check: Check, run: Run) -> _Result:
+    certain, still_open = [], []
     for finding in check.find(run):
         life = run.life(finding.who, finding.time)
         if finding.time < run.since:
             continue
         if finding.certain_at <= (life.end if life else run.recording.end):
-            number += 1
-            first = min(first or finding, finding, key=lambda f: (f.level, not f.telling, f.time))
-        elif life is not None and life.running:
-            wait = max(wait, finding.certain_at - life.end)
-    return Found(check.name, check.advice, first, number) if first else None, wait
+            certain.append(finding)
+        elif life is not None and life.running and _may_become_certain(run, life, finding):
+            still_open.append(finding)
+    if not certain:
+        return _Result(None, still_open)
+    first = min(certain, key=lambda each: (each.level, not each.telling, each.time))
+    return _Result(Found(check.name, check.advice, first, len(certain)), still_open)
+
+
+def _may_become_certain(run: Run, life: Life, finding: Finding) -> bool:
+    """A check that waits for the process's next call gets one more patience, and not for ever."""
+    return finding.certain_at < NEVER or life.end < run.due(life, finding.time) + run.patience
+
+
+def _first_failure(run: Run) -> tuple[str, str, list[Fault]]:
+    """Return how a process has failed, if one has, its circumstances, and the faults felt."""
+    recording = run.recording
+    callers = [p for p in recording.processes if p.role in _CALLERS and p.calls]
+    if failures := [(end, p) for p in recording.processes for end in p.exits if end.failed]:
+        end, process = min(failures, key=lambda each: each[0].time)
+        failure = f"{'' if ' ' in process.name else 'the '}{process.name} {end.text}"
+        return failure, *_circumstances(run, callers, end, process)
+    # A fault after the last call has tested nothing, unless the test itself looks at its effect.
+    last_call = max((call.end for process in callers for call in process.calls), default=-1)
+    return "", "", run.causes.touching(callers, recording.end if recording.scripted else last_call)
+
+
+def _doubt(run: Run, crashes: Sequence[str], *, strict: bool) -> str:
+    """Say why the checks' silence proves nothing. Only a strict run relies on it."""
+    if not strict:
+        return ""
+    if crashes:
+        return crashes[0]
+    if run.blind_spot:
+        return _blind_spot(run)
+    return _ended_with_a_watch(run) if run.on_kubernetes else ""
+
+
+def _errors_words(errors: Sequence[Found]) -> str:
+    return f"the checks found {' and '.join(map(_with_fault, errors))}"
 
 
 def _with_fault(found: Found) -> str:
@@ -152,17 +194,19 @@ def _blind_spot(run: Run) -> str:
     return f"the checks judged only the last {judged:.0f} s, because {run.blind_spot}"
 
 
-def _notes(run: Run, wait_ns: int) -> list[str]:
+def _notes(run: Run, still_open: Sequence[Finding]) -> list[str]:
     notes = []
     if run.since:
         notes.append("The checks judged only the time after the last rollback.")
-    if wait_ns:
+    if still_open:
         notes.append("The run ended while a process had yet to mend the effect of a fault.")
+    healing = run.recording.healing
+    calm_until = NEVER if healing is None else healing + CALM_S * NS_PER_S
     last_lives = {life.process.name: life for life in run.lives}
-    if early := [life for life in last_lives.values() if life.end < run.calm_after(0)]:
+    if early := [life for life in last_lives.values() if life.end < calm_until]:
         who = early[0].who if len(early) == 1 else count(len(early), "process", "processes")
         notes.append(
-            f"Only a process that runs for {CALM_S:g} s after healing can be shown never to"
-            f" recover, and {who} ended earlier."
+            f"The checks can judge the last faults only if a process runs for {CALM_S:g} s after"
+            f" healing, and {who} ended earlier."
         )
     return notes

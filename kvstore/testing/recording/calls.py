@@ -23,6 +23,13 @@ VERBS: Final = WRITE_VERBS | {"get", "list", "watch"}
 STREAMS: Final = frozenset({"Watch", "LeaseKeepAlive", "Observe", "watch"})
 WAITING: Final = STREAMS | {"Lock", "Campaign", "Snapshot"}
 """Methods that take long without any fault, and that clients cancel in ordinary use."""
+_REJECTIONS: Final = (
+    *("NOT_FOUND", "INVALID", "PERMISSION", "FAILED_PRE", "OUT_OF", "ALREADY", "UNAUTHENTICATED"),
+    *("400", "401", "403", "409", "410", "415", "422"),
+)
+"""How the codes begin with which a healthy server turns a request down."""
+_REFUSING: Final = ("fail", "fail-release")
+"""The faults that answer a write with an error of their choice, and do not forward it."""
 _AFTER_ALL_KEYS: Final = b"\xff" * 4096
 
 
@@ -39,6 +46,9 @@ class Span(NamedTuple):
 
     def covers(self, key: bytes) -> bool:
         return self.key <= key < self.limit
+
+    def overlaps(self, other: Span) -> bool:
+        return self.key < other.limit and other.key < self.limit
 
 
 class Pair(NamedTuple):
@@ -226,6 +236,16 @@ class Call:
         return not self.answered or self.method == "Watch"
 
     @property
+    def rejected(self) -> bool:
+        """Whether it has failed in a way that no retry of the same request can change."""
+        return self.code.startswith(_REJECTIONS) and self.failed and self.fault not in _REFUSING
+
+    @property
+    def finds_no_lease(self) -> bool:
+        """Whether the server has said that its lease has ended."""
+        return "lease not found" in self.message and self.rejected
+
+    @property
     def holds_lease(self) -> bool:
         """Whether it has taken or renewed a Lease of Kubernetes, and its client knows that."""
         return self.method in WRITE_VERBS and self.code == OK and bool(self.holder and self.ttl)
@@ -233,7 +253,7 @@ class Call:
     @property
     def refused(self) -> bool:
         """Whether the member has certainly not applied it."""
-        never_sent = self.fault in ("fail", "fail-release")
+        never_sent = self.fault in _REFUSING
         return never_sent or self.code in ("NOT_FOUND", "RESOURCE_EXHAUSTED", "UNAUTHENTICATED")
 
     def operations(self, *, all_branches: bool = False) -> Sequence[Operation]:
@@ -242,6 +262,10 @@ class Call:
             return () if self.request is None else (self.request,)
         parts = self.request.parts(all_branches=all_branches)
         return [part for part in parts if isinstance(part, Operation)]
+
+    def leases(self) -> set[int]:
+        """Return those under which it asks to write, in any branch."""
+        return {each.lease for each in self.operations(all_branches=True)} - {0}
 
     def compares(self) -> Sequence[Compare]:
         """Return the conditions of a Txn, at any depth."""

@@ -1,7 +1,7 @@
 """Runs a user's Python programs against simulated members, in virtual time.
 
 search       the decorator, which tries seeds until one fails
-failure      shrinks a failure; `explain` tells of it, with the writes that `evidence` chooses
+failure      shrinks a failure; `explain` tells of it, in a `timeline` with its `evidence`
 tally        what the seeds that passed have tried; `workers` runs seeds in several processes
 covered      brings what coverage.py measures in those processes back to the parent
 settings     what pytest asks for, through `plugin`

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Concatenate, Final, NoReturn, ParamSpec
 
 from kvstore.testing.checks import rules
+from kvstore.testing.checks.patience import PATIENCE_S
 from kvstore.testing.faults.catalogue import KINDS
 from kvstore.testing.faults.steps import unnamed_note
 from kvstore.testing.security import User, parse_users
@@ -42,6 +43,7 @@ def simulate(
     users: Mapping[str, str | User] | None = None,
     strict: bool = False,
     allow: Iterable[str] = (),
+    patience_s: float = PATIENCE_S,
 ) -> Callable[[Callable[Concatenate[Any, P], Awaitable[object]]], Callable[..., None]]:
     """Run an async test on a simulated cluster, once for each seed. It gets `sim` and its fixtures.
 
@@ -51,14 +53,16 @@ def simulate(
         users: enable authentication with these users, as on `Cluster`.
         strict: an error that a check finds in the calls fails the seed.
         allow: the names of checks to turn off.
+        patience_s: virtual seconds that a process has to answer an incident, such as a lost watch.
     """
     if callable(seeds):
         raise TypeError("write @simulate(), with parentheses")
     chosen = seeds if isinstance(seeds, int) else list(seeds)
     if not chosen or not all(isinstance(n, int) and n >= 0 for n in _listed(chosen)):
         raise ValueError(f"seeds: expected a number above 0, or a list of seeds, not {seeds!r}")
-    if isinstance(timeout_s, str) or not 0 < timeout_s < math.inf:
-        raise ValueError(f"timeout_s: expected a number above 0, not {timeout_s!r}")
+    for name, seconds in (("timeout_s", timeout_s), ("patience_s", patience_s)):
+        if isinstance(seconds, str | None) or not 0 < seconds < math.inf:
+            raise ValueError(f"{name}: expected a number above 0, not {seconds!r}")
     parsed = parse_users(users or {})
     try:
         allowed = rules.known(allow)
@@ -84,6 +88,7 @@ def simulate(
                     users=parsed,
                     strict=strict,
                     allowed=allowed,
+                    patience_s=patience_s,
                     sandbox=sandbox,
                     watchdog=watchdog,
                     caplog=given.get("caplog"),

@@ -123,6 +123,7 @@ class Test:
     users: Mapping[str, User]
     strict: bool
     allowed: Collection[str]
+    patience_s: float
     sandbox: Sandbox
     watchdog: Watchdog
     caplog: Any = None
@@ -159,6 +160,7 @@ class _Trial:
         self._cluster = SimulatedCluster(world, test.users)
         self._chaos = Chaos(world, self._cluster, plan.seed, plan.steps)
         self._passed = False
+        self._longest_calm_s = calm.longest_wait_s(test.patience_s)
         self._returned: list[Exit] = []
         """The end of the test's own life for the checks, although it waits through the calm."""
         self._healing: int | None = None
@@ -171,7 +173,7 @@ class _Trial:
         began = loop.now
 
         def end() -> float:
-            calm_s = calm.MAX_CALM_S + START_S if self._passed else 0
+            calm_s = self._longest_calm_s + START_S if self._passed else 0
             return began + self._test.timeout_s + self._chaos.seconds + calm_s
 
         try:
@@ -215,15 +217,15 @@ class _Trial:
         return await self._calm()
 
     async def _calm(self) -> None:
-        """Let the processes run on without faults, for the checks that say "never"."""
+        """Let the processes run on without faults, so that the last incidents can be judged."""
         world, cluster, strict = self._world, self._cluster, self._test.strict
         if cluster.faults and not strict:
             return
         if cluster.faults:
             cluster.heal()
         healing = self._healing = max([self._chaos.healed, *(f.end for f in cluster.records())])
-        least_s = CALM_S if strict else 0
-        for wait_s in calm.waits(lambda: (world.now_ns - healing) / NS_PER_S, self._judge, least_s):
+        bounds = (CALM_S if strict else 0, self._longest_calm_s)
+        for wait_s in calm.waits(lambda: (world.now_ns - healing) / NS_PER_S, self._judge, *bounds):
             await asyncio.sleep(wait_s)
 
     def _recorded(self, process: Process) -> RecordedProcess:
@@ -233,7 +235,7 @@ class _Trial:
         return RecordedProcess(process.name, output=list(process.output), exits=exits)
 
     def _judge(self) -> Verdict:
-        world = self._world
+        world, test = self._world, self._test
         recording = world.recorder.recording(
             world.recorder.calls(),
             map(self._recorded, world.processes.values()),
@@ -243,7 +245,9 @@ class _Trial:
             self._healing,
         )
         recording = replace(recording, has_refusals=True, scripted=not self._chaos.seconds)
-        verdict = judge(recording, strict=self._test.strict, allowed=self._test.allowed)
+        verdict = judge(
+            recording, strict=test.strict, allowed=test.allowed, patience_s=test.patience_s
+        )
         self._judged = recording, verdict
         return verdict
 

@@ -22,17 +22,18 @@ S = 10**9
 FACTS = {
     "watch-abandoned": r'The watch of cache on prefix "jobs/" was compacted at [\d.]+ s, after'
     r' compact-watch at .* missed the events from "jobs/\d+" at revision \d+ on\.',
-    "watch-gap": r"cache .* after compact-watch at .* the next one began at revision \d+\. It never"
-    r' got or read "jobs/\d+" at revision \d+',
+    "watch-gap": r"cache .* after compact-watch at .* the next one began at revision \d+\. It did"
+    r' not get or read "jobs/\d+" at revision \d+',
     "list-watch-gap": r'cache .* had read there at revision \d+\. It lost "jobs/\d+" at revision',
     "lock-kept": r'The release of "job", which w\d had taken at revision \d+, failed at .* after'
-    r" fail-release at .* asked for it\.",
+    r" fail-release at .* still renewed the lease 1\d\.\d s later",
+    "read-abandoned": r'A read of "rate" by web failed .* after fail at .* did not read there',
     "key-not-restored": r'"services/web" of web went .* revision 3, at .* after expire-lease at',
     "no-recovery": r'A Put of "status" by web failed .* after expire-lease .* lease not found',
-    "write-without-lock": r'w\d ended .* after pause-holder w\d .* the lock "billing", but .* wrote'
-    r' "invoices/\d+" at revision \d+\.',
+    "write-without-lock": r'w\d ended .* after expire-lease .* the lock "billing", but .* wrote'
+    r' "invoices/\d+" at revision \d+\..* after it could know\.',
 }
-NEVER = ("watch-abandoned", "watch-gap", "lock-kept", "key-not-restored", "no-recovery")
+INCIDENTS = sorted(set(CHECKS) - {"list-watch-gap", "write-without-lock"})
 
 
 def run(name, *, wrong=True, **options):
@@ -159,8 +160,8 @@ def test_an_unknown_check_is_named():
         simulate(allow=["watch-gab"])
 
 
-@pytest.mark.parametrize("name", NEVER)
-def test_never_is_not_said_of_a_run_that_was_cut_short(name):
+@pytest.mark.parametrize("name", INCIDENTS)
+def test_no_incident_is_judged_in_a_run_that_was_cut_short(name):
     whole = recording_of(name)
     [incident] = (found.first.time for found in judge(whole).found if found.check == name)
     killed = [replace(p, exits=[Exit(incident + 2 * S, "was killed")]) for p in whole.processes]
@@ -182,7 +183,7 @@ def test_nothing_is_concluded_from_events_that_are_missing(name):
 
 
 def test_a_check_that_crashes_is_named_and_fails_only_a_strict_run(monkeypatch):
-    whole = recording_of("key-not-restored")
+    whole = recording_of("list-watch-gap")
     monkeypatch.setitem(CHECKS, "watch-gap", CHECKS["watch-gap"]._replace(find=lambda _: [None]))
     verdict = judge(whole)
     assert (verdict.validity, len(verdict.found)) == (Validity.VALID, 1)
@@ -191,7 +192,7 @@ def test_a_check_that_crashes_is_named_and_fails_only_a_strict_run(monkeypatch):
 
 
 def test_a_strict_run_is_unknown_if_calls_were_dropped_or_cannot_be_attributed():
-    whole = recording_of("key-not-restored")
+    whole = recording_of("list-watch-gap")
     shared = Process("any copy", whole.processes[-1].calls[:1], role=Role.SHARED)
     assert judge(whole, strict=True).validity is Validity.VALID
     for part in replace(whole, whole_from=S), replace(whole, processes=[*whole.processes, shared]):

@@ -36,6 +36,24 @@ async def follower(after_compaction="list", first="list"):
                     pass
 
 
+async def reloader(retries):
+    """It watches from "now", and then reads."""
+    async with AsyncClient(timeout_s=2) as etcd:
+        while True:
+            with contextlib.suppress(Compacted):
+                async with etcd.events("rate") as events:
+                    while True:
+                        try:
+                            await etcd.value("rate")
+                        except ClientError:
+                            await asyncio.sleep(1)
+                            if retries:
+                                continue
+                        break
+                    async for _ in events:
+                        pass
+
+
 async def locker(retries):
     """A lock of its own making, with a lease for each attempt."""
 
@@ -78,9 +96,10 @@ async def reporter(new_lease):
         await forever(report)
 
 
-async def holder(fenced):
+async def holder(fenced, work_s=0):
     async def work(number):
         async with etcd.lock("billing", ttl=3) as lock:
+            await asyncio.sleep(work_s)
             await (lock if fenced else etcd).put(f"invoices/{number}", "issued")
 
     async with AsyncClient(timeout_s=30) as etcd:
@@ -96,6 +115,14 @@ async def compacted(sim, **how):
         sim.compact_watch()
 
 
+async def failed_reload(sim, wrong):
+    sim.spawn("web", reloader, retries=not wrong)
+    await asyncio.sleep(3)
+    with sim.fail("corrupt", method="Range"):
+        sim.compact_watch()
+        await asyncio.sleep(3)
+
+
 async def failed_release(sim, wrong):
     for name in ("w1", "w2"):
         sim.spawn(name, locker, retries=not wrong)
@@ -107,6 +134,13 @@ async def failed_release(sim, wrong):
 async def expired(sim, service, right):
     sim.spawn("web", service, right)
     await asyncio.sleep(2)
+    sim.expire_lease()
+
+
+async def slow_holder(sim, wrong):
+    for name in ("w1", "w2"):
+        sim.spawn(name, holder, fenced=not wrong, work_s=5)
+    await asyncio.sleep(16)
     sim.expire_lease()
 
 
@@ -127,8 +161,9 @@ SCENARIOS = {
     "list-watch-gap": lambda sim, wrong: compacted(
         sim, first="list, then from now" if wrong else "list"
     ),
+    "read-abandoned": failed_reload,
     "lock-kept": failed_release,
     "key-not-restored": lambda sim, wrong: expired(sim, registrant, not wrong),
     "no-recovery": lambda sim, wrong: expired(sim, reporter, not wrong),
-    "write-without-lock": paused_holder,
+    "write-without-lock": slow_holder,
 }

@@ -1,102 +1,180 @@
-"""A process failed to delete its own leased key, or to revoke the lease. It never released or used
-the key again, but went on renewing the lease. It is only a warning if nobody asks for the key.
+"""A process failed to delete its own leased key, or to revoke the lease. Or its wait for a lock
+failed, and it joined the queue again with another lease. Within the patience it neither released
+nor used the key, but it went on renewing the lease.
 
-Repeat a release until it succeeds, or stop renewing the lease so that it expires.
+Repeat a release until it succeeds, or stop renewing the lease so that it expires. Do the same after
+a failed attempt to take a lock, which may have left a key.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
-from typing import Final
+from dataclasses import dataclass, field
+from itertools import pairwise
+from typing import Final, NamedTuple
 
 from kvstore.testing.checks.finding import Finding, Level
-from kvstore.testing.checks.run import NEVER, Life, Run, when
-from kvstore.testing.recording.calls import OK, Action, Call, Ending, Txn
-from kvstore.testing.recording.key_history import Claim, lock_of
-from kvstore.testing.recording.records import NS_PER_S
+from kvstore.testing.checks.leased_keys import LeasedKey
+from kvstore.testing.checks.run import Life, Run, when
+from kvstore.testing.checks.spans import NEVER
+from kvstore.testing.recording.calls import OK, Action, Call, Operation, Txn
 from kvstore.text.words import duration, quoted
 
 LEVEL: Final = Level.ERROR
-_LATER_NS: Final = 5 * NS_PER_S
-"""A renewal this long after the failure is not one that was under way."""
+
+
+class _Failure(NamedTuple):
+    """The moment from which a process has wanted to be rid of a key."""
+
+    time: int
+    call: Call
+    is_release: bool
+
+
+@dataclass(slots=True)
+class _Calls:
+    """The calls of a process that concern one of its leased keys, oldest first.
+
+    Attributes:
+        uses: they have shown the process that it has the key.
+        attempts: they asked for the key again, and did not get it.
+    """
+
+    releases: list[Call] = field(default_factory=list)
+    uses: list[Call] = field(default_factory=list)
+    attempts: list[Call] = field(default_factory=list)
 
 
 def find(run: Run) -> Iterator[Finding]:
-    kept = [(life, *each) for life in run.lives for each in _failed_releases(run, life).items()]
-    wanted = _wanted(run) if kept else {}
-    for life, claim, release in kept:
-        renewals = [each for each, _ in life.renewals.get(claim.lease, ()) if each.ttl]
-        if not renewals or not run.has_all_events(claim.since.time, NEVER):
+    for life in run.lives:
+        own_keys = [each for each in run.leased_keys[life] if each.claim.lease in life.renewals]
+        if not own_keys:
             continue
-        renewed, fault = renewals[-1].time - release.end, run.causes.of_call(release, release.end)
-        waiting = sorted(who for who, at in wanted.get(claim.lock, {}).items() if at > release.end)
-        waits = f", while {' and '.join(waiting[:3])} asked for it" if waiting else ""
-        yield Finding(
-            level=Level.ERROR if waiting else Level.WARNING,
-            who=life.process.name,
-            time=release.end,
-            certain_at=run.calm_after(release.end) if renewed > _LATER_NS else NEVER,
-            text=f"The release of {quoted(claim.key)}, which {life.who} had taken at revision"
-            f" {claim.since.revision}, failed {when(release.end, fault)}. It still renewed the"
-            f" lease {duration(max(0, renewed))} later{waits}.",
-            calls=[release, life.renewals[claim.lease][-1][1]],
-            keys=[claim.key],
-            fault=fault,
-        )
+        calls, failed_waits = _Index(life, own_keys).calls, dict(_failed_waits(life, own_keys))
+        for leased in own_keys:
+            releases = (_Failure(c.end, c, True) for c in calls[leased].releases if _is_vain(c))
+            failures = [*filter(None, [failed_waits.get(leased)]), *releases]
+            kept = (_judge(run, life, leased, calls[leased], each) for each in failures)
+            if finding := next(filter(None, kept), None):
+                yield finding
 
 
-def _failed_releases(run: Run, life: Life) -> dict[Claim, Call]:
-    """Return the claims that remain, and whose last use by this life was a failed release."""
-    own = {k: c for k, c in run.history.claims.items() if c.owner == life.process.name}
-    if not own or not any(call.failed for call in life.calls):
-        return {}
-    of_lease: dict[int, list[Claim]] = defaultdict(list)
-    for claim in own.values():
-        of_lease[claim.lease].append(claim)
-    failed: dict[Claim, Call] = {}
-    for call in life.calls:
-        released = list(of_lease.get(call.lease, ())) if call.method == "LeaseRevoke" else []
-        used = [own.get(each.span.key) for each in call.compares() if _succeeded(call)]
-        for each in call.operations(all_branches=True):
-            if each.action is Action.ACQUIRE:
-                used += [claim for claim in of_lease.get(each.lease, ()) if claim.lock == each.key]
-            elif (named := own.get(each.key)) and each.action is Action.DELETE:
-                released.append(named)
-            elif named and each.action is Action.PUT and each.lease == named.lease:
-                used.append(named)
-        for claim in filter(None, used):
-            failed.pop(claim, None)
-        if call.failed and not call.read_at:
-            failed |= {claim: call for claim in released if _is_unchanged(run, claim, call)}
-    return failed
+def _judge(
+    run: Run, life: Life, leased: LeasedKey, calls: _Calls, failure: _Failure
+) -> Finding | None:
+    claim, due = leased.claim, run.due(life, failure.time)
+    if leased.end <= due or _is_answered(calls, failure, due):
+        return None
+    if not run.has_all_events(claim.since.time, due):
+        return None
+    # Only a renewal after the patience shows that it is not just letting the lease expire.
+    renewals = [each for each in life.renewals[claim.lease] if each[0].ttl]
+    late = next((each for each in renewals if due <= each[0].time < leased.end), None)
+    if late is None and leased.end < NEVER:
+        return None
+    fault = run.causes.of_call(failure.call, failure.time)
+    what = f"The release of {quoted(claim.key)}, which {life.who} had taken"
+    if not failure.is_release:
+        what = f"The wait of {life.who} with the key {quoted(claim.key)}, which it had written"
+    return Finding(
+        level=LEVEL,
+        who=life.process.name,
+        time=failure.time,
+        certain_at=late[0].time if late else NEVER,
+        text=f"{what} at revision {claim.since.revision}, failed {when(failure.time, fault)}. It"
+        f" still renewed the lease {duration((late[0].time if late else due) - failure.time)}"
+        " later, so nobody else could get past that key.",
+        calls=[failure.call, late[1]] if late else [failure.call],
+        keys=[claim.key],
+        fault=fault,
+    )
+
+
+def _is_answered(calls: _Calls, failure: _Failure, due: int) -> bool:
+    releases, uses, attempts = (
+        [call for call in each if failure.time <= call.start <= due and call is not failure.call]
+        for each in (calls.releases, calls.uses, calls.attempts)
+    )
+    # One that finds the key taken may see that it is its own. One that asks again is waiting.
+    adopts = len(attempts) == 1 and any(op.pairs for op in attempts[0].operations())
+    return bool(releases or uses) or adopts
+
+
+def _is_vain(release: Call) -> bool:
+    """If only the answer was lost, the key is gone."""
+    return release.failed and not release.read_at
+
+
+class _Index:
+    """Finds the calls of a process that concern each of its leased keys."""
+
+    def __init__(self, life: Life, own_keys: list[LeasedKey]) -> None:
+        self.calls: dict[LeasedKey, _Calls] = defaultdict(_Calls)
+        self._of_key: dict[bytes, list[LeasedKey]] = defaultdict(list)
+        self._of_lease: dict[int, list[LeasedKey]] = defaultdict(list)
+        for leased in own_keys:
+            self._of_key[leased.claim.key].append(leased)
+            self._of_lease[leased.claim.lease].append(leased)
+        for call in life.calls:
+            self._on_call(call)
+
+    def _on_call(self, call: Call) -> None:
+        if call.method == "LeaseRevoke":
+            for leased in self._of_lease.get(call.lease, ()):
+                self.calls[leased].releases.append(call)
+        for compare in call.compares() if _succeeded(call) else ():
+            if fence := self._current(compare.span.key, call):
+                self.calls[fence].uses.append(call)
+        for operation in call.operations(all_branches=True):
+            self._on_operation(call, operation)
+
+    def _on_operation(self, call: Call, operation: Operation) -> None:
+        key = operation.key
+        if operation.action is Action.ACQUIRE:
+            key = b"%s/%x" % (key, operation.lease)  # as the server's lock service names it
+        if (leased := self._current(key, call)) is None:
+            return
+        calls = self.calls[leased]
+        if operation.action is Action.DELETE:
+            calls.releases.append(call)
+        elif operation.lease == leased.claim.lease:
+            # A key that is named after its lease can only be the caller's own, so it takes it up.
+            has_it = key != leased.claim.lock or operation in call.operations()
+            (calls.uses if has_it and call.answered else calls.attempts).append(call)
+
+    def _current(self, key: bytes, call: Call) -> LeasedKey | None:
+        same_key = self._of_key.get(key, [])
+        begun = bisect_right(same_key, call.start, key=lambda each: each.start)
+        return same_key[begun - 1] if begun and call.start < same_key[begun - 1].end else None
 
 
 def _succeeded(call: Call) -> bool:
     return call.code == OK and isinstance(call.request, Txn) and bool(call.request.succeeded)
 
 
-def _is_unchanged(run: Run, claim: Claim, release: Call) -> bool:
-    last = run.history.versions[claim.key][-1]
-    return (last.call.start if last.call else last.change.time) < release.start
+def _failed_waits(life: Life, own_keys: list[LeasedKey]) -> Iterator[tuple[LeasedKey, _Failure]]:
+    """Yield the places in a lock's queue that a process has left behind for a new one."""
+    queues: dict[bytes, list[LeasedKey]] = defaultdict(list)
+    for leased in own_keys:
+        queues[leased.claim.lock].append(leased)
+    for lock, places in queues.items():
+        for old, new in pairwise(places):
+            if old.end > new.start and (failure := _last_wait(life, lock, old, new.start)):
+                yield old, failure
 
 
-def _wanted(run: Run) -> dict[bytes, dict[str, int]]:
-    """Return when each process last asked for each lock, with a lease that does not hold it."""
-    wanted: dict[bytes, dict[str, int]] = defaultdict(dict)
-    holders = {lock: each[-1].holder for lock, each in run.history.handovers.items()}
-    for life in run.lives:
-        for call in life.calls:
-            for each in call.operations(all_branches=True):
-                acquires = each.action is Action.ACQUIRE
-                lock = each.key if acquires else lock_of(each.key, each.lease)
-                if each.lease and (holder := holders.get(lock)) and holder.lease != each.lease:
-                    wanted[lock][life.who] = call.end
-        for watch, _ in life.watches:
-            claim = run.history.claims.get(watch.span.key) if not watch.span.end else None
-            if claim and watch.ending is Ending.OPEN and claim.owner != life.process.name:
-                wanted[claim.lock][life.who] = NEVER
-    for claim in run.history.claims.values():
-        if claim is not holders[claim.lock] and (own := run.life(claim.owner, claim.since.time)):
-            wanted[claim.lock][own.who] = NEVER
-    return wanted
+def _last_wait(life: Life, lock: bytes, place: LeasedKey, until: int) -> _Failure | None:
+    """Return how the last step of a wait has failed. Otherwise another thread has the new place."""
+    low, high = (
+        bisect_right(life.watches, time, key=lambda each: each[0].start)
+        for time in (place.call.start if place.call else place.start, until)
+    )
+    watches = [each for each in life.watches[low:high] if each[0].span.key.startswith(lock)]
+    if not watches:
+        failed = place.call is not None and place.call.failed
+        return _Failure(place.call.end, place.call, False) if failed and place.call else None
+    watch, stream = watches[-1]
+    is_lost = watch.broken and watch.end <= until and watch.start < place.held_from
+    return _Failure(watch.end, stream, False) if is_lost else None

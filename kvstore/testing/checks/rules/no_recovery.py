@@ -1,6 +1,6 @@
-"""From 2 s after healing, a process had no successful call, no open call and no message on a
-stream. It is an error if it made several calls and all failed, and a warning if it fell silent
-after a failure. One healthy thread hides a stuck one.
+"""The server kept rejecting a process's calls for a reason that only the process can remove, and it
+still made them when the patience was over. These are all its calls, or those with one ended lease.
+It is a warning if the process fell silent after a failure, and stayed so after healing.
 
 Look at the last error. The usual causes are a token that is never renewed, a lease that has ended,
 a client that is never reconnected, and a loop that an exception has ended.
@@ -8,75 +8,132 @@ a client that is never reconnected, and a loop that an exception has ended.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import accumulate
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from itertools import accumulate, pairwise
 from typing import Final
 
 from kvstore.testing.checks.finding import Finding, Level
+from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import Life, Run, when
-from kvstore.testing.recording.calls import OPEN, Call
-from kvstore.testing.recording.records import NS_PER_S
+from kvstore.testing.checks.spans import NEVER
+from kvstore.testing.recording.calls import OPEN, STREAMS, Call
+from kvstore.testing.recording.records import Fault
 from kvstore.text.words import count, duration, printable, quoted
 
 LEVEL: Final = Level.ERROR
-_RECONNECT_NS: Final = 2 * NS_PER_S
-_MOMENT_NS: Final = NS_PER_S
-_RETRIES: Final = 2
-"""A process that repeats a failing call more often than this is not just backing off."""
+_RETRIES: Final = 3
+"""Fewer rejections can be separate pieces of work, each of which was rightly given up."""
+_HARMLESS: Final = ("Check", "Compact", "LeaseRevoke")
+"""A health check shows no work. The other two are rejected if their work is done already."""
+_SILENCE: Final = 1.5
+"""A pause must be so many times as long as any before, since a program may call rarely."""
 
 
 def find(run: Run) -> Iterator[Finding]:
-    if (healing := run.recording.healing) is None:
-        return
     for life in run.lives:
-        calls = [call for call in life.calls if not _is_routine(call, life)]
-        last_good = max(map(_good_until, calls), default=0)
-        if life.end > healing and last_good <= healing + _RECONNECT_NS:
-            failed = [call for call in calls if call.failed and call.end >= last_good]
-            late = [call for call in failed if call.start > healing + _RECONNECT_NS]
-            # A method that has never worked for this program does not fail because of a fault.
-            worked = {call.method for call in calls if _good_until(call)}
-            if sum(call.method in worked for call in late) > 1:
-                error = printable(late[-1].message or late[-1].code, 200)
-                what = f"All its {count(len(late), 'call')} after healing failed, the last with"
-                yield _finding(run, life, Level.ERROR, failed, f'{what} "{error}".')
-            elif failed and not late and _is_silent(calls, max(life.end, run.calm_after(0))):
-                silence = duration(life.end - max(call.end for call in calls))
-                what = f"It has made no call for {silence}, and has none open."
-                yield _finding(run, life, Level.WARNING, failed, what)
+        if not any(call.failed for call in life.calls):
+            continue
+        calls = [c for c in life.calls if c.method not in _HARMLESS and c.method[:1] != "/"]
+        # One mistake often shows in both ways, which then begin with the same call.
+        series = {each[0]: each for each in (*_without_success(calls), *_by_ended_lease(calls))}
+        yield from filter(None, (_still_rejected(run, life, each) for each in series.values()))
+        yield from _fallen_silent(run, life, calls)
 
 
-def _is_routine(call: Call, life: Life) -> bool:
-    """Return whether it is a health check, or too young to tell."""
-    young = call.code == OPEN and not call.heard and call.start > life.end - _MOMENT_NS
-    return young or call.method == "Check" or call.method.startswith("/")
+def _without_success(calls: Sequence[Call]) -> Iterator[list[Call]]:
+    """Yield each series of rejected calls between which nothing has worked."""
+    series: list[Call] = []
+    worked: set[str] = set()
+    heard = 0
+    for call in calls:
+        # A stream that is merely open proves nothing: Go's client keeps one after its last lease.
+        works = call.heard if call.method in STREAMS else call.answered
+        if series and (works or heard > series[0].end):
+            yield series
+            series = []
+        if works:
+            worked.add(call.method)
+            heard = max(heard, call.heard)
+        elif call.rejected and call.method in worked:  # or no fault is the reason
+            series.append(call)
+    if series:
+        yield series
 
 
-def _good_until(call: Call) -> int:
-    return call.heard if call.failed else call.end
+def _by_ended_lease(calls: Sequence[Call]) -> Iterator[list[Call]]:
+    """Yield the rejected calls with each lease. Other threads may work well meanwhile."""
+    rejected: dict[int, list[Call]] = defaultdict(list)
+    for call in calls:
+        if call.method == "LeaseGrant" and call.answered and call.lease in rejected:
+            yield rejected.pop(call.lease)  # a program may choose the same id again
+        elif call.finds_no_lease:
+            for lease in call.leases():
+                rejected[lease].append(call)
+    yield from rejected.values()
 
 
-def _is_silent(calls: list[Call], until: int) -> bool:
-    """Return whether a pause until then is much longer than any before."""
-    busy_until = list(accumulate((call.end for call in calls), max))
-    pauses = (call.start - end for end, call in zip(busy_until, calls[1:], strict=False))
-    return until - busy_until[-1] > 1.5 * max(pauses, default=0)
-
-
-def _finding(run: Run, life: Life, level: Level, failed: list[Call], what: str) -> Finding:
-    first, fault = failed[0], run.causes.of_call(failed[0], failed[0].end)
-    fault = fault or next(reversed(run.causes.touching([life.process], first.end)), None)
-    key = f" of {quoted(first.key)}" if first.key else ""
-    last, healing = failed[-1], run.recording.healing or 0
-    repeats = sum((c.method, c.key) == (last.method, last.key) for c in failed if c.start > healing)
-    article = "An" if first.method[:1].upper() in "AEIOU" else "A"
+def _still_rejected(run: Run, life: Life, series: list[Call]) -> Finding | None:
+    first, due = series[0], run.due(life, series[0].end)
+    late = (at for at in range(_RETRIES - 1, len(series)) if series[at].start >= due)
+    number = next(late, None)
+    if number is None and not _goes_on(series, life.end):
+        return None
+    last = series[-1 if number is None else number]
+    error = printable(last.message or last.code, 200)
+    calls = count(series.index(last), "more call")
+    what = f"In the next {duration(last.end - first.end)} it made {calls} like it, the last with"
+    fault = _fault(run, life, first)
     return Finding(
-        level=level,
+        level=LEVEL,
         who=life.process.name,
         time=first.end,
-        certain_at=max(run.calm_after(0), 0 if repeats > _RETRIES else run.after_backoff(last.end)),
-        text=f"{article} {first.method}{key} by {life.who} failed {when(first.end, fault)}, and it"
-        f" has not recovered. {what}",
+        certain_at=NEVER if number is None else last.end,
+        text=f'{_failure(life, first, fault)} {what} the error "{error}".',
         calls=[first, last],
         fault=fault,
     )
+
+
+def _goes_on(series: list[Call], now: int) -> bool:
+    """Return whether another call is to be expected. A backoff may double its pauses."""
+    pauses = [later.start - call.end for call, later in pairwise(series)]
+    return bool(pauses) and now < series[-1].end + 2 * max(pauses) + REACTION_NS
+
+
+def _fallen_silent(run: Run, life: Life, calls: Sequence[Call]) -> Iterator[Finding]:
+    """It may have finished its work, so this is a warning, and is judged only after healing."""
+    healing = run.recording.healing
+    if healing is None or not calls or any(call.code == OPEN for call in calls):
+        return
+    last_good = max(call.heard if call.failed else call.end for call in calls)
+    failed = [call for call in calls if call.failed and call.end >= last_good]
+    busy_until = list(accumulate((call.end for call in calls), max))
+    if not failed or busy_until[-1] > healing + REACTION_NS:
+        return
+    due = run.due(life, max(healing, busy_until[-1]))
+    pauses = (call.start - end for end, call in zip(busy_until, calls[1:], strict=False))
+    if max(life.end, due) - busy_until[-1] > _SILENCE * max(pauses, default=0):
+        fault = _fault(run, life, failed[0])
+        yield Finding(
+            level=Level.WARNING,
+            who=life.process.name,
+            time=failed[0].end,
+            certain_at=due,
+            text=f"{_failure(life, failed[0], fault)} It has made no call for"
+            f" {duration(life.end - busy_until[-1])}, and has none open.",
+            calls=[failed[0], failed[-1]],
+            fault=fault,
+        )
+
+
+def _fault(run: Run, life: Life, call: Call) -> Fault | None:
+    expiry = run.causes.of_expiry(life.process, call.end) if call.finds_no_lease else None
+    fault = expiry or run.causes.of_call(call, call.end)
+    return fault or next(reversed(run.causes.touching([life.process], call.end)), None)
+
+
+def _failure(life: Life, call: Call, fault: Fault | None) -> str:
+    article = "An" if call.method[:1].upper() in "AEIOU" else "A"
+    key = f" of {quoted(call.key)}" if call.key else ""
+    return f"{article} {call.method}{key} by {life.who} failed {when(call.end, fault)}."

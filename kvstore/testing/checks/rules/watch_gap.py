@@ -1,8 +1,11 @@
 """A watch was cut, compacted or cancelled by the server, and the next one on the same range started
-later. An event between the two was never sent to the process, nor covered by a later read. It is
-only a warning if the process was sent a later event of each such key, or if a watch without
-a resourceVersion has lost only deletions. The check is wrong about a program that wants only new
-events, as `tail -f` does. A later list of a part of the range hides the bug.
+later. An event between the two was never sent to the process, and no read within the patience made
+up for it. A process that resumes a cut watch from a wrong revision gets only 2 s for that read.
+
+One that starts afresh needs no lost event: it may reload another key, or drop a cache. If its reads
+leave that open, the finding is a warning. So it is if a watch without a resourceVersion has lost
+only deletions. The check is wrong about a program that wants only new events, as `tail -f` does.
+A list of a part of the range hides the bug.
 
 Resume from the last event's revision plus one, and not from "now" or from the revision in the
 header of `created`. If that revision is compacted, list the keys again. In Kubernetes, resume from
@@ -15,18 +18,19 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import accumulate
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.testing.checks.finding import Finding, Level
-from kvstore.testing.checks.run import CALM_NS, Life, Run, wants, when
-from kvstore.testing.checks.spans import Highest
-from kvstore.testing.recording.calls import Action, Call, Span, Watch
+from kvstore.testing.checks.patience import REACTION_NS
+from kvstore.testing.checks.reloads import Reload, Reloads
+from kvstore.testing.checks.run import Life, Run, wants, when
+from kvstore.testing.checks.spans import Use, Uses
+from kvstore.testing.recording.calls import Action, Call, Ending, Span, Watch
 from kvstore.testing.recording.records import NS_PER_S
 from kvstore.testing.recording.run import Change
 from kvstore.text.words import count, keys_words, quoted
 
 LEVEL: Final = Level.ERROR
-_LAST_VERSIONS: Final = 1000
 _BEFORE_FAILURE_NS: Final = NS_PER_S // 2
 """Time to read that a process must have had if it then failed. The gap may be the reason."""
 
@@ -37,11 +41,20 @@ def find(run: Run) -> Iterator[Finding]:
             yield from _Watches(run, life).gaps()
 
 
+class _Gap(NamedTuple):
+    """A broken watch and its successor, each with its stream."""
+
+    old: Watch
+    old_stream: Call
+    new: Watch
+    new_stream: Call
+
+
 class _Series:
     """The created watches with one range and the same filters, oldest first."""
 
     def __init__(self, watches: list[tuple[Watch, Call]]) -> None:
-        self.watches, self.example = watches, watches[0][0]
+        self._watches, self.example = watches, watches[0][0]
         sent = sorted((watch.first, watch.last) for watch, _ in watches)
         self._firsts = [first for first, _ in sent]
         self._lasts = list(accumulate((last for _, last in sent), max))
@@ -52,14 +65,47 @@ class _Series:
             begun > 0 and self._lasts[begun - 1] >= change.revision and wants(self.example, change)
         )
 
-    def successor(self, old: Watch) -> tuple[Watch, Call] | None:
-        earlier = bisect_left(self.watches, old.end, key=lambda each: each[0].start)
-        return self.watches[earlier] if earlier < len(self.watches) else None
+    def gaps(self) -> Iterator[_Gap]:
+        for old, stream in self._watches:
+            earlier = bisect_left(self._watches, old.end, key=lambda each: each[0].start)
+            if old.broken and earlier < len(self._watches):
+                yield _Gap(old, stream, *self._watches[earlier])
+
+
+class _Reads(NamedTuple):
+    """The reads of a process. Peeks are indexed by time, and the others by revision.
+
+    Attributes:
+        peeks: they count, or fetch only the first keys.
+        beginnings: watches that begin with all objects, and so tell of all but deletions.
+        whole: they tell of every change in their range.
+        lists: those of `whole` that are on more than one key.
+    """
+
+    peeks: Uses
+    beginnings: Uses
+    whole: Uses
+    lists: Uses
+
+    @classmethod
+    def of(cls, life: Life) -> _Reads:
+        peeks, beginnings, whole = [], [], []
+        for read in life.reads():
+            if read.action is Action.COUNT and not read.span.end:
+                continue  # clients count one key to learn the revision, and not its value
+            if read.call.watches:
+                beginnings.append(read.use)
+            if read.partial:
+                peeks.append(Use(read.span, read.call.start, read.call.start))
+            elif all(watch.lists for watch in read.call.watches):
+                whole.append(read.use)
+        lists = (use for use in whole if use.span.end)
+        return cls(Uses(peeks), Uses(beginnings), Uses(whole), Uses(lists))
 
 
 class _Watches:
     def __init__(self, run: Run, life: Life) -> None:
-        self._run, self._life = run, life
+        self._run, self._life, self._reloads = run, life, Reloads(run, life)
         alike = defaultdict(list)
         for watch, stream in life.watches:
             if watch.first:
@@ -70,69 +116,72 @@ class _Watches:
         for series in self._all:
             if not series.example.span.end:
                 self._on_key[series.example.span.key].append(series)
-        # Clients count one key to learn the revision, which tells them nothing of its value.
-        reads = [read for read in life.reads() if read.span.end or read.action is not Action.COUNT]
-        self._peeked = Highest((read.span, read.call.start) for read in reads if read.partial)
-        # A watch that begins with all objects tells of every change but a deletion.
-        self._began = Highest((read.span, read.revision) for read in reads if read.call.watches)
-        reads = [
-            read
-            for read in reads
-            if not read.partial and all(watch.lists for watch in read.call.watches)
-        ]
-        self._read = Highest((read.span, read.revision) for read in reads)
-        self._listed = Highest((read.span, read.revision) for read in reads if read.span.end)
+        self._reads = _Reads.of(life)
 
     def gaps(self) -> Iterator[Finding]:
         for series in self._all:
-            # A program that lists any part of the range again may know that it needs no more.
-            known = self._listed.overlapping(series.example.span)
-            peeked = self._peeked.overlapping(series.example.span)
-            for old, stream in series.watches:
-                successor = series.successor(old) if old.broken else None
+            judged = 0
+            for gap in series.gaps():
+                due = self._due(gap)
                 # One that goes on to count, or to read the first key, takes events only as hints.
-                if successor and peeked < successor[0].start:
-                    skipped = self._run.events(old, max(old.last, known), successor[0].first)
-                    lost = [each for each in skipped if not self._knows(series, each)]
-                    if successor[0].initial:
-                        lost = [each for each in lost if self._existed(each, old.last)]
-                    known = max(known, lost[-1].revision if lost else 0)
-                    if lost:
-                        yield self._finding(series, lost, (old, stream), successor)
+                if self._reads.peeks.first(gap.old.span, gap.new.start) <= due:
+                    continue
+                skipped = self._run.events(gap.old, max(gap.old.last, judged), gap.new.first)
+                lost = [each for each in skipped if self._is_lost(each, gap, due)]
+                judged = max(judged, gap.new.first - 1)
+                if lost and (level := self._level(gap, lost[0])):
+                    yield self._finding(level, gap, lost, due)
 
-    def _knows(self, own: _Series, change: Change) -> bool:
-        if own.was_sent(change) or self._read.overlapping(Span(change.key)) >= change.revision:
-            return True
-        began = self._began.overlapping(Span(change.key))
-        if change.value is not None and began >= change.revision:
-            return True
+    def _means_to_resume(self, gap: _Gap) -> bool:
+        """After a cut, a revision that no read has given it shows that it expects every event."""
+        has_chosen = gap.old.ending is Ending.CUT and gap.new.start_revision > 0
+        return has_chosen and not self._reloads.gave_revision(gap.old, gap.new)
+
+    def _due(self, gap: _Gap) -> int:
+        """A process that expects every event has nothing to wait for: a later read is chance."""
+        if self._means_to_resume(gap):
+            return self._run.undisturbed(self._life, gap.new.start + REACTION_NS)
+        return self._run.due(self._life, gap.new.start)
+
+    def _is_lost(self, change: Change, gap: _Gap, due: int) -> bool:
+        key, revision = Span(change.key), change.revision
+        # A program that lists any part of the range again may know that it needs no more.
+        listed = self._reads.lists.first(gap.old.span, revision) <= due
+        read = self._reads.whole.first(key, revision) <= due
+        if listed or read or self._was_sent(change):
+            return False
+        if change.value is not None and self._reads.beginnings.first(key, revision) <= due:
+            return False
+        # An object that came and went within the gap is in no cache, so none has to be removed.
+        was_known = self._run.history.versions[change.key][0].change.revision <= gap.old.last
+        return was_known or not gap.new.initial
+
+    def _was_sent(self, change: Change) -> bool:
         covering = (series for series in self._wide if series.example.span.covers(change.key))
         return any(each.was_sent(change) for each in (*self._on_key.get(change.key, ()), *covering))
 
-    def _existed(self, change: Change, revision: int) -> bool:
-        return self._run.history.versions[change.key][0].change.revision <= revision
+    def _level(self, gap: _Gap, first_lost: Change) -> Level | None:
+        """Return None if the process has started afresh, and so needs none of the lost events."""
+        if gap.new.initial:
+            return Level.WARNING
+        if self._means_to_resume(gap):
+            return Level.ERROR
+        reload = self._reloads.after(gap.old, gap.new, first_lost.time)
+        return {Reload.NONE: Level.ERROR, Reload.PERHAPS: Level.WARNING}.get(reload)
 
-    def _finding(
-        self, series: _Series, lost: list[Change], old: tuple[Watch, Call], new: tuple[Watch, Call]
-    ) -> Finding:
-        run, life, (ended, stream), (resumed, _) = self._run, self._life, old, new
-        stale = next((each for each in lost if not self._is_superseded(series, each)), None)
-        shown, fault = stale or lost[0], run.causes.of_call(stream, ended.end)
+    def _finding(self, level: Level, gap: _Gap, lost: list[Change], due: int) -> Finding:
+        life, old, new = self._life, gap.old, gap.new
+        fault = self._run.causes.of_call(gap.old_stream, old.end)
         others = f", nor {count(len(lost) - 1, 'other event')}" * (len(lost) > 1)
         return Finding(
-            level=Level.ERROR if stale and not resumed.initial else Level.WARNING,
+            level=level,
             who=life.process.name,
-            time=ended.end,
-            certain_at=resumed.start + (_BEFORE_FAILURE_NS if life.failed else CALM_NS),
-            text=f"The watch of {life.who} on {keys_words(*ended.span)} was {ended.ending}"
-            f" {when(ended.end, fault)}, and the next one began at revision {resumed.first}. It"
-            f" never got or read {quoted(shown.key)} at revision {shown.revision}{others}.",
-            calls=[stream, new[1]],
-            keys=[shown.key],
+            time=old.end,
+            certain_at=min(due, new.start + _BEFORE_FAILURE_NS) if life.failed else due,
+            text=f"The watch of {life.who} on {keys_words(*old.span)} was {old.ending}"
+            f" {when(old.end, fault)}, and the next one began at revision {new.first}. It"
+            f" did not get or read {quoted(lost[0].key)} at revision {lost[0].revision}{others}.",
+            calls=[gap.old_stream, gap.new_stream],
+            keys=[lost[0].key],
             fault=fault,
         )
-
-    def _is_superseded(self, series: _Series, change: Change) -> bool:
-        """Return whether it was sent one of the key's last events, if they are later."""
-        last = self._run.history.versions[change.key][-_LAST_VERSIONS:]
-        return any(v.change.revision > change.revision and series.was_sent(v.change) for v in last)

@@ -1,7 +1,9 @@
-"""A process wrote a key after its lease on a lock or election had ended. The check learns what a
-lock guards from the run: keys whose names differ only in numbers, which its holders write, and
-never a process that is merely without it. A write that compares the lock, or a key's value or
-revision, is safe. The check is wrong about a late write that is harmless.
+"""A process wrote a key after its lease on a lock or election had ended. It is an error if the
+process sent the write more than 2 s after it could know that, and a warning if the write may have
+been in flight. The check learns what a lock guards from the run: keys whose names differ only in
+numbers, which its holders write, and never a process that is merely without it. A write that
+compares the lock, or a key's value or revision, is safe. The check is wrong about a late write that
+is harmless.
 
 No process can know that it still holds a lock when its write arrives. Send the write in a Txn that
 compares the create revision of the lock's key. With our client, use `lock.put` or `lock.txn`.
@@ -15,14 +17,19 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from kvstore.testing.checks import patience
 from kvstore.testing.checks.finding import Finding, Level
+from kvstore.testing.checks.patience import REACTION_NS, Deadlines
 from kvstore.testing.checks.run import Life, Run, when
+from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.recording.calls import Call
 from kvstore.testing.recording.key_history import UNKNOWN, Claim, Version, key_shape
+from kvstore.testing.recording.records import NS_PER_S
 from kvstore.text.words import duration, quoted
 
-LEVEL: Final = Level.WARNING
+LEVEL: Final = Level.ERROR
 _GUARDED_WRITES: Final = 3
+"""Writes by holders that show a key to be guarded, unless a late one overwrites the successor's."""
 _MAX_LOCKS: Final = 8
 """The last kinds of lock of each process that are matched with its writes."""
 
@@ -39,6 +46,8 @@ class _Locks:
     held: Counter[bytes] = field(default_factory=Counter)
     lost: dict[bytes, _Loss] = field(default_factory=dict)
     """Until it holds such a lock again."""
+    written: set[tuple[bytes, bytes]] = field(default_factory=set)
+    """The shapes of the keys that it has written as a holder, each with that of the lock."""
 
 
 def find(run: Run) -> Iterator[Finding]:
@@ -63,6 +72,7 @@ class _Writes:
         self._explained: Counter[tuple[bytes, bytes]] = Counter()
         """Writes by a holder, or by a process that had lost the lock."""
         self._late: list[tuple[tuple[bytes, bytes], Life, Version, _Loss]] = []
+        self._known_at: dict[Claim, int] = {}
 
     def unguarded(self) -> Iterator[Finding]:
         for version in self._run.history.in_order:
@@ -80,7 +90,31 @@ class _Writes:
             always = self._explained[pair] == self._all[pair[0]]
             enough = 1 if self._overwrites_successor(version, loss) else _GUARDED_WRITES
             if always and self._inside[pair] >= enough:
-                yield _finding(self._run, life, version, loss)
+                known_for = self._known_for(pair, life, version, loss)
+                yield _finding(self._run, life, version, loss, known_for)
+
+    def _known_for(
+        self, pair: tuple[bytes, bytes], life: Life, version: Version, loss: _Loss
+    ) -> int:
+        """Return how long a writer had known of its loss, or 0 if the write may be innocent."""
+        assert version.call is not None
+        run, sent = self._run, version.call.start
+        if loss.claim not in self._known_at:
+            self._known_at[loss.claim] = max(loss.version.change.time, _could_know(life, loss))
+        known = self._known_at[loss.claim]
+        # A frozen process can look at neither its clock nor its answers.
+        freezes = Deadlines(patience.freezes(run.recording, life.process.name, REACTION_NS))
+        in_flight = sent <= freezes.moved(known + REACTION_NS)
+        # One that waits for the lock again, and never wrote there as a holder, may not need it.
+        asked_again = self._last_claim(life, pair[1], sent) > loss.claim.since.time
+        unguarded = asked_again and pair not in self._locks[life].written
+        return 0 if in_flight or unguarded else sent - known
+
+    def _last_claim(self, life: Life, lock: bytes, time: int) -> int:
+        """Return when a life had last asked for a shape of lock before a moment."""
+        own_keys = self._run.leased_keys[life]
+        earlier = reversed(range(bisect_left(own_keys, time, key=lambda each: each.start)))
+        return next((own_keys[n].start for n in earlier if own_keys[n].shape == lock), 0)
 
     def _overwrites_successor(self, version: Version, loss: _Loss) -> bool:
         versions, late = self._run.history.versions[version.change.key], version.change.revision
@@ -116,6 +150,8 @@ class _Writes:
         for lock in {*list(locks.held)[-_MAX_LOCKS:], *locks.lost}:
             self._inside[shape, lock] += lock in locks.held
             self._explained[shape, lock] += 1
+            if lock in locks.held:
+                locks.written.add((shape, lock))
             loss = None if lock in locks.held else locks.lost[lock]
             if loss is not None and not _is_fenced(call, loss.claim):
                 self._late.append(((shape, lock), life, version, loss))
@@ -128,7 +164,23 @@ def _is_fenced(call: Call, claim: Claim) -> bool:
     )
 
 
-def _finding(run: Run, life: Life, version: Version, loss: _Loss) -> Finding:
+def _could_know(life: Life, loss: _Loss) -> int:
+    """Return when a process was told of a lease's end, or its last renewal had run out."""
+    lease, deletion = loss.claim.lease, loss.version.change
+    renewals = [each for each, _ in life.renewals.get(lease, ()) if each.ttl]
+    last = renewals[-1] if renewals else life.grants.get(lease)
+    ran_out = last.time + (last.ttl or 0) * NS_PER_S if last else NEVER
+    # The time of each event is not recorded, but none was sent after these two.
+    sent = (
+        min(watch.end, stream.heard)
+        for watch, stream in life.watches
+        if watch.first <= deletion.revision <= watch.last and watch.span.covers(deletion.key)
+        if watch.deletes
+    )
+    return min(life.told_of_end(lease), ran_out, *sent)
+
+
+def _finding(run: Run, life: Life, version: Version, loss: _Loss, known_for: int) -> Finding:
     change, lock, ended = version.change, loss.claim.lock, loss.version.change
     held = run.history.holder(lock, ended.revision - 1) is loss.claim
     lost = "the lock" if held else "its place in the queue for"
@@ -137,14 +189,15 @@ def _finding(run: Run, life: Life, version: Version, loss: _Loss) -> Finding:
     verb = "deleted" if change.value is None else "wrote"
     fault = run.causes.of_expiry(life.process, ended.time)
     later = duration(max(0, change.time - ended.time))
+    knew = f" It sent that {duration(known_for)} after it could know." if known_for else ""
     return Finding(
-        level=LEVEL,
+        level=LEVEL if known_for else Level.WARNING,
         who=life.process.name,
         time=change.time,
         certain_at=0,
         text=f"The lease of {life.who} ended {when(ended.time, fault)}, so it lost {lost}"
         f" {quoted(lock)}, but {later} later it {verb} {quoted(change.key)} at revision"
-        f" {change.revision}.{successor}",
+        f" {change.revision}.{successor}{knew}",
         calls=[version.call] if version.call else [],
         keys=[change.key, loss.claim.key],
         fault=fault,

@@ -1,0 +1,69 @@
+"""For how long each leased key lasted, and from when it held its lock."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import pairwise
+
+from kvstore.testing.checks.spans import NEVER
+from kvstore.testing.recording.calls import Call
+from kvstore.testing.recording.key_history import Claim, KeyHistory, Version, key_shape
+
+
+@dataclass(eq=False, slots=True)
+class LeasedKey:
+    """One claim from its start to its end. A time that has not come is NEVER.
+
+    Attributes:
+        call: the one that has made it, if that is known.
+        held_from: when it was first in the queue of its lock. Other leased keys are so at once.
+        last: the event that has ended it.
+        rewritten: when its key was next written after that.
+    """
+
+    claim: Claim
+    call: Call | None
+    held_from: int
+    last: Version | None = None
+    rewritten: int = NEVER
+
+    @property
+    def start(self) -> int:
+        return self.claim.since.time
+
+    @property
+    def end(self) -> int:
+        return self.last.change.time if self.last else NEVER
+
+    @property
+    def shape(self) -> bytes:
+        """That of its lock, which stands for a place in the program."""
+        return key_shape(self.claim.lock)
+
+
+def of(history: KeyHistory) -> list[LeasedKey]:
+    """Return all of a run, oldest first."""
+    return sorted(_unsorted(history), key=lambda each: each.claim.since.revision)
+
+
+def _unsorted(history: KeyHistory) -> Iterator[LeasedKey]:
+    leased = [v for v in history.in_order if v.change.lease or v.ended]
+    by_revision = {version.change.revision: version for version in leased}
+    held_from = {
+        id(holder): by_revision[revision].change.time
+        for handovers in history.handovers.values()
+        for revision, holder in handovers
+    }
+
+    def leased_key(claim: Claim, last: Version | None = None, rewritten: int = NEVER) -> LeasedKey:
+        call = by_revision[claim.since.revision].call
+        return LeasedKey(claim, call, held_from.get(id(claim), NEVER), last, rewritten)
+
+    yield from map(leased_key, history.claims.values())
+    for key in dict.fromkeys(version.change.key for version in leased):
+        for version, following in pairwise([*history.versions[key], None]):
+            if version and version.ended:
+                yield leased_key(
+                    version.ended, version, following.change.time if following else NEVER
+                )

@@ -1,0 +1,112 @@
+"""The time that a process has to answer an incident.
+
+An incident is a lost watch, an ended lease, a failed release, or a failed read that a watch needs.
+The recording cannot show which other calls a process must make before it can answer. So the
+patience runs out only after a period in which nothing has set the process back.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate
+from typing import Final, NamedTuple
+
+from kvstore.testing.recording.calls import STREAMS, WAITING, Call
+from kvstore.testing.recording.key_history import key_shape
+from kvstore.testing.recording.records import NS_PER_S
+from kvstore.testing.recording.run import Reach, Recording
+
+PATIENCE_S: Final = 10.0
+KUBERNETES_PATIENCE_S: Final = 65.0
+"""After errors, client-go waits for up to a minute before it lists and watches again."""
+REACTION_NS: Final = 2 * NS_PER_S
+"""Time that a process may take for its next step if it does not back off, on a busy machine."""
+_SLOW_NS: Final = NS_PER_S // 2
+"""The shortest delay that chaos injects. A call that takes less has held nothing up."""
+_ON_LINKS: Final = ("partition", "cut", "slow", "etcd-")
+"""Under these faults every member takes connections, so each attempt is a recorded call."""
+
+
+class Setback(NamedTuple):
+    """If it begins before a deadline, that deadline moves to `until`."""
+
+    start: int
+    until: int
+
+
+class Deadlines:
+    """Moves deadlines past the setbacks of one process."""
+
+    def __init__(self, setbacks: Iterable[Setback]) -> None:
+        ordered = sorted(setbacks)
+        self._starts = [each.start for each in ordered]
+        self._untils = list(accumulate((each.until for each in ordered), max))
+
+    def moved(self, deadline: int) -> int:
+        """Return the first moment from a deadline on that no setback covers."""
+        while (begun := bisect_right(self._starts, deadline)) and (
+            self._untils[begun - 1] > deadline
+        ):
+            deadline = self._untils[begun - 1]
+        return deadline
+
+
+def default_s(*, kubernetes: bool) -> float:
+    """Return the patience of a run whose user has chosen none."""
+    return KUBERNETES_PATIENCE_S if kubernetes else PATIENCE_S
+
+
+def freezes(recording: Recording, name: str, grace: int) -> Iterator[Setback]:
+    """Yield the faults that froze a process or cut it off, each with some time after it."""
+    for fault in recording.faults:
+        on_it = recording.reach[fault.name] is Reach.PROCESSES and name in fault.targets
+        if on_it and fault.effect:
+            yield Setback(fault.start, fault.end + grace)
+
+
+def outages(recording: Recording, grace: int) -> Iterator[Setback]:
+    """Yield the faults during which a process may have tried in vain without a recorded call."""
+    for fault in recording.faults:
+        reach = recording.reach[fault.name]
+        member_down = reach is Reach.MEMBERS and not fault.name.startswith(_ON_LINKS)
+        if fault.effect and (
+            (member_down and not recording.has_refusals) or reach is Reach.CONNECTIONS
+        ):
+            yield Setback(fault.start, fault.end + grace)
+
+
+def bad_calls(calls: Sequence[Call], patience: int) -> Iterator[Setback]:
+    """Yield the calls that were slow, and those that failed, after which it may back off."""
+    failures = set(_failures(calls, patience))
+    methods = {call.method for call in failures}
+    next_success: dict[tuple[str, bytes], int] = {}
+    for call in reversed(calls):
+        # A method and a key without its numbers stand for one place in the program.
+        place = (call.method, key_shape(call.key) if call.method in methods else b"")
+        if call in failures:
+            # Once the same call has worked, the process is backing off no more.
+            backoff = call.end + patience
+            retried = next_success.get(place, backoff) + REACTION_NS
+            began = call.end if call.method in WAITING else call.start
+            yield Setback(began, min(backoff, max(retried, call.end + REACTION_NS)))
+        elif _is_slow(call):
+            yield Setback(call.start, call.end + REACTION_NS)
+        if call.heard if call.method in STREAMS else call.answered:
+            next_success[place] = call.start
+
+
+def _failures(calls: Sequence[Call], patience: int) -> Iterator[Call]:
+    """Leave out repeated rejections, or a process that never learns would never be judged."""
+    last_rejected: dict[tuple[str, str], int] = {}
+    for call in (call for call in calls if call.failed):
+        last = last_rejected.get((call.method, call.code))
+        if last is None or call.start > last + patience or not call.rejected:
+            yield call
+        if call.rejected:
+            last_rejected[call.method, call.code] = call.end
+
+
+def _is_slow(call: Call) -> bool:
+    may_last = call.method in WAITING or call.method.startswith("/")
+    return call.end - call.start >= _SLOW_NS and not may_last

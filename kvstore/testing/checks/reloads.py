@@ -1,0 +1,74 @@
+"""Tells whether a process started afresh after it had lost a watch.
+
+Such a process needs none of the lost events, although it reads none of their keys. It may watch
+`version` and reload `data`, or drop a cache and read each key when it is next wanted. Either way,
+it reads something again that it had read before, and would not have read otherwise.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict
+from enum import Enum, auto
+
+from kvstore.testing.checks.patience import REACTION_NS
+from kvstore.testing.checks.run import Life, Read, Run
+from kvstore.testing.checks.spans import Use, Uses
+from kvstore.testing.recording.calls import Action, Span, Watch
+
+
+class Reload(Enum):
+    """The evidence of a fresh start."""
+
+    NONE = auto()
+    PERHAPS = auto()
+    SHOWN = auto()
+
+
+class Reloads:
+    """The values that one process has read."""
+
+    def __init__(self, run: Run, life: Life) -> None:
+        self._run, self._life = run, life
+        self._reads = [r for r in life.reads() if r.action is Action.GET and not r.partial]
+        self._starts: dict[Span, list[int]] = defaultdict(list)
+        self._repeats: list[Read] = []
+        for read in self._reads:
+            if read.span in self._starts:
+                self._repeats.append(read)
+            self._starts[read.span].append(read.call.start)
+        self._lists = Uses(Use(r.span, 0, r.call.start) for r in self._reads if r.span.end)
+        self._gets = Uses(Use(r.span, 0, r.call.start) for r in self._reads if not r.span.end)
+
+    def gave_revision(self, old: Watch, new: Watch) -> bool:
+        """Return whether the new watch continues from a read since the loss of the old one."""
+        reads = _between(self._reads, old.end, new.start)
+        return any(read.revision <= new.start_revision <= read.revision + 1 for read in reads)
+
+    def after(self, old: Watch, new: Watch, behind_since: int) -> Reload:
+        """Judge the reads around a new watch. The old one got no event from `behind_since` on."""
+        at_once = self._run.undisturbed(self._life, new.start + REACTION_NS)
+        repeated = {
+            read.span
+            for read in _between(self._repeats, old.end, self._run.due(self._life, new.start))
+            # A cache fills up slowly, but a read elsewhere must come with the new watch.
+            if (read.call.start <= at_once or read.span.overlaps(old.span))
+            and self._was_read(read.span, 0, old.end)
+        }
+        # What it read even while no event came, it reads by the clock and not because of a watch.
+        if any(not self._was_read(span, behind_since, old.end) for span in repeated):
+            return Reload.SHOWN
+        return Reload.PERHAPS if repeated or self._reads_on_demand(old) else Reload.NONE
+
+    def _reads_on_demand(self, watch: Watch) -> bool:
+        """Such a cache can be dropped without a call, so the recording may show nothing."""
+        gets, lists = (uses.first(watch.span, 0) < watch.end for uses in (self._gets, self._lists))
+        return bool(watch.span.end) and gets and not lists
+
+    def _was_read(self, span: Span, start: int, end: int) -> bool:
+        return bisect_left(self._starts[span], end) > bisect_left(self._starts[span], start)
+
+
+def _between(reads: list[Read], start: int, end: int) -> list[Read]:
+    low, high = (bisect_left(reads, time, key=lambda r: r.call.start) for time in (start, end + 1))
+    return reads[low:high]

@@ -1,0 +1,87 @@
+"""A process began a watch that tells it nothing of the present values, and its read of those values
+failed. It kept the watch, and did not read again within the patience. So it works with old or
+missing values until each of them changes.
+
+Repeat the read until it succeeds, and watch from its revision plus one.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Final
+
+from kvstore.testing.checks.finding import Finding, Level
+from kvstore.testing.checks.patience import REACTION_NS
+from kvstore.testing.checks.run import Life, Run, when
+from kvstore.testing.checks.spans import Use, Uses
+from kvstore.testing.recording.calls import Action, Call, Span, Watch
+from kvstore.text.words import duration, keys_words
+
+LEVEL: Final = Level.ERROR
+
+
+def find(run: Run) -> Iterator[Finding]:
+    for life in run.lives:
+        if failed := _failed_reads(life):
+            yield from _in_life(run, life, failed)
+
+
+def _failed_reads(life: Life) -> dict[Span, list[Call]]:
+    """Return those of each range that it watches, in the order of their ends."""
+    watched = {watch.span for watch, _ in life.watches}
+    failed = defaultdict(list)
+    for call in sorted((call for call in life.calls if call.failed), key=_end):
+        for each in call.operations():
+            if each.action is Action.GET and each.span in watched:
+                failed[each.span].append(call)
+    return failed
+
+
+def _in_life(run: Run, life: Life, failed: dict[Span, list[Call]]) -> Iterator[Finding]:
+    values = (read for read in life.reads() if read.action is not Action.COUNT)
+    reads = Uses(Use(read.span, read.call.start, read.call.start) for read in values)
+    watches = Uses(Use(watch.span, watch.end, watch.start) for watch, _ in life.watches)
+    for watch, stream, since in _fresh_watches(life):
+        calls = failed.get(watch.span, [])
+        # A read belongs to a watch if it comes just before or just after it.
+        at = bisect_left(calls, max(since, watch.start - REACTION_NS), key=_end)
+        if at == len(calls) or calls[at].start > watch.start + REACTION_NS:
+            continue
+        read, due = calls[at], run.due(life, calls[at].end)
+        has_values = reads.first(watch.span, max(since, watch.start - REACTION_NS)) <= due
+        still_watches = watches.first(watch.span, min(due, life.end)) <= due
+        if still_watches and not has_values:
+            yield _finding(run, life, read, watch, stream)
+
+
+def _fresh_watches(life: Life) -> Iterator[tuple[Watch, Call, int]]:
+    """Yield those that do not resume the last one on their range, and when that one was lost."""
+    last: dict[Span, Watch] = {}
+    for watch, stream in life.watches:
+        if not watch.first:
+            continue
+        old, last[watch.span] = last.get(watch.span), watch
+        resumes = old is not None and 0 < watch.start_revision <= old.last + 1
+        if not resumes and not watch.initial:
+            yield watch, stream, old.end if old and old.broken else 0
+
+
+def _end(call: Call) -> int:
+    return call.end
+
+
+def _finding(run: Run, life: Life, read: Call, watch: Watch, stream: Call) -> Finding:
+    fault, due = run.causes.of_call(read, read.end), run.due(life, read.end)
+    return Finding(
+        level=LEVEL,
+        who=life.process.name,
+        time=read.end,
+        certain_at=due,
+        text=f"A read of {keys_words(*watch.span)} by {life.who} failed {when(read.end, fault)},"
+        f" and its new watch began only at revision {watch.first}. In the next"
+        f" {duration(due - read.end)} it did not read there again.",
+        calls=[read, stream],
+        fault=fault,
+    )

@@ -1,0 +1,291 @@
+"""An incident is judged by what the process does within the patience, whatever comes later."""
+
+import asyncio
+import contextlib
+import re
+from random import Random, uniform
+
+import pytest
+
+from kvstore.client import AsyncClient, ClientError, Key, Put
+from kvstore.testing import simulate
+from kvstore.testing.simulation.settings import Settings, using
+from tests.testing.simulation import misuse
+
+LEVELS = re.compile(r"(?m)^\s*((?:error|warning) [a-z-]+): ")
+
+
+def findings(scenario, seeds=(1,), **options):
+    """Return those of a lenient test, in which every check speaks."""
+    with using(Settings()) as settings:
+        simulate(seeds=seeds, **options)(scenario)()
+    return set(LEVELS.findall("\n".join(settings.said)))
+
+
+async def again(step, backoff_s):
+    while True:
+        with contextlib.suppress(ClientError):
+            await step()
+        await asyncio.sleep(backoff_s)
+
+
+async def lists(etcd, backoff_s):
+    async def step():
+        await etcd.get("config")  # another call that has to succeed first
+        start = (await etcd.get("jobs/", prefix=True)).header.revision + 1
+        async with etcd.events("jobs/", prefix=True, start_revision=start) as events:
+            async for _ in events:
+                pass
+
+    await again(step, backoff_s)
+
+
+async def reloads_another_key(etcd, backoff_s):
+    async def step():
+        async with etcd.events("jobs/", prefix=True) as events:
+            await etcd.value("summary")
+            async for _ in events:
+                await etcd.value("summary")
+
+    await again(step, backoff_s)
+
+
+async def drops_its_cache(etcd, backoff_s):
+    cache = {}
+
+    async def invalidate():
+        try:
+            async with etcd.events("jobs/", prefix=True) as events:
+                cache.clear()
+                async for event in events:
+                    cache.pop(event.key, None)
+        finally:
+            cache.clear()
+
+    async def look_up():
+        if "jobs/1" not in cache:
+            cache["jobs/1"] = await etcd.value("jobs/1")
+
+    await asyncio.gather(again(invalidate, backoff_s), again(look_up, 3))
+
+
+async def registers(etcd, backoff_s):
+    async def step():
+        lease = await etcd.lease(3)
+        await etcd.put("services/web", "up", lease=lease)
+        while not lease.lost:
+            await asyncio.sleep(0.1)
+
+    await again(step, backoff_s)
+
+
+async def releases(etcd, backoff_s):
+    async def step():
+        lease = await etcd.lease(3)
+        try:
+            await etcd.txn(Key("job").missing, then=Put("job", "", lease=lease))
+            await asyncio.sleep(0.5)
+            await etcd.delete("job")
+        except ClientError:
+            await asyncio.sleep(backoff_s)
+        await lease.revoke()
+
+    await again(step, 0.1)
+
+
+async def serve(service, backoff_s):
+    async with AsyncClient(timeout_s=2) as etcd:
+        await service(etcd, backoff_s)
+
+
+async def fail_one_release(sim):
+    sim.fail_release(prefix="job", count=1, error="corrupt")
+    await asyncio.sleep(1)
+
+
+async def compact(sim):
+    sim.compact_watch()
+
+
+async def expire(sim):
+    sim.expire_lease()
+
+
+INCIDENTS = [
+    (lists, compact, "error watch-abandoned"),
+    (registers, expire, "error key-not-restored"),
+    (releases, fail_one_release, "error lock-kept"),
+]
+
+
+@pytest.mark.parametrize(("service", "fault", "finding"), INCIDENTS)
+@pytest.mark.parametrize("draw", range(4))
+def test_an_answer_is_an_error_exactly_if_it_comes_after_the_patience(
+    service, fault, finding, draw
+):
+    random = Random(f"{finding}/{draw}")
+    patience_s, late = random.uniform(3, 20), draw % 2
+    backoff_s = patience_s + random.uniform(2.5, 6) if late else random.uniform(0, patience_s - 0.5)
+
+    async def scenario(sim):
+        sim.spawn("web", serve, service, backoff_s)  # nobody else writes or waits
+        await asyncio.sleep(random.uniform(2.2, 2.8))
+        await fault(sim)
+        await asyncio.sleep(30)
+
+    assert findings(scenario, patience_s=patience_s) == ({finding} if late else set())
+
+
+@pytest.mark.parametrize(
+    "service", [lists, reloads_another_key, drops_its_cache, registers, releases]
+)
+def test_no_mix_of_faults_blames_a_process_that_backs_off_within_the_patience(service):
+    @simulate(seeds=4, strict=True)
+    async def test(sim):
+        sim.spawn("producer", misuse.producer)
+        sim.spawn("web", serve, service, uniform(0, 9.5))  # the simulation seeds it
+        await sim.chaos(seconds=25)
+
+    test()
+
+
+@pytest.mark.parametrize("service", [reloads_another_key, drops_its_cache])
+def test_a_fresh_start_after_a_lost_watch_gets_not_even_a_warning(service):
+    async def scenario(sim):
+        sim.spawn("producer", misuse.producer)
+        sim.spawn("web", serve, service, 1)
+        await asyncio.sleep(5.5)
+        with sim.silence_watch():
+            await asyncio.sleep(0.5)
+            sim.compact_watch()
+        await asyncio.sleep(12)
+
+    assert findings(scenario) == set()
+
+
+def test_a_later_fault_that_restarts_the_process_is_no_excuse():
+    async def scenario(sim):
+        await misuse.compacted(sim, after_compaction="give up")
+        await asyncio.sleep(11)
+        sim.restart("cache")
+        await asyncio.sleep(2)
+
+    assert findings(scenario) == {"error watch-abandoned"}
+
+
+def test_the_time_in_which_a_process_is_frozen_does_not_count():
+    async def scenario(sim):
+        sim.spawn("web", serve, lists, 5)
+        await asyncio.sleep(2.5)
+        sim.compact_watch()
+        await asyncio.sleep(1)
+        with sim.pause("web"):
+            await asyncio.sleep(30)
+        await asyncio.sleep(10)
+
+    assert findings(scenario) == set()
+
+
+def test_a_healthy_thread_does_not_hide_one_that_keeps_an_ended_lease():
+    async def both():
+        await asyncio.gather(misuse.reporter(False), misuse.producer())
+
+    async def scenario(sim):
+        sim.spawn("web", both)
+        await asyncio.sleep(2)
+        sim.expire_lease()
+        await asyncio.sleep(3)
+
+    assert findings(scenario) == {"error no-recovery"}
+
+
+def test_a_process_that_waits_for_its_own_lock_has_kept_it():
+    async def worker():
+        async def step():
+            if (await etcd.txn(Key("job").missing, then=Put("job", "", lease=lease))).succeeded:
+                await etcd.delete("job")
+
+        async with AsyncClient(timeout_s=2) as etcd:
+            lease = await etcd.lease(3)
+            await again(step, 0.3)
+
+    async def scenario(sim):
+        sim.spawn("web", worker)
+        await asyncio.sleep(2)
+        await fail_one_release(sim)
+
+    assert findings(scenario) == {"error lock-kept"}
+
+
+@pytest.mark.parametrize("revokes", [False, True])
+def test_a_place_in_a_queue_must_not_outlive_its_failed_wait(revokes):
+    async def candidate():
+        async def step():
+            lease = await etcd.lease(3)
+            await etcd.put(f"leader/{lease.id:x}", "", lease=lease)
+            try:
+                await etcd.get("leader/", prefix=True)
+                async for _ in await etcd.events("leader/", prefix=True):
+                    pass
+            finally:
+                if revokes:
+                    await lease.revoke()
+
+        async with AsyncClient(timeout_s=2) as etcd:
+            await again(step, 0.3)
+
+    async def scenario(sim):
+        await sim.async_client().lock("leader").__aenter__()
+        sim.spawn("web", candidate)
+        await asyncio.sleep(2.5)
+        sim.compact_watch(prefix="leader/z")
+        await asyncio.sleep(15)
+
+    found = findings(scenario, allow=["list-watch-gap"])
+    assert found == (set() if revokes else {"error lock-kept"})
+
+
+def test_a_write_that_was_in_flight_when_its_lock_ended_is_only_a_warning():
+    async def scenario(sim):
+        await misuse.paused_holder(sim, True)
+
+    assert findings(scenario) == {"warning write-without-lock"}
+
+
+def test_a_claim_on_a_last_job_may_be_dropped():
+    async def worker():
+        async with AsyncClient(timeout_s=2) as etcd:
+            for job, work_s in enumerate([0.5, 1000]):
+                lease = await etcd.lease(3)
+                await etcd.put(f"claims/{job}", "mine", lease=lease)
+                await asyncio.sleep(work_s)
+                await lease.revoke()
+
+    async def scenario(sim):
+        await misuse.expired(sim, lambda _: worker(), None)
+
+    assert findings(scenario) == {"warning key-not-restored"}
+
+
+def test_a_former_leader_need_not_replace_its_watch():
+    async def leader():
+        async with AsyncClient(timeout_s=2) as etcd:
+            with contextlib.suppress(ClientError):
+                async with etcd.lock("leader", ttl=3), etcd.events("jobs/", prefix=True) as events:
+                    async for _ in events:
+                        pass
+            await asyncio.Event().wait()
+
+    async def scenario(sim):
+        sim.spawn("web", leader)
+        await asyncio.sleep(2.5)
+        sim.compact_watch(prefix="jobs/")
+        await asyncio.sleep(15)
+
+    assert findings(scenario) == set()
+
+
+@pytest.mark.parametrize("wrong", [0, -1, "10", None, float("inf")])
+def test_a_wrong_patience_is_named(wrong):
+    with pytest.raises(ValueError, match="patience_s: expected a number above 0"):
+        simulate(patience_s=wrong)
