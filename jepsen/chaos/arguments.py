@@ -19,11 +19,13 @@ from jepsen.chaos.faults import (
     PROGRAM_MIX,
     cluster_options,
 )
+from jepsen.chaos.program.schedule import FIRST
 from jepsen.chaos.server_command import TERMS
 from jepsen.options import above_zero, whole
 from jepsen.workloads import WORKLOADS
 from kvstore.cli.parser import Parser
 from kvstore.testing.checks import rules
+from kvstore.testing.checks.patience import KUBERNETES_PATIENCE_S, PATIENCE_S
 from kvstore.testing.faults import steps
 from kvstore.testing.faults.catalogue import KINDS, defaults
 from kvstore.testing.faults.kind import Mix, Requires
@@ -42,8 +44,10 @@ _FOR_PROGRAMS: Final = (
     "check",
     "copies",
     "kubernetes",
+    "load",
     "loop",
     "nodes",
+    "patience",
     "restartable",
     "timeout",
     "shrink",
@@ -149,7 +153,14 @@ def _add_program_options(group: argparse._ArgumentGroup) -> None:
     group.add_argument(
         "--strict",
         action="store_true",
-        help="fail if a check finds an error; the program need not exit",
+        help="fail at the first error that a check finds; the program need not exit",
+    )
+    group.add_argument(
+        "--patience",
+        type=above_zero,
+        metavar="SECONDS",
+        help="time that a process has to answer a lost watch, an ended lease or a failed call"
+        f" (default {PATIENCE_S:g}; with --kubernetes, {KUBERNETES_PATIENCE_S:g})",
     )
     group.add_argument(
         "--allow",
@@ -162,6 +173,11 @@ def _add_program_options(group: argparse._ArgumentGroup) -> None:
         "--check",
         metavar="SHELL_COMMAND",
         help="for services: must exit with 0 after healing; retried while the program runs",
+    )
+    group.add_argument(
+        "--load",
+        metavar="SHELL_COMMAND",
+        help="run it once beside the program, to give that work; no fault is aimed at it",
     )
     group.add_argument(
         "--copies",
@@ -245,9 +261,11 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
     elif not options.faults:
         mix = KUBERNETES_MIX if options.kubernetes else PROGRAM_MIX
         options.faults = mix + defaults(Mix.COPIES) * (options.copies > 1)
-    # One fault can take a whole Lease, so a fixed time might not suffice for all.
-    open_ended = options.kubernetes and not options.seconds and not options.named_faults
-    options.owed = [name for name in options.faults if open_ended and name in IN_FRONT]
+    options.first = () if options.kubernetes or options.named_faults else FIRST
+    # One fault can take a whole lease, so a fixed time might not suffice for the best ones.
+    open_ended = not options.seconds and not options.named_faults
+    best = IN_FRONT if options.kubernetes else FIRST
+    options.owed = [name for name in options.faults if open_ended and name in best]
     options.seconds = options.seconds or (KUBERNETES_S if options.kubernetes else SECONDS)
     if options.restartable:
         options.faults += tuple(n for n in defaults(Mix.RESTARTABLE) if n not in options.faults)

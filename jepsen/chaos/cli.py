@@ -54,7 +54,7 @@ def main(arguments: Sequence[str]) -> int:
         if options.network == "namespaces" and (why := namespaces.missing()):
             raise UsageError(f"--network=namespaces: {why}")
         if command is not None:
-            program_command.require_programs(command, options.check)
+            program_command.require_programs(command, check=options.check, load=options.load)
         server = _server(options)
         invocation = Invocation(words, options, server, _directory(options.out), command or ())
         return EXIT_CODES[(program_command if command else server_command).execute(invocation)]

@@ -59,6 +59,11 @@ class Progress:
             else:
                 self.say(self._status())
 
+    def extend(self, seconds: float) -> None:
+        """Give the phase more time, if its length is known."""
+        with self._lock:
+            self._seconds = self._seconds and self._seconds + seconds
+
     def fault(self, text: str) -> None:
         """Name the current fault in the status; "" if there is none."""
         with self._lock:

@@ -108,9 +108,9 @@ def run_once(name: str, seed: int, parent: Path | None) -> Run:
 
 
 def found(run: Run) -> bool:
-    """Whether an expected finding came in time. A warning leaves the exit code at 0."""
-    shown = run.findings("error", "warning").intersection(PROGRAMS[run.name].expected)
-    return bool(shown) and run.seconds <= LIMIT_S
+    """Whether an expected finding has failed the run in time."""
+    shown = run.findings("error").intersection(PROGRAMS[run.name].expected)
+    return bool(shown) and run.code == 1 and run.seconds <= LIMIT_S
 
 
 def passed(run: Run) -> bool:
@@ -147,6 +147,7 @@ def bugs(names: list[str], options: argparse.Namespace) -> None:
         times = [run.seconds for run in runs if run.name == name and found(run)]
         median = f", median {statistics.median(times):.0f} s" if times else ""
         print(f"{name}: found within {LIMIT_S:g} s in {len(times)} of {len(seeds)}{median}")
+    print(f"all: median {statistics.median(run.seconds for run in runs):.0f} s to the verdict")
 
 
 def correct(names: list[str], options: argparse.Namespace) -> None:

@@ -9,7 +9,7 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -22,11 +22,13 @@ from jepsen.chaos.program.outcome import Outcome, judge
 from jepsen.chaos.program.plan import Plan
 from jepsen.chaos.progress import LinesOnly, Progress
 from jepsen.report import html
+from kvstore.testing.checks import patience
 from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.faults.steps import Step, spell
 from kvstore.testing.kube.programs import ControlPlaneError
 from kvstore.testing.recording import file
 from kvstore.testing.recording.records import NS_PER_S, Validity
+from kvstore.testing.recording.run import Role
 from kvstore.testing.report import program
 from kvstore.testing.report.program_run import ProgramRun, Shrunk
 from kvstore.text.words import count, printable, without_ansi
@@ -43,8 +45,8 @@ OTHER_FAULTS: Final = (
 )
 
 
-def require_programs(command: Sequence[str], check: str | None) -> None:
-    """Raise UsageError if the command or the check cannot run, before a cluster is started."""
+def require_programs(command: Sequence[str], **shell_commands: str | None) -> None:
+    """Raise UsageError if the command, or that of an option, cannot run."""
     if not command:
         raise UsageError("there is no command after --")
     name = command[0]
@@ -55,10 +57,11 @@ def require_programs(command: Sequence[str], check: str | None) -> None:
         elif " " in name or "=" in name:
             hint = f"; for a shell's syntax, write: -- sh -c {shlex.quote(' '.join(command))}"
         raise UsageError(f"there is no program {name!r} that can be run{hint}")
-    if first := re.match(r"\s*([\w./-]+)(\s|$)", check or ""):
-        asked = ["/bin/sh", "-c", 'command -v -- "$0"', first[1]]
-        if subprocess.run(asked, capture_output=True, check=False).returncode:
-            raise UsageError(f"--check: there is no program {first[1]!r}")
+    for option, text in shell_commands.items():
+        if first := re.match(r"\s*([\w./-]+)(\s|$)", text or ""):
+            asked = ["/bin/sh", "-c", 'command -v -- "$0"', first[1]]
+            if subprocess.run(asked, capture_output=True, check=False).returncode:
+                raise UsageError(f"--{option}: there is no program {first[1]!r}")
 
 
 def execute(invocation: Invocation) -> Validity:
@@ -67,6 +70,7 @@ def execute(invocation: Invocation) -> Validity:
     plan = Plan(
         command=invocation.command,
         check=options.check or "",
+        load=options.load or "",
         copies=options.copies,
         loop=options.loop,
         kubernetes=options.kubernetes,
@@ -74,9 +78,11 @@ def execute(invocation: Invocation) -> Validity:
         manifests=options.apply or (),
         strict=options.strict,
         allowed=options.allow or (),
+        patience_s=options.patience or patience.default_s(kubernetes=options.kubernetes),
         seed=options.seed,
         faults=options.faults,
         named_faults=options.named_faults,
+        first=options.first,
         owed=options.owed,
         steps=options.steps,
         seconds=options.seconds,
@@ -96,8 +102,8 @@ def execute(invocation: Invocation) -> Validity:
                 progress.say(OTHER_FAULTS)
             outcome = _run(plan, progress)
             progress.phase("writing the report")
-            verdict, sentence = _judge(plan, outcome)
-            run = _report(invocation, outcome, verdict, sentence)
+            verdict, sentence = judge(plan, outcome)
+            run = _report(invocation, plan, outcome, verdict, sentence)
             _write(invocation, run)
             _save(run, directory, progress)
             if options.shrink and run.validity is Validity.INVALID and outcome.hits:
@@ -116,11 +122,6 @@ def execute(invocation: Invocation) -> Validity:
     return run.validity
 
 
-def _judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
-    named = plan.named_faults if plan.steps is None else ()
-    return judge(outcome, named, strict=plan.strict, allowed=plan.allowed)
-
-
 def _shrink(
     invocation: Invocation, plan: Plan, first: Outcome, verdict: Verdict, progress: Progress
 ) -> Shrunk:
@@ -137,7 +138,7 @@ def _shrink(
         progress.phase(f"shrinking, run {number}: {names}")
         smaller = replace(plan, steps=steps, directory=directory)
         outcome = _run(smaller, LinesOnly(lambda _: None))
-        again, _ = _judge(smaller, outcome)
+        again, _ = judge(smaller, outcome)
         invalid = again.validity is Validity.INVALID
         progress.say(f"  run {number}: {printable(_problem(again)) if invalid else 'passed'}")
         if verdict.failed_check:
@@ -179,7 +180,7 @@ def _run(plan: Plan, progress: Progress) -> Outcome:
 
 
 def _report(
-    invocation: Invocation, outcome: Outcome, verdict: Verdict, sentence: str
+    invocation: Invocation, plan: Plan, outcome: Outcome, verdict: Verdict, sentence: str
 ) -> ProgramRun:
     options, steps = invocation.options, [step for step, _ in outcome.steps]
     notes = _notes(outcome, verdict.validity, options.faults if options.steps is None else ())
@@ -191,7 +192,7 @@ def _report(
         program=shlex.join(invocation.command),
         repeat=invocation.repeat(shrink=None, **drawn),
         found=verdict.found,
-        notes=[*verdict.notes, *notes],
+        notes=[*verdict.notes, *_advice(plan, outcome, verdict), *notes],
         facts=invocation.facts(),
         left_out=outcome.left_out,
         explain=lambda name: (outcome.catalogue[name].__doc__ or "").partition("\n")[0],
@@ -217,6 +218,21 @@ def _write(invocation: Invocation, run: ProgramRun) -> None:
         shrunk = run.shrunk and replace(run.shrunk, command=hide(run.shrunk.command))
         run = replace(run, program=hide(run.program), repeat=hide(run.repeat), shrunk=shrunk)
     html.write(invocation.directory / REPORT, program.render(run))
+
+
+def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
+    """Yield the options that may change what the checks can say."""
+    if set(verdict.errors) - {"write-without-lock"}:  # no backoff excuses that one
+        yield (
+            f"A process has {plan.patience_s:g} s to answer an incident. If yours waits longer on"
+            " purpose, raise --patience."
+        )
+    copies = (each for each in outcome.recording.processes if each.role is Role.PROGRAM)
+    watches = [watch for copy in copies for call in copy.calls for watch in call.watches]
+    is_idle = watches and all(watch.last < watch.first or not watch.first for watch in watches)
+    if is_idle and plan.strict and verdict.validity is Validity.VALID:
+        remedy = "Let --load write there" if plan.load else "Pass --load with a command that writes"
+        yield f"No watch of the program got an event, so none could lose one. {remedy}."
 
 
 def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[str]:

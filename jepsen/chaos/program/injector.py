@@ -43,21 +43,26 @@ class Injector:
     ) -> None:
         self._plan, self._cluster, self._plane, self._nemesis = plan, cluster, plane, nemesis
         self._activity, self._copies, self._outcome = activity, copies, outcome
+        self._end = 0.0
 
     async def run(
-        self, end: float, progress: Progress, ready: Callable[[], Awaitable[None]] | None
+        self, end: float, progress: Progress, ready: Callable[[], Awaitable[float]]
     ) -> None:
         """Inject faults until a time on the monotonic clock, or the steps that the plan names.
 
         Args:
-            ready: returns once the program can take the next fault.
+            ready: waits until the program can take the next fault, and returns the seconds by
+                which that puts the end off.
         """
         plan, over, catalogue = self._plan, self._nemesis.stop, self._plan.catalogue
         progress.phase("injecting faults", None if plan.steps else plan.seconds)
+        self._end, latest_end = end, end + plan.seconds
         names = [k.name for k in self._nemesis.available(catalogue[n] for n in plan.faults)]
-        endless = schedule.steps(plan.seed, names, plan.fault_s, plan.pause_s, catalogue)
+        endless = schedule.steps(
+            plan.seed, names, plan.fault_s, plan.pause_s, catalogue, plan.first
+        )
         if plan.steps is None:
-            timed: Iterator[Timed] = self._until(end, endless, names)
+            timed: Iterator[Timed] = self._until_the_end(endless, names)
         else:
             chosen = schedule.chosen(endless, plan.steps)
             if not all(step.name for step in plan.steps):
@@ -67,34 +72,49 @@ class Injector:
             timed = (each for each in chosen if each.name not in self._nemesis.left_out)
         paused = False
         for each in timed:
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(over.wait(), 0 if paused else each.pause_s)
-            if ready is not None:
-                await ready()
+            if not paused:
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(over.wait(), each.pause_s)
+                later_s = min(await ready(), latest_end - self._end)
+                self._end += later_s
+                progress.extend(later_s)
             if over.is_set():
                 return
             if not (paused := self._skips(each.name)):
-                record = await self._nemesis.inject(self._fault(each), self._seconds(each, end))
+                record = await self._nemesis.inject(self._fault(each), self._seconds(each))
                 if record.effect or not over.is_set():  # or it had no time to hit anything
                     self._outcome.steps.append((each.step, record))
 
-    def _until(self, end: float, endless: Iterator[Timed], names: Sequence[str]) -> Iterator[Timed]:
+    def _until_the_end(self, endless: Iterator[Timed], names: Sequence[str]) -> Iterator[Timed]:
         plan = self._plan
         closing = [] if plan.loop else schedule.closing(names, plan.catalogue)
         named = set(plan.named_faults).intersection(names)
+        displaced: list[str] = []
         while names:
             felt = [kind for kind in closing if not kind.lacking(self._activity)]
             kept_s = min(len(felt) * (plan.pause_s + plan.fault_s), CLOSING_SHARE * plan.seconds)
-            if time.monotonic() >= end - (0 if named else kept_s):
+            if time.monotonic() >= self._end - (0 if named else kept_s):
                 break
-            named.discard((each := next(endless)).name)
+            each = next(endless)
+            if each.name not in displaced:
+                displaced.append(each.name)
+            each = each._replace(name=self._overdue() or displaced.pop(0))
+            named.discard(each.name)
             yield each
         for name in plan.owed:
-            if all(step.name != name for step, _ in self._outcome.steps):
+            if name in names and not self._has_come(name):
                 yield next(endless)._replace(name=name)
         for kind in () if named else closing:
             if not kind.lacking(self._activity):
                 yield next(endless)._replace(name=kind.name)
+
+    def _overdue(self) -> str:
+        """Return a first fault that was skipped because the program was still starting, if any."""
+        skipped = (name for name in self._plan.first if name in self._outcome.unfelt)
+        return next((n for n in skipped if not self._has_come(n) and not self._skips(n)), "")
+
+    def _has_come(self, name: str) -> bool:
+        return any(step.name == name for step, _ in self._outcome.steps)
 
     def _skips(self, name: str) -> bool:
         """Spend no time on a default fault that the program has shown no way to feel."""
@@ -105,10 +125,10 @@ class Injector:
             self._outcome.unfelt[name] = need
         return bool(need)
 
-    def _seconds(self, each: Timed, end: float) -> float:
+    def _seconds(self, each: Timed) -> float:
         if (kind := kind_of(fault := self._plan.catalogue[each.name])) is None:
             return each.usual_s * fault.length
-        left_s = end - time.monotonic() if self._plan.steps is None else float("inf")
+        left_s = self._end - time.monotonic() if self._plan.steps is None else float("inf")
         return kind.seconds(each.usual_s, left_s, self._activity)
 
     def _fault(self, each: Timed) -> Fault:

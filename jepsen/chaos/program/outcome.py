@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from jepsen.chaos.faults import Fault
 from jepsen.chaos.program.copies import Copy
+from jepsen.chaos.program.plan import Plan
 from kvstore.testing.checks import verdict
 from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.faults.steps import Step
@@ -60,11 +61,12 @@ class Outcome:
         return f"{name} (needs {needs})" if needs else name
 
 
-def judge(
-    outcome: Outcome, named: Sequence[str], *, strict: bool, allowed: Collection[str]
-) -> tuple[Verdict, str]:
-    """Return the verdict and its sentence. `named`: the faults that the user asked for by name."""
-    judged = verdict.judge(outcome.recording, strict=strict, allowed=allowed)
+def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
+    """Return the verdict and its sentence."""
+    named = plan.named_faults if plan.steps is None else ()
+    judged = verdict.judge(
+        outcome.recording, strict=plan.strict, allowed=plan.allowed, patience_s=plan.patience_s
+    )
     if outcome.untested:
         return replace(judged, validity=Validity.UNKNOWN), f"Unknown: {outcome.untested}."
     if judged.validity is Validity.INVALID:

@@ -23,6 +23,7 @@ class Plan:
 
     Attributes:
         manifests: the objects of --apply.
+        first: the faults that begin each round, in this order.
         owed: the faults that come once even if `seconds` are over.
         steps: the only ones to run; None for all that fit into `seconds`.
         may_take_s: with `strict`, how long after healing the program may still exit by itself.
@@ -31,6 +32,7 @@ class Plan:
 
     command: Sequence[str]
     check: str
+    load: str = ""
     copies: int
     loop: bool
     kubernetes: bool = False
@@ -38,9 +40,11 @@ class Plan:
     manifests: Sequence[Manifest] = ()
     strict: bool = False
     allowed: Collection[str] = ()
+    patience_s: float
     seed: int
     faults: Sequence[str]
     named_faults: Sequence[str] = ()
+    first: Sequence[str] = ()
     owed: Sequence[str] = ()
     steps: Sequence[Step] | None
     seconds: float

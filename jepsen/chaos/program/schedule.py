@@ -20,6 +20,12 @@ AIMED_EVERY: Final = 3
 """Other faults between two aimed ones of a kind."""
 EARLY: Final = 0.25
 """Share of the faults on members and links that come among those on calls, watches and leases."""
+FIRST: Final = (
+    *("cut-watch", "compact-watch", "fail-release", "expire-lease"),
+    *("lose-answer", "fail-reload", "expire-tokens", "fail"),
+)
+"""The default faults that find most bugs. Each takes a few seconds, and those on members rarely
+find any. A compaction can end a watch for good, so the cut comes before it."""
 
 
 class Timed(NamedTuple):
@@ -41,12 +47,14 @@ def steps(
     fault_s: float,
     pause_s: float,
     catalogue: Catalogue = FOR_PROGRAMS,
+    first: Sequence[str] = (),
 ) -> Iterator[Timed]:
     """Yield steps without end, numbered from 1.
 
     Every kind comes once before any is repeated. Only the aimed ones come more often, since each
     tries one place in the program. Those that hit calls, watches and leases tend to come early:
-    the others often leave a program untouched. Those in front of kube-apiserver always do.
+    the others often leave a program untouched. Those in front of kube-apiserver always do,
+    and so do those in `first`.
     """
     random, numbers = Random(seed), itertools.count(1)
     aimed = [kind.name for kind in _kinds(names, catalogue) if kind.aimed]
@@ -55,6 +63,7 @@ def steps(
         order = sorted(others, key=lambda n: random.uniform(0, EARLY if catalogue[n].needs else 1))
         if catalogue is FOR_CONTROLLERS:
             order.sort(key=lambda name: name not in IN_FRONT)
+        order.sort(key=lambda name: first.index(name) if name in first else len(first))
         for kind in _kinds(others, catalogue):
             if kind.after in order[(at := order.index(kind.name)) :]:
                 order.remove(kind.after)

@@ -45,12 +45,11 @@ class Control(Interceptor[Shared]):
         self._call(begin)
         return watches, partial(self._heal, resume)
 
-    def compact(self, watches: list[Watch], revision: int) -> int:
+    def compact(self, watches: list[Watch], revision: int, name: str) -> int:
         """End the silent watches that need a revision below this one; return how many."""
         streams = self._shared.watch_streams
-        return self._call(
-            lambda: sum(w.stream in streams and w.stream.compact(w, revision) for w in watches)
-        )
+        ended = (w.stream in streams and w.stream.compact(w, revision, name) for w in watches)
+        return self._call(lambda: sum(ended))
 
     def cut(self, prefix: bytes, delay_s: float, again: int) -> tuple[WatchCut, Callable[[], None]]:
         """Begin to end the watch streams on a prefix; also return the function that stops it."""

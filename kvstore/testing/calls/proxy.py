@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from kvstore.system.limits import OPEN_MAX, raise_open_files
 from kvstore.testing.calls import connections
-from kvstore.testing.calls.call import Call, Connection
+from kvstore.testing.calls.call import Call, Connection, Shared
 from kvstore.testing.calls.connections import Accepted, Connections
 from kvstore.testing.calls.control import Control
 from kvstore.testing.calls.gate import Gate
@@ -49,6 +49,7 @@ class CallProxy(Control):
         self._listeners: list[Listener] = []
         self._connections = Connections(self._refresh)  # so that one who dials again is refused
         self._gates: defaultdict[str, Gate] = defaultdict(Gate)
+        self._spared: dict[str, Shared] = {}
         self.thread = LoopThread("calls")
 
     def listen(self, port: int, name: str, address: Address, accepts: Callable[[], bool]) -> int:
@@ -72,6 +73,11 @@ class CallProxy(Control):
             if len(str(listed)) == len(str(own))
         }
         return [f"127.0.0.1:{port}" for port in ports]
+
+    def spare(self, caller: str) -> None:
+        """Let no fault on calls hit a caller or aim at it. Call it after `follow`."""
+        shared = self._shared
+        self._spared[caller] = Shared(recorder=shared.recorder, own_endpoints=shared.own_endpoints)
 
     def disconnect(self, caller: str) -> Callable[[], None]:
         """Hold back all that a caller sends and gets; return the function that delivers it."""
@@ -122,7 +128,7 @@ class CallProxy(Control):
         connection = Connection(caller, member.name, partial(connections.reset, writer))
 
         def start(head: Head, near: Stream, far: Stream) -> Coroutine[Any, Any, None]:
-            return Call(self._shared, connection, head, near, far).run()
+            return Call(self._spared.get(caller, self._shared), connection, head, near, far).run()
 
         session = writer.get_extra_info("ssl_object")
         context = self._tls.for_dialing(session) if self._tls and session else None

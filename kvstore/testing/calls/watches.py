@@ -140,7 +140,7 @@ class WatchStream:
         if not watch.silenced_by and watch in self._silent:
             self._release(watch)
 
-    def compact(self, watch: Watch, revision: int) -> bool:
+    def compact(self, watch: Watch, revision: int, name: str) -> bool:
         """End a silent watch as etcd does after a compaction (WCH-14); return whether it did.
 
         The watch has been silent since before `revision`. So it needs a compacted revision, unless
@@ -157,7 +157,7 @@ class WatchStream:
         response.header.revision = 0
         watch.compacted = True
         self._release(watch, [Response(self._codec.frame(response), response, watch)])
-        self._wake("compact-watch")
+        self._wake(name)
         return True
 
     def drop(self) -> None:

@@ -25,6 +25,8 @@ LOOK_S: Final = 0.1
 ELECTION_S: Final = 5.0
 RECONNECT_S: Final = 3.0
 """Longest wait for a client to watch again."""
+RELOAD_S: Final = 2.0
+"""Time in which most programs read again after a lost watch. Many sleep for a second first."""
 _EVERY_MIX: Final = Mix.PROGRAM | Mix.SIMULATION | Mix.KUBERNETES
 _on_calls = partial(kind, Reach.CALLS, requires=Requires.PROXY)
 
@@ -153,6 +155,22 @@ def compact_watch(scene: Scene) -> Script:
     yield from _await_leader(scene)
     with contextlib.suppress(FaultMissed):  # the program has closed its watches
         behind.compact()
+
+
+# The simulation needs no such kind, since its faults overlap.
+@_on_calls(mixes=Mix.PROGRAM, needs=Need.WATCH, length=0.5, after="cut-watch", repairs=True)
+def fail_reload(scene: Scene) -> Script:
+    """Compact the events that all open watches have missed, and refuse all reads for 2 s."""
+    behind = calls.FallingBehind(scene.cluster, "", "fail-reload")
+    yield (yield from soon(behind.begin))
+    yield from _await_leader(scene)
+    allow_reads = calls.fail_reads(scene.cluster, "fail-reload")
+    try:
+        with contextlib.suppress(FaultMissed):  # the program has closed its watches
+            behind.compact()
+            yield Wait(RELOAD_S)
+    finally:
+        allow_reads()
 
 
 @_on_calls(method=calls.cut_watch, needs=Need.WATCH, weight=2, length=0, closing=4)
