@@ -40,12 +40,13 @@ def test_chaos_finds_the_bug_in_etcd3gw_as_three_pages_show(terminal):
     assert finding and shows(f"…{finding}", html.unescape(report.read_text()))
 
 
-@pytest.mark.parametrize("words", ["deposit_bug.sh", "deposit_fixed.sh", "etcdctl lock"])
+@pytest.mark.parametrize("words", ["deposit_bug.sh", "deposit_fixed.sh", "etcdctl lock", "--load"])
 def test_the_commands_for_chaos_end_as_shown(terminal, words):
     """With a single kind of fault, the verdict does not depend on the seed."""
     shown = command("docs/chaos.md", words).omitting(DRAWN).omitting(r"paid in.*")
     if "--faults" not in shown.text:
-        shown = shown.edited(" -- ", " --faults lose-answer -- ")
+        fault = "compact-watch" if words == "--load" else "lose-answer"
+        shown = shown.edited(" -- ", f" --faults {fault} -- ")
     terminal.run(shown)
 
 

@@ -141,7 +141,9 @@ class Run:
 
     def due(self, life: Life, incident: int) -> int:
         """Return when a process must have answered an incident."""
-        return self.undisturbed(life, incident + self.patience)
+        # The proxy may end a call after its process has died. That is no incident of the next life.
+        is_posthumous = incident >= life.end and not life.running
+        return NEVER if is_posthumous else self.undisturbed(life, incident + self.patience)
 
     def undisturbed(self, life: Life, deadline: int) -> int:
         """Move a deadline past all that may have kept a process from meeting it."""

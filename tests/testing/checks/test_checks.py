@@ -170,6 +170,21 @@ def test_no_incident_is_judged_in_a_run_that_was_cut_short(name):
     assert name not in names(replace(whole, whole_from=incident + S))
 
 
+@pytest.mark.parametrize("name", INCIDENTS)
+def test_an_incident_just_after_a_kill_is_not_put_down_to_the_next_start(name):
+    whole = recording_of(name)
+    [first] = (found.first for found in judge(whole).found if found.check == name)
+    death = first.time - 1
+
+    def killed(process):
+        if process.name != first.who:
+            return process
+        calls = [call for call in process.calls if call.start <= death]
+        return replace(process, calls=calls, exits=[Exit(death, "was killed")])
+
+    assert names(replace(whole, processes=list(map(killed, whole.processes)))) == []
+
+
 @pytest.mark.parametrize("name", ["lock-kept", "key-not-restored", "write-without-lock"])
 def test_nothing_is_concluded_from_events_that_are_missing(name):
     whole = recording_of(name)

@@ -72,7 +72,9 @@ def _judge(
     # Only a renewal after the patience shows that it is not just letting the lease expire.
     renewals = [each for each in life.renewals[claim.lease] if each[0].ttl]
     late = next((each for each in renewals if due <= each[0].time < leased.end), None)
-    if late is None and leased.end < NEVER:
+    last, stream = life.renewals[claim.lease][-1]
+    has_stopped = stream.given_up and last.time < failure.time <= stream.end
+    if late is None and (leased.end < NEVER or has_stopped):
         return None
     fault = run.causes.of_call(failure.call, failure.time)
     what = f"The release of {quoted(claim.key)}, which {life.who} had taken"

@@ -104,9 +104,9 @@ def _goes_on(series: list[Call], now: int) -> bool:
 def _fallen_silent(run: Run, life: Life, calls: Sequence[Call]) -> Iterator[Finding]:
     """It may have finished its work, so this is a warning, and is judged only after healing."""
     healing = run.recording.healing
-    if healing is None or not calls or any(call.code == OPEN for call in calls):
+    if healing is None or life.end <= healing or any(call.code == OPEN for call in calls):
         return
-    last_good = max(call.heard if call.failed else call.end for call in calls)
+    last_good = max((call.heard if call.failed else call.end for call in calls), default=0)
     failed = [call for call in calls if call.failed and call.end >= last_good]
     busy_until = list(accumulate((call.end for call in calls), max))
     if not failed or busy_until[-1] > healing + REACTION_NS:

@@ -3,7 +3,7 @@
 import re
 import shlex
 import sys
-from itertools import pairwise
+from itertools import islice, pairwise
 
 import pytest
 
@@ -69,7 +69,7 @@ def test_a_finding_is_shrunk_to_its_fault(tmp_path, monkeypatch):
 
 
 @pytest.mark.long
-def test_the_closing_faults_keep_a_lock_stuck_that_others_have_freed(tmp_path):
+def test_a_stuck_lock_ends_the_run_before_another_fault_can_free_it(tmp_path):
     script = """lease() { etcdctl lease grant 2 | cut -d' ' -f2; }
         while :; do
             id=$(lease); etcdctl lease keep-alive $id & renewer=$!
@@ -77,11 +77,90 @@ def test_the_closing_faults_keep_a_lock_stuck_that_others_have_freed(tmp_path):
                 grep -q SUCCESS && ! etcdctl del job || kill $renewer
             sleep 0.3
         done"""
-    options = [*QUICK, "--strict", "--seconds=4", "--faults=fail-release,expire-lease"]
+    options = [*QUICK, "--strict", "--patience=3", "--faults=fail-release,expire-lease"]
     code, output = chaos_here(tmp_path, *options, "--", "bash", "-c", script)
     assert code == 1, output
     assert "Invalid: the checks found lock-kept after fail-release at" in output
-    assert re.search(r"--steps=\S*expire-lease@\d+,fail-release@\d+ ", output)
+    assert re.search(r"--steps=\S*fail-release@\d+ ", output)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("patience_s", "code"), [(2, 1), (12, 0)])
+def test_the_next_fault_waits_for_the_answer_or_for_the_end_of_the_patience(
+    tmp_path, patience_s, code
+):
+    script = "while :; do etcdctl get a; etcdctl watch a; sleep 5; done"
+    steps = ["--steps=compact-watch@1,fail@2", f"--patience={patience_s}", "--allow=list-watch-gap"]
+    ended, output = chaos_here(tmp_path, *QUICK, "--strict", *steps, "--", "sh", "-c", script)
+    assert ended == code, output
+    recording = load(tmp_path / "recording.jsonl")
+    if code:
+        assert [fault.name for fault in recording.faults] == ["compact-watch"]
+        assert "A process has 2 s to answer an incident" in output
+    else:
+        reads = [call for call in recording.processes[0].calls if call.method == "Range"]
+        assert reads[1].start < recording.faults[1].start
+        assert "No watch of the program got an event" in output
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("retry", "code"), [("", 1), ("until", 0)])
+def test_fail_reload_finds_a_read_that_is_tried_only_once(tmp_path, retry, code):
+    read = "until etcdctl get a; do sleep 0.3; done" if retry else "etcdctl get a"
+    script = f"while :; do etcdctl watch a & {read}; wait; done"
+    options = [*QUICK, "--strict", "--patience=4", "--steps=fail-reload@1"]
+    ended, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
+    assert (ended, "read-abandoned after fail-reload" in output) == (code, bool(code)), output
+
+
+@pytest.mark.long
+def test_the_load_runs_once_and_no_fault_is_aimed_at_it(tmp_path):
+    writer = "echo begun; etcdctl watch a & while etcdctl put a 1; do sleep 0.1; done; exit 1"
+    reader = "while :; do etcdctl get a; sleep 0.1; done"
+    steps = "--steps=fail@1,kill-copy@2,pause-copy@3,cut-watch@4"
+    options = [*QUICK, "--fault-seconds=1", steps, "--check=true", f"--load={writer}"]
+    code, output = chaos_here(tmp_path, *options, "--", "sh", "-c", reader)
+    assert code == 0, output
+    assert "cut-watch skipped" in output
+    assert (tmp_path / "load.log").read_text().count("begun") == 1
+    calls = {each.name: each.calls for each in load(tmp_path / "recording.jsonl").processes}
+    assert len(calls["load"]) > 5
+    assert not any(call.hits for call in calls["load"])
+    assert f"with {len(calls['program'])} calls" in output
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("command", "code", "said"),
+    [
+        ("no-such-writer a", 2, "--load: there is no program 'no-such-writer'"),
+        ("echo no table; exit 4", 3, "no table\n\nUnknown: the load exited with code 4"),
+    ],
+)
+def test_a_load_that_fails_gives_no_verdict_on_the_program(tmp_path, command, code, said):
+    ended, output = chaos_here(tmp_path, *QUICK, "--strict", "--load", command, "--", "sleep", "99")
+    assert (ended, said in output) == (code, True), output
+
+
+@pytest.mark.long
+def test_a_first_fault_comes_as_soon_as_a_slow_starter_can_feel_it(tmp_path):
+    script = "etcdctl get a; sleep 2; etcdctl watch a; sleep 99"
+    options = [*QUICK, "--strict", "--patience=2", "--seconds=300"]
+    code, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
+    assert code == 1, output
+    hits = [fault.name for fault in load(tmp_path / "recording.jsonl").faults if fault.effect]
+    assert [name for name in hits if "watch" in name][:1] == ["cut-watch"]
+    assert len(hits) <= 4
+
+
+@pytest.mark.parametrize("words", ["", "--copies 2 --restartable"])
+def test_every_default_run_begins_with_the_faults_that_find_most(words):
+    _, options, _ = arguments.parse([*words.split(), "--", "true"])
+    assert set(options.owed) == set(schedule.FIRST)
+    for seed in range(20):
+        steps = schedule.steps(seed, options.faults, 2, 1, first=options.first)
+        others = (step.name for step in steps if not KINDS[step.name].aimed)
+        assert tuple(islice(others, len(schedule.FIRST))) == schedule.FIRST
 
 
 def test_no_closing_fault_comes_before_one_that_starts_a_program_afresh():
@@ -107,11 +186,11 @@ def test_a_watch_is_cut_before_a_compaction_can_end_it_for_good():
 @pytest.mark.long
 def test_a_command_of_an_earlier_release_runs_and_says_what_it_now_means(tmp_path):
     writer = ("--", "sh", "-c", "while :; do etcdctl put a 1; sleep 0.1; done")
-    code, output = chaos_here(tmp_path / "old", *QUICK, "--steps=3", "--check=true", *writer)
+    code, output = chaos_here(tmp_path / "old", *QUICK, "--steps=5", "--check=true", *writer)
     assert code == 0, output
-    assert "These steps are now lose-answer@3. If an earlier release printed" in output
+    assert "These steps are now lose-answer@5. If an earlier release printed" in output
     new = shlex.split(output.partition("repeat: kvstore chaos ")[2])
-    assert "--steps=lose-answer@3" in new
+    assert "--steps=lose-answer@5" in new
     _, output = chaos_here(tmp_path / "seed", *QUICK, "--seconds=0.1", "--check=true", *writer)
     assert "it now means other faults" in output
 
@@ -169,6 +248,9 @@ def test_a_missing_command_is_named_without_the_long_wait(tmp_path):
     [
         ("--strict", "--strict works only with -- COMMAND"),
         ("--allow watch-gab -- true", "there is no check 'watch-gab'; try watch-gap"),
+        ("--patience 5", "--patience works only with -- COMMAND"),
+        ("--patience 0 -- true", "--patience"),
+        ("--load true", "--load works only with -- COMMAND"),
         ("--allow= -- true", "there is no check ''"),
         ("--steps lose-anser@1 -- true", "did you mean lose-answer?"),
         ("--steps fail@0 -- true", "expected steps such as fail@3"),
