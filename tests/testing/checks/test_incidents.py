@@ -3,15 +3,21 @@
 import asyncio
 import contextlib
 import re
+from dataclasses import replace
 from random import Random, uniform
 
 import pytest
 
 from kvstore.client import AsyncClient, ClientError, Key, Put
 from kvstore.testing import simulate
+from kvstore.testing.checks.verdict import judge
+from kvstore.testing.recording.calls import Call, Ending, Span, Watch
+from kvstore.testing.recording.records import Fault
+from kvstore.testing.recording.run import Process, Reach, Recording
 from kvstore.testing.simulation.settings import Settings, using
 from tests.testing.simulation import misuse
 
+S = 10**9
 LEVELS = re.compile(r"(?m)^\s*((?:error|warning) [a-z-]+): ")
 
 
@@ -171,6 +177,37 @@ def test_a_later_fault_that_restarts_the_process_is_no_excuse():
         await asyncio.sleep(2)
 
     assert findings(scenario) == {"error watch-abandoned"}
+
+
+@pytest.mark.parametrize(("key", "errors"), [("jobs/1", set()), ("jobs/none", {"watch-abandoned"})])
+def test_a_read_of_a_key_that_never_existed_replaces_no_watch(key, errors):
+    async def prober(etcd, _):
+        with contextlib.suppress(ClientError):
+            async for _ in await etcd.events("jobs/", prefix=True):
+                pass
+        await again(lambda: etcd.get(key), 1)
+
+    async def scenario(sim):
+        sim.spawn("producer", misuse.producer)
+        sim.spawn("web", serve, prober, 0)
+        await asyncio.sleep(2.5)
+        sim.compact_watch()
+        await asyncio.sleep(12)
+
+    assert findings(scenario) == {f"error {name}" for name in errors}
+
+
+@pytest.mark.parametrize(("fault", "errors"), [("restart", []), ("partition", ["watch-abandoned"])])
+def test_the_patience_begins_anew_after_a_fault_that_hides_attempts(fault, errors):
+    watch = Watch(Span(b"a"), S, first=2, last=1, end=5 * S, ending=Ending.CUT)
+    recording = Recording(
+        processes=[Process("program", [Call(S, 5 * S, "Watch", watches=[watch])])],
+        faults=[Fault(fault, ["m0"], 5 * S, 9 * S, effect=1)],
+        reach={fault: Reach.MEMBERS},
+        end=18 * S,
+    )
+    assert judge(recording, strict=True).errors == errors
+    assert judge(replace(recording, end=25 * S), strict=True).errors == ["watch-abandoned"]
 
 
 def test_the_time_in_which_a_process_is_frozen_does_not_count():

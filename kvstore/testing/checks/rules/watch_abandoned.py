@@ -37,7 +37,7 @@ def find(run: Run) -> Iterator[Finding]:
 class _Watches:
     def __init__(self, run: Run, life: Life) -> None:
         self._run, self._life = run, life
-        self._uses = Uses(_uses(life))
+        self._uses = Uses(_uses(run, life))
         self._too_old: dict[Span, list[int]] = defaultdict(list)
         """When it asked for compacted revisions."""
         self._new_keys: dict[bytes, list[int]] = defaultdict(list)
@@ -119,18 +119,19 @@ class _Watches:
         )
 
 
-def _uses(life: Life) -> Iterator[Use]:
+def _uses(run: Run, life: Life) -> Iterator[Use]:
     """Yield all that answers the loss of a watch, with the last time at which it does."""
     for watch, _ in life.watches:
         if not _is_too_old(watch):
             # Watches that end together must not excuse each other.
             through = NEVER if watch.ending is Ending.OPEN else watch.end - REACTION_NS
             yield Use(watch.span, max(watch.start, through), watch.start)
-    # Clients count the first key of a watched range to learn the revision.
-    first_keys = {Span(watch.span.key) for watch, _ in life.watches if watch.span.end}
+    watched = {watch.span for watch, _ in life.watches}
     for read in life.reads():
-        learns_revision = read.action is Action.COUNT and read.span in first_keys
-        if not learns_revision and not _only_guards_a_write(read):
+        # To learn the revision or to test a member, clients count one key, or get a made-up one.
+        has_no_value = read.action is Action.COUNT or read.span.key not in run.history.versions
+        is_probe = has_no_value and not read.span.end and read.span not in watched
+        if not is_probe and not _only_guards_a_write(read):
             yield Use(read.span, read.call.start, read.call.start)
 
 
