@@ -176,6 +176,7 @@ def _add_program_options(group: argparse._ArgumentGroup) -> None:
     )
     group.add_argument(
         "--load",
+        action="append",
         metavar="SHELL_COMMAND",
         help="run it once beside the program, to give that work; no fault is aimed at it",
     )
@@ -248,6 +249,9 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
     for name in _FOR_PROGRAMS if command is None else _FOR_WORKLOADS:
         if getattr(options, name) != made.get_default(name):
             made.error(f"--{name} works only with{'' if command is None else 'out'} -- COMMAND")
+    options.load, *more = options.load or [None]
+    if more:
+        made.error("--load runs one command; join several as in 'first & second; wait'")
     options.named_faults = options.faults
     named = [*options.faults, *(step.name for step in options.steps or ())]
     needing = [f"the fault {name}" for name in named if name in ONLY_KUBERNETES]

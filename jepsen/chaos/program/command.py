@@ -24,11 +24,12 @@ from jepsen.chaos.progress import LinesOnly, Progress
 from jepsen.report import html
 from kvstore.testing.checks import patience
 from kvstore.testing.checks.verdict import Verdict
+from kvstore.testing.faults.calls import SCRATCH_KEY
 from kvstore.testing.faults.steps import Step, spell
 from kvstore.testing.kube.programs import ControlPlaneError
 from kvstore.testing.recording import file
 from kvstore.testing.recording.records import NS_PER_S, Validity
-from kvstore.testing.recording.run import Role
+from kvstore.testing.recording.run import Recording, Role
 from kvstore.testing.report import program
 from kvstore.testing.report.program_run import ProgramRun, Shrunk
 from kvstore.text.words import count, printable, without_ansi
@@ -222,17 +223,25 @@ def _write(invocation: Invocation, run: ProgramRun) -> None:
 
 def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
     """Yield the options that may change what the checks can say."""
-    if set(verdict.errors) - {"write-without-lock"}:  # no backoff excuses that one
+    if verdict.needs_patience:
         yield (
             f"A process has {plan.patience_s:g} s to answer an incident. If yours waits longer on"
             " purpose, raise --patience."
         )
-    copies = (each for each in outcome.recording.processes if each.role is Role.PROGRAM)
-    watches = [watch for copy in copies for call in copy.calls for watch in call.watches]
-    is_idle = watches and all(watch.last < watch.first or not watch.first for watch in watches)
-    if is_idle and plan.strict and verdict.validity is Validity.VALID:
-        remedy = "Let --load write there" if plan.load else "Pass --load with a command that writes"
-        yield f"No watch of the program got an event, so none could lose one. {remedy}."
+    if plan.strict and verdict.validity is Validity.VALID and _watches_in_vain(outcome.recording):
+        remedy = "Pass --load with a command that keeps writing there"
+        if load := next((each for each in outcome.processes if each.name == trial.LOAD), None):
+            end = load.exits[-1]
+            remedy = f"The load {end.text} at {end.time / NS_PER_S:.1f} s; see {load.log}"
+        yield f"No watched key changed during the faults, so no event could be lost. {remedy}."
+
+
+def _watches_in_vain(recording: Recording) -> bool:
+    copies = (each for each in recording.processes if each.role is Role.PROGRAM)
+    watched = {watch.span for copy in copies for call in copy.calls for watch in call.watches}
+    began = min((fault.start for fault in recording.faults), default=0)
+    changed = {each.key for each in recording.changes if each.time >= began} - {SCRATCH_KEY}
+    return bool(watched) and not any(span.covers(key) for key in changed for span in watched)
 
 
 def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import signal
 import socket
 import subprocess
@@ -21,6 +22,9 @@ LINE_BYTES: Final = 4096
 """Longer lines are cut there, but not in the log file."""
 LOG_BYTES: Final = 100 * 1024 * 1024
 """Output after this is not written to the log file."""
+MAX_NOT_FOUND: Final = 20
+"""A program that has not called yet, and whose shell has missed a command so often, never will."""
+_NOT_FOUND: Final = re.compile(rb"(\S+): (?:command )?not found$")
 _LINES_AT_ONCE: Final = 2000
 """Only the last lines of one read are kept, so that a flood cannot delay the faults."""
 _DRAIN_S: Final = 1.0
@@ -112,6 +116,13 @@ class Copy:
         if self._pipes is not None:
             await self._pipes.close()
             self._pipes = None
+
+    def not_found(self) -> list[bytes]:
+        """Return the commands that its shell has missed in its last lines."""
+        output = self.output
+        last = (output[-n].text for n in range(min(len(output), 5 * MAX_NOT_FOUND), 0, -1))
+        found = (_NOT_FOUND.search(line[-200:]) for line in last if isinstance(line, bytes))
+        return [each[1] for each in found if each]
 
     def write(self, data: bytes, lines: Sequence[bytes], *, stderr: bool) -> None:
         """Record output, and the lines that it completes."""

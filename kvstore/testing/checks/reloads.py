@@ -10,11 +10,17 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from enum import Enum, auto
+from itertools import pairwise
+from typing import Final
 
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import Life, Read, Run
 from kvstore.testing.checks.spans import Use, Uses
 from kvstore.testing.recording.calls import Action, Span, Watch
+from kvstore.testing.recording.records import NS_PER_S
+
+_PROMPT_NS: Final = NS_PER_S // 10
+"""Two times that are closer together than this are taken for the same."""
 
 
 class Reload(Enum):
@@ -48,17 +54,31 @@ class Reloads:
     def after(self, old: Watch, new: Watch, behind_since: int) -> Reload:
         """Judge the reads around a new watch. The old one got no event from `behind_since` on."""
         at_once = self._run.undisturbed(self._life, new.start + REACTION_NS)
-        repeated = {
-            read.span
-            for read in _between(self._repeats, old.end, self._run.due(self._life, new.start))
+        firsts: dict[Span, int] = {}
+        for read in _between(self._repeats, old.end, self._run.due(self._life, new.start)):
             # A cache fills up slowly, but a read elsewhere must come with the new watch.
-            if (read.call.start <= at_once or read.span.overlaps(old.span))
-            and self._was_read(read.span, 0, old.end)
-        }
-        # What it read even while no event came, it reads by the clock and not because of a watch.
-        if any(not self._was_read(span, behind_since, old.end) for span in repeated):
+            if read.call.start <= at_once or read.span.overlaps(old.span):
+                firsts.setdefault(read.span, read.call.start)
+        again = {span: time for span, time in firsts.items() if self._was_read(span, 0, old.end)}
+        if not all(self._is_polled(span, behind_since, old.end) for span in again):
             return Reload.SHOWN
-        return Reload.PERHAPS if repeated or self._reads_on_demand(old) else Reload.NONE
+        # A poll of a key that never changes, such as a health check, makes up for nothing.
+        useful = (
+            abs(time - new.start) < _PROMPT_NS or self._changes(s) for s, time in again.items()
+        )
+        return Reload.PERHAPS if any(useful) or self._reads_on_demand(old) else Reload.NONE
+
+    def _is_polled(self, span: Span, behind_since: int, lost: int) -> bool:
+        """Return whether it reads a range by the clock, and not because of its watch."""
+        starts = self._starts[span]
+        first = bisect_left(starts, lost)
+        pauses = [b - a for a, b in pairwise(starts[max(0, first - 2) : first + 1])]
+        keeps_rhythm = len(pauses) > 1 and abs(pauses[1] - pauses[0]) < _PROMPT_NS
+        return keeps_rhythm or self._was_read(span, behind_since, lost)
+
+    def _changes(self, span: Span) -> bool:
+        events = self._run.events(Watch(span, 0), 0)
+        return any(change.time > self._starts[span][0] for change in events)
 
     def _reads_on_demand(self, watch: Watch) -> bool:
         """Such a cache can be dropped without a call, so the recording may show nothing."""

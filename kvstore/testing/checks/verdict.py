@@ -52,6 +52,11 @@ class Verdict:
         """The check that has made the run invalid, unless a process has failed."""
         return self.errors[0] if self.errors and not self.failure else ""
 
+    @property
+    def needs_patience(self) -> bool:
+        """Whether a longer backoff might explain an error. None explains a late write."""
+        return bool(set(self.errors) - {"write-without-lock"})
+
 
 class _Result(NamedTuple):
     """The outcome of one check. `open` are the findings that are not certain yet."""

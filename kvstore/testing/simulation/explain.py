@@ -48,6 +48,8 @@ def explain(outcome: Outcome, name: str, notes: Sequence[str], *, shrunk_from: i
         sentence += f" Shrinking has left out {count(shrunk_from - len(outcome.steps), 'other')}."
     if getattr(outcome.error, "sqlite_errorname", "") == "SQLITE_BUSY":
         notes = [*notes, _SQLITE]
+    if outcome.verdict.failed_check and outcome.verdict.needs_patience:
+        notes = [*notes, "If the process waits longer on purpose, raise patience_s."]
     if outcome.broken:
         sentence = f"At revision {outcome.broken[1]}, {outcome.broken[0]} does not hold. {sentence}"
     report = _write(outcome, name, Validity.INVALID, sentence, notes)

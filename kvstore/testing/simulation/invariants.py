@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import takewhile
 from typing import Any, AnyStr, Final
@@ -171,7 +171,7 @@ def _without_view(function: Callable[[], object], _: View) -> object:
 
 def _plain(method: str, result: Any) -> object:
     """Refuse what is true whatever the store holds."""
-    if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
+    if inspect.isawaitable(result) or isinstance(result, Iterator) or inspect.isasyncgen(result):
         getattr(result, "close", int)()
         raise TypeError(f"{method}: the condition must be a plain value, and not {result!r}")
     return result

@@ -304,6 +304,81 @@ def test_a_claim_on_a_last_job_may_be_dropped():
     assert findings(scenario) == {"warning key-not-restored"}
 
 
+@pytest.mark.parametrize("restored", [0, 1, 2])
+def test_every_key_of_a_lease_must_be_restored_also_after_a_clean_exit_from_its_block(restored):
+    async def service(etcd, _):
+        for ports in (2, restored):
+            async with etcd.lease(3) as lease:
+                for port in range(ports):
+                    await etcd.put(f"web/{8000 + port}", "up", lease=lease)
+                await lease.lost.wait()
+
+    async def scenario(sim):
+        await misuse.expired(sim, lambda _: serve(service, 0), None)
+
+    assert findings(scenario) == (set() if restored == 2 else {"error key-not-restored"})
+
+
+def test_a_job_may_give_up_the_first_mutex_that_it_takes():
+    async def job(etcd, _):
+        async with etcd.lease(3) as lease:
+            await etcd.txn(Key("nightly").missing, then=Put("nightly", "", lease=lease))
+            await lease.lost.wait()
+        await asyncio.sleep(60)
+
+    async def scenario(sim):
+        await misuse.expired(sim, lambda _: serve(job, 0), None)
+
+    assert findings(scenario) == set()
+
+
+@pytest.mark.parametrize("draw", range(5))
+def test_a_health_check_at_any_pace_does_not_hide_a_gap(draw):
+    async def cache(etcd, pause_s):
+        follower = misuse.follower(after_compaction="from now")
+        await asyncio.gather(follower, again(lambda: etcd.get("health"), pause_s))
+
+    async def scenario(sim):
+        sim.spawn("producer", misuse.producer)
+        sim.spawn("cache", serve, cache, Random(draw).uniform(0.3, 3))
+        await asyncio.sleep(7.5)
+        with sim.silence_watch():
+            await asyncio.sleep(0.7)
+            sim.compact_watch()
+        await asyncio.sleep(1)
+
+    # A poll that happens to come with the new watch leaves a doubt.
+    assert findings(scenario) in ({"error watch-gap"}, {"warning watch-gap"})
+
+
+def test_a_former_leader_may_update_its_own_status():
+    async def member(etcd, key):
+        async with etcd.lock("leader", ttl=3) as lock:
+            while not lock.lost:
+                await etcd.put(key, "leader")
+                await asyncio.sleep(0.5)
+            await asyncio.sleep(4)
+            await etcd.put(key, "follower")
+            await asyncio.sleep(60)
+
+    async def scenario(sim):
+        for number in (1, 2):
+            sim.spawn(f"w{number}", serve, member, f"status/{number}")
+        await asyncio.sleep(3)
+        sim.expire_lease(prefix="leader/")
+        await asyncio.sleep(7)
+
+    assert "error write-without-lock" not in findings(scenario)
+
+
+def test_a_strict_failure_names_the_patience():
+    async def scenario(sim):
+        await misuse.compacted(sim, after_compaction="give up")
+
+    with pytest.raises(AssertionError, match="raise patience_s"):
+        findings(scenario, strict=True)
+
+
 def test_a_former_leader_need_not_replace_its_watch():
     async def leader():
         async with AsyncClient(timeout_s=2) as etcd:

@@ -84,6 +84,7 @@ def test_a_seed_fails_at_the_first_revision_that_breaks_a_check(how):
         (lambda sim: sim.always(True), "expected a function that takes the store"),
         (lambda sim: sim.always(lambda: True), "expected a function that takes the store"),
         (lambda sim: sim.always(asyncio.sleep), "must be a plain value"),
+        (lambda sim: sim.always(lambda s: map(bool, s.scan(""))), "must be a plain value"),
         (lambda sim: sim.always(lambda s: (e for e in s.scan(""))), "must be a plain value"),
         (lambda sim: sim.sometimes(True, "name"), "expected a name and then a condition"),
         (lambda sim: sim.sometimes("awaited", asyncio.sleep(1)), "must be a plain value"),

@@ -1,10 +1,13 @@
-"""A key went with a lease that its process was renewing, and the process learned that. Within the
-patience nobody wrote the key again, and the process neither gave it up nor tried to write a leased
-key like it. It is only a warning if the process was never told, if the key was a place in the queue
-of a lock, or if the process has given such keys up before, as it would a claim on a job.
+"""A key went with a lease that its process was renewing. Within the patience nobody wrote the key
+again, and the process neither deleted it nor tried to write another leased key like it.
+
+It is an error if the process was told, and the key is meant to stay, as a registration is. It is a
+warning if the key may be a lock or a claim on a job: a place in a queue, or like one that the
+process has released before. So it is if the process took the key by a Txn or has revoked the ended
+lease, unless it goes on with a new lease.
 
 When a renewal finds that the lease has ended, grant a new one and write the key again. With our
-client, `register` does that.
+client, `register` does that for a key that is not a lock.
 """
 
 from __future__ import annotations
@@ -33,41 +36,55 @@ _TOGETHER_NS: Final = NS_PER_S // 100
 
 def find(run: Run) -> Iterator[Finding]:
     for life in run.lives:
-        expired = [each for each in run.leased_keys[life] if each.last and each.last.expired]
-        if renewed := [
-            each for each in expired if each.claim.lease in life.renewals and each.end <= life.end
-        ]:
+        expired = (each for each in run.leased_keys[life] if each.last and each.last.expired)
+        in_time = (each for each in expired if each.end <= life.end)
+        if renewed := [each for each in in_time if each.claim.lease in life.renewals]:
             attempts = _Attempts(run, life)
             yield from filter(None, (_judge(run, life, attempts, each) for each in renewed))
 
 
 def _judge(run: Run, life: Life, attempts: _Attempts, leased: LeasedKey) -> Finding | None:
     assert leased.last is not None
-    claim, gone, written = leased.claim, leased.last.change, leased.call
+    claim, gone = leased.claim, leased.last.change
     told = life.told_of_end(claim.lease)
     since = gone.time if told == NEVER else max(gone.time, told)
     due, fault = run.due(life, since), run.causes.of_expiry(life.process, gone.time)
     answered = min(leased.rewritten, attempts.answer(claim, gone.time)) <= due
-    meant = _let_expire(run, life, claim, gone.time, fault)
+    # A revocation before it knew shows that it was done with the key. A later one only cleans up.
+    meant = attempts.revoked(claim) < told or _let_expire(run, life, claim, gone.time, fault)
     if answered or meant or not run.has_all_events(gone.time, due):
         return None
-    # A lock is rightly left alone by a process that has lost it, and so is a claim on a job.
-    is_lock = claim.lock != claim.key and not (written and written.method == "Put")
-    is_temporary = is_lock or attempts.has_given_up_one_like(leased)
-    # A process that stopped renewing just before the end may have meant it. A next renewal tells.
-    may_know = told < NEVER or life.end < due
+    if (level := _level(life, attempts, leased, due)) is None:
+        return None
     return Finding(
-        level=Level.ERROR if may_know and not is_temporary else Level.WARNING,
+        level=level,
         who=life.process.name,
         time=gone.time,
         certain_at=due,
         text=f"The key {quoted(claim.key)} of {life.who} went with its lease at revision"
         f" {gone.revision}, {when(gone.time, fault)}. In the next {duration(due - gone.time)} it"
         " did not try to write the key again.",
-        calls=list(filter(None, [written, life.renewals[claim.lease][-1][1]])),
+        calls=list(filter(None, [leased.call, life.renewals[claim.lease][-1][1]])),
         keys=[claim.key],
         fault=fault,
     )
+
+
+def _level(life: Life, attempts: _Attempts, leased: LeasedKey, due: int) -> Level | None:
+    """A lock or a claim on a job is rightly left alone by a process that has lost it."""
+    claim = leased.claim
+    is_exclusive = leased.call is None or leased.call.method != "Put"
+    is_place = is_exclusive and claim.lock != claim.key
+    is_temporary = is_place or attempts.has_released_one_like(leased)
+    has_cleaned_up = attempts.revoked(claim) <= due
+    if not is_temporary:
+        # A process that was never told may have stopped renewing on purpose, just before the end.
+        knows = life.told_of_end(claim.lease) < NEVER
+        is_registration = not is_exclusive and not has_cleaned_up
+        goes_on = is_registration or attempts.has_new_lease(leased.end, due)
+        if (knows and goes_on) or life.end < due:  # until it is due, both may yet come true
+            return Level.ERROR
+    return None if has_cleaned_up and (is_temporary or is_exclusive) else Level.WARNING
 
 
 def _let_expire(run: Run, life: Life, claim: Claim, gone: int, fault: Fault | None) -> bool:
@@ -84,33 +101,46 @@ class _Attempts:
     def __init__(self, run: Run, life: Life) -> None:
         self._life = life
         self._revoked = {c.lease: c.start for c in life.calls[::-1] if c.method == "LeaseRevoke"}
-        self._deleted: dict[bytes, list[int]] = defaultdict(list)
-        self._written: dict[bytes, list[int]] = defaultdict(list)
+        self._deleted: dict[bytes, list[tuple[int, bytes]]] = defaultdict(list)
+        self._written: dict[bytes, list[tuple[int, bytes]]] = defaultdict(list)
         for call in sorted(life.calls, key=lambda call: call.end):
             for each in call.operations(all_branches=True):
                 if each.action is Action.DELETE:
-                    self._deleted[each.key].append(call.end)
+                    self._deleted[each.key].append((call.end, each.key))
                 elif each.lease:  # no-recovery judges the attempts with an ended lease
                     key = each.key + b"/" * (each.action is Action.ACQUIRE)
-                    self._written[key_shape(key)].append(call.end)
-        released = (
-            each for each in reversed(run.leased_keys[life]) if each.last and not each.last.expired
-        )
-        self._given_up = {leased.shape: leased.end for leased in released}
+                    self._written[key_shape(key)].append((call.end, key))
+        self._first_release: dict[bytes, int] = {}
+        self._lost_together: dict[int, set[bytes]] = defaultdict(set)
+        for leased in run.leased_keys[life]:
+            if leased.last and leased.last.expired:
+                self._lost_together[leased.claim.lease].add(leased.claim.key)
+            elif leased.last:
+                self._first_release.setdefault(leased.shape, leased.end)
 
     def answer(self, claim: Claim, gone: int) -> int:
-        """Return when it gave the claim up or went on to another, perhaps before its end."""
+        """Return when it deleted the key or went on to another, perhaps before its end."""
         stopped = max(claim.since.time, min(gone, self._life.renewals[claim.lease][-1][0].time))
-        return min(
-            _next(self._written[key_shape(claim.key)], stopped + _TOGETHER_NS),
-            _next(self._deleted[claim.key], claim.since.time),
-            self._revoked.get(claim.lease, NEVER),
-        )
+        writes = _after(self._written[key_shape(claim.key)], stopped + _TOGETHER_NS)
+        # To restore one key of a lease does not restore the others.
+        siblings = self._lost_together[claim.lease]
+        own = (time for time, key in writes if key == claim.key or key not in siblings)
+        deletions = (time for time, _ in _after(self._deleted[claim.key], claim.since.time))
+        return min(next(own, NEVER), next(deletions, NEVER))
 
-    def has_given_up_one_like(self, leased: LeasedKey) -> bool:
-        return self._given_up.get(leased.shape, NEVER) < leased.start
+    def revoked(self, claim: Claim) -> int:
+        return self._revoked.get(claim.lease, NEVER)
+
+    def has_released_one_like(self, leased: LeasedKey) -> bool:
+        return self._first_release.get(leased.shape, NEVER) < leased.start
+
+    def has_new_lease(self, gone: int, due: int) -> bool:
+        """Return whether it got a lease in that time which it has renewed, and still has."""
+        life = self._life
+        new = (lease for lease, grant in life.grants.items() if gone < grant.time <= due)
+        return any(each in life.renewals and self._revoked.get(each, NEVER) > due for each in new)
 
 
-def _next(times: list[int], after: int) -> int:
-    at = bisect_right(times, after)
-    return times[at] if at < len(times) else NEVER
+def _after(writes: list[tuple[int, bytes]], time: int) -> Iterator[tuple[int, bytes]]:
+    first = bisect_right(writes, time, key=lambda each: each[0])
+    return map(writes.__getitem__, range(first, len(writes)))

@@ -36,7 +36,9 @@ def find(run: Run) -> Iterator[Finding]:
             continue
         calls = [c for c in life.calls if c.method not in _HARMLESS and c.method[:1] != "/"]
         # One mistake often shows in both ways, which then begin with the same call.
-        series = {each[0]: each for each in (*_without_success(calls), *_by_ended_lease(calls))}
+        series = {
+            each[0]: each for each in (*_without_success(calls), *_by_ended_lease(life, calls))
+        }
         yield from filter(None, (_still_rejected(run, life, each) for each in series.values()))
         yield from _fallen_silent(run, life, calls)
 
@@ -61,14 +63,14 @@ def _without_success(calls: Sequence[Call]) -> Iterator[list[Call]]:
         yield series
 
 
-def _by_ended_lease(calls: Sequence[Call]) -> Iterator[list[Call]]:
+def _by_ended_lease(life: Life, calls: Sequence[Call]) -> Iterator[list[Call]]:
     """Yield the rejected calls with each lease. Other threads may work well meanwhile."""
     rejected: dict[int, list[Call]] = defaultdict(list)
     for call in calls:
         if call.method == "LeaseGrant" and call.answered and call.lease in rejected:
             yield rejected.pop(call.lease)  # a program may choose the same id again
         elif call.finds_no_lease:
-            for lease in call.leases():
+            for lease in call.leases() & life.grants.keys():  # a made-up one has not ended
                 rejected[lease].append(call)
     yield from rejected.values()
 

@@ -1,9 +1,9 @@
 """A process wrote a key after its lease on a lock or election had ended. It is an error if the
 process sent the write more than 2 s after it could know that, and a warning if the write may have
-been in flight. The check learns what a lock guards from the run: keys whose names differ only in
-numbers, which its holders write, and never a process that is merely without it. A write that
-compares the lock, or a key's value or revision, is safe. The check is wrong about a late write that
-is harmless.
+been in flight, or only updates a key that nobody else writes. The check learns what a lock guards
+from the run: keys whose names differ only in numbers, which its holders write, and never a process
+that is merely without it. A write that compares the lock, or a key's value or revision, is safe.
+The check is wrong about a late write that is harmless.
 
 No process can know that it still holds a lock when its write arrives. Send the write in a Txn that
 compares the create revision of the lock's key. With our client, use `lock.put` or `lock.txn`.
@@ -108,7 +108,12 @@ class _Writes:
         # One that waits for the lock again, and never wrote there as a holder, may not need it.
         asked_again = self._last_claim(life, pair[1], sent) > loss.claim.since.time
         unguarded = asked_again and pair not in self._locks[life].written
-        return 0 if in_flight or unguarded else sent - known
+        return 0 if in_flight or unguarded or self._is_private(version) else sent - known
+
+    def _is_private(self, version: Version) -> bool:
+        """Return whether its writer keeps the key to itself, as it would its own status."""
+        versions = self._run.history.versions[version.change.key]
+        return versions[0] is not version and all(v.writer == version.writer for v in versions)
 
     def _last_claim(self, life: Life, lock: bytes, time: int) -> int:
         """Return when a life had last asked for a shape of lock before a moment."""

@@ -100,7 +100,7 @@ def test_the_next_fault_waits_for_the_answer_or_for_the_end_of_the_patience(
     else:
         reads = [call for call in recording.processes[0].calls if call.method == "Range"]
         assert reads[1].start < recording.faults[1].start
-        assert "No watch of the program got an event" in output
+        assert "No watched key changed during the faults" in output
 
 
 @pytest.mark.long
@@ -134,11 +134,13 @@ def test_the_load_runs_once_and_no_fault_is_aimed_at_it(tmp_path):
     ("command", "code", "said"),
     [
         ("no-such-writer a", 2, "--load: there is no program 'no-such-writer'"),
+        ("while :; do etcdclt; sleep 1; done", 3, "the load cannot find the command etcdclt"),
         ("echo no table; exit 4", 3, "no table\n\nUnknown: the load exited with code 4"),
     ],
 )
 def test_a_load_that_fails_gives_no_verdict_on_the_program(tmp_path, command, code, said):
-    ended, output = chaos_here(tmp_path, *QUICK, "--strict", "--load", command, "--", "sleep", "99")
+    reader = ("--", "sh", "-c", "etcdctl get a; sleep 99")
+    ended, output = chaos_here(tmp_path, *QUICK, "--strict", "--load", command, *reader)
     assert (ended, said in output) == (code, True), output
 
 
@@ -250,6 +252,7 @@ def test_a_missing_command_is_named_without_the_long_wait(tmp_path):
         ("--allow watch-gab -- true", "there is no check 'watch-gab'; try watch-gap"),
         ("--patience 5", "--patience works only with -- COMMAND"),
         ("--patience 0 -- true", "--patience"),
+        ("--load a --load b -- true", "--load runs one command"),
         ("--load true", "--load works only with -- COMMAND"),
         ("--allow= -- true", "there is no check ''"),
         ("--steps lose-anser@1 -- true", "did you mean lose-answer?"),
