@@ -319,6 +319,24 @@ def test_every_key_of_a_lease_must_be_restored_also_after_a_clean_exit_from_its_
     assert findings(scenario) == (set() if restored == 2 else {"error key-not-restored"})
 
 
+@pytest.mark.parametrize(("error", "found"), [("", set()), ("corrupt", {"error key-not-restored"})])
+def test_a_registration_may_take_a_new_name_but_must_succeed(error, found):
+    async def service(etcd, _):
+        for name in ("web/red", "web/pink"):
+            async with etcd.lease(3) as lease:
+                with contextlib.suppress(ClientError):
+                    await etcd.put(name, "up", lease=lease)
+                await lease.lost.wait()
+
+    async def scenario(sim):
+        await misuse.expired(sim, lambda _: serve(service, 0), None)
+        if error:
+            sim.fail(error, method="Put", count=1)
+        await asyncio.sleep(3)
+
+    assert findings(scenario) == found
+
+
 def test_a_job_may_give_up_the_first_mutex_that_it_takes():
     async def job(etcd, _):
         async with etcd.lease(3) as lease:

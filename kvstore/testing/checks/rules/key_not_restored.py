@@ -1,5 +1,5 @@
 """A key went with a lease that its process was renewing. Within the patience nobody wrote the key
-again, and the process neither deleted it nor tried to write another leased key like it.
+again, and the process neither deleted it nor wrote another leased key like it.
 
 It is an error if the process was told, and the key is meant to stay, as a registration is. It is a
 warning if the key may be a lock or a claim on a job: a place in a queue, or like one that the
@@ -21,7 +21,7 @@ from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.leased_keys import LeasedKey
 from kvstore.testing.checks.run import Life, Run, when
 from kvstore.testing.checks.spans import NEVER
-from kvstore.testing.recording.calls import Action
+from kvstore.testing.recording.calls import Action, Call, Operation
 from kvstore.testing.recording.key_history import Claim, key_shape
 from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.testing.recording.run import Reach
@@ -63,7 +63,7 @@ def _judge(run: Run, life: Life, attempts: _Attempts, leased: LeasedKey) -> Find
         certain_at=due,
         text=f"The key {quoted(claim.key)} of {life.who} went with its lease at revision"
         f" {gone.revision}, {when(gone.time, fault)}. In the next {duration(due - gone.time)} it"
-        " did not try to write the key again.",
+        " did not write the key again.",
         calls=list(filter(None, [leased.call, life.renewals[claim.lease][-1][1]])),
         keys=[claim.key],
         fault=fault,
@@ -103,13 +103,11 @@ class _Attempts:
         self._revoked = {c.lease: c.start for c in life.calls[::-1] if c.method == "LeaseRevoke"}
         self._deleted: dict[bytes, list[tuple[int, bytes]]] = defaultdict(list)
         self._written: dict[bytes, list[tuple[int, bytes]]] = defaultdict(list)
+        self._new_in_folder: dict[bytes, list[tuple[int, bytes]]] = defaultdict(list)
+        self._keys: set[bytes] = set()
         for call in sorted(life.calls, key=lambda call: call.end):
-            for each in call.operations(all_branches=True):
-                if each.action is Action.DELETE:
-                    self._deleted[each.key].append((call.end, each.key))
-                elif each.lease:  # no-recovery judges the attempts with an ended lease
-                    key = each.key + b"/" * (each.action is Action.ACQUIRE)
-                    self._written[key_shape(key)].append((call.end, key))
+            for operation in call.operations(all_branches=True):
+                self._on_operation(call, operation)
         self._first_release: dict[bytes, int] = {}
         self._lost_together: dict[int, set[bytes]] = defaultdict(set)
         for leased in run.leased_keys[life]:
@@ -117,6 +115,18 @@ class _Attempts:
                 self._lost_together[leased.claim.lease].add(leased.claim.key)
             elif leased.last:
                 self._first_release.setdefault(leased.shape, leased.end)
+
+    def _on_operation(self, call: Call, operation: Operation) -> None:
+        key = operation.key + b"/" * (operation.action is Action.ACQUIRE)
+        # A write that has failed must be repeated. If it was rejected, no-recovery judges that.
+        is_done = not call.failed or call.rejected or call.revision
+        if operation.action is Action.DELETE:
+            self._deleted[key].append((call.end, key))
+        elif operation.lease and is_done:
+            self._written[key_shape(key)].append((call.end, key))
+            if key not in self._keys:
+                self._keys.add(key)
+                self._new_in_folder[_folder(key)].append((call.end, key))
 
     def answer(self, claim: Claim, gone: int) -> int:
         """Return when it deleted the key or went on to another, perhaps before its end."""
@@ -126,7 +136,9 @@ class _Attempts:
         siblings = self._lost_together[claim.lease]
         own = (time for time, key in writes if key == claim.key or key not in siblings)
         deletions = (time for time, _ in _after(self._deleted[claim.key], claim.since.time))
-        return min(next(own, NEVER), next(deletions, NEVER))
+        # A service may draw a new name for each registration, which need not have a digit.
+        names = (time for time, _ in _after(self._new_in_folder[_folder(claim.key)], gone))
+        return min(next(each, NEVER) for each in (own, deletions, names))
 
     def revoked(self, claim: Claim) -> int:
         return self._revoked.get(claim.lease, NEVER)
@@ -139,6 +151,10 @@ class _Attempts:
         life = self._life
         new = (lease for lease, grant in life.grants.items() if gone < grant.time <= due)
         return any(each in life.renewals and self._revoked.get(each, NEVER) > due for each in new)
+
+
+def _folder(key: bytes) -> bytes:
+    return key.rpartition(b"/")[0]
 
 
 def _after(writes: list[tuple[int, bytes]], time: int) -> Iterator[tuple[int, bytes]]:
