@@ -337,6 +337,27 @@ def test_a_registration_may_take_a_new_name_but_must_succeed(error, found):
     assert findings(scenario) == found
 
 
+def test_a_watch_that_goes_on_from_the_own_new_registration_has_no_gap():
+    async def service(etcd, _):
+        async def step():
+            lease = await etcd.lease(3)
+            start = (await etcd.put("web", "up", lease=lease)).header.revision + 1
+            async with etcd.events("web", start_revision=start) as events:
+                await anext(events)
+
+        await again(step, 1)
+
+    async def scenario(sim):
+        sim.spawn("web", serve, service, 0)
+        await asyncio.sleep(2.5)
+        with sim.silence_watch():
+            sim.expire_lease()
+            sim.compact_watch()
+        await asyncio.sleep(12)
+
+    assert findings(scenario) == set()
+
+
 def test_a_job_may_give_up_the_first_mutex_that_it_takes():
     async def job(etcd, _):
         async with etcd.lease(3) as lease:
@@ -367,6 +388,33 @@ def test_a_health_check_at_any_pace_does_not_hide_a_gap(draw):
 
     # A poll that happens to come with the new watch leaves a doubt.
     assert findings(scenario) in ({"error watch-gap"}, {"warning watch-gap"})
+
+
+def test_a_holder_with_fenced_writes_need_not_take_its_lost_lock_again():
+    async def scenario(sim):
+        sim.spawn("web", misuse.holder, fenced=True, work_s=40)
+        await asyncio.sleep(2)
+        with sim.pause("web"):
+            await asyncio.sleep(5)
+        await asyncio.sleep(20)
+
+    assert findings(scenario) <= {"warning key-not-restored"}
+
+
+def test_a_key_that_is_meant_to_expire_is_not_a_lock():
+    async def renderer(etcd, delay_s):
+        await asyncio.sleep(delay_s)
+        await etcd.put("page", "cached", ttl=4)
+        await again(lambda: etcd.put("requests", "counted"), 0.5)
+
+    async def scenario(sim):
+        for name, delay_s in (("a", 0), ("b", 8)):
+            sim.spawn(name, serve, renderer, delay_s)
+        await asyncio.sleep(1)
+        sim.pause("a").heal()
+        await asyncio.sleep(12)
+
+    assert findings(scenario) == set()
 
 
 def test_a_former_leader_may_update_its_own_status():

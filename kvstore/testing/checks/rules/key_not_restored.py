@@ -74,7 +74,8 @@ def _level(life: Life, attempts: _Attempts, leased: LeasedKey, due: int) -> Leve
     """A lock or a claim on a job is rightly left alone by a process that has lost it."""
     claim = leased.claim
     is_exclusive = leased.call is None or leased.call.method != "Put"
-    is_place = is_exclusive and claim.lock != claim.key
+    # A service may name its key after its lease too, but it does not look who is ahead of it.
+    is_place = claim.lock != claim.key and (is_exclusive or attempts.has_listed(claim.lock))
     is_temporary = is_place or attempts.has_released_one_like(leased)
     has_cleaned_up = attempts.revoked(claim) <= due
     if not is_temporary:
@@ -105,6 +106,7 @@ class _Attempts:
         self._written: dict[bytes, list[tuple[int, bytes]]] = defaultdict(list)
         self._new_in_folder: dict[bytes, list[tuple[int, bytes]]] = defaultdict(list)
         self._keys: set[bytes] = set()
+        self._listed: set[bytes] = set()
         for call in sorted(life.calls, key=lambda call: call.end):
             for operation in call.operations(all_branches=True):
                 self._on_operation(call, operation)
@@ -120,7 +122,9 @@ class _Attempts:
         key = operation.key + b"/" * (operation.action is Action.ACQUIRE)
         # A write that has failed must be repeated. If it was rejected, no-recovery judges that.
         is_done = not call.failed or call.rejected or call.revision
-        if operation.action is Action.DELETE:
+        if operation.action in (Action.GET, Action.COUNT) and operation.end:
+            self._listed.add(key.removesuffix(b"/"))
+        elif operation.action is Action.DELETE:
             self._deleted[key].append((call.end, key))
         elif operation.lease and is_done:
             self._written[key_shape(key)].append((call.end, key))
@@ -139,6 +143,9 @@ class _Attempts:
         # A service may draw a new name for each registration, which need not have a digit.
         names = (time for time, _ in _after(self._new_in_folder[_folder(claim.key)], gone))
         return min(next(each, NEVER) for each in (own, deletions, names))
+
+    def has_listed(self, lock: bytes) -> bool:
+        return lock in self._listed
 
     def revoked(self, claim: Claim) -> int:
         return self._revoked.get(claim.lease, NEVER)

@@ -117,6 +117,12 @@ class _Watches:
             if not series.example.span.end:
                 self._on_key[series.example.span.key].append(series)
         self._reads = _Reads.of(life)
+        self._taken = {
+            call.revision: operation.key
+            for call in life.calls
+            for operation in (call.operations() if call.revision else ())
+            if operation.lease
+        }
 
     def gaps(self) -> Iterator[Finding]:
         for series in self._all:
@@ -148,7 +154,9 @@ class _Watches:
         # A program that lists any part of the range again may know that it needs no more.
         listed = self._reads.lists.first(gap.old.span, revision) <= due
         read = self._reads.whole.first(key, revision) <= due
-        if listed or read or self._was_sent(change):
+        # One that takes a key again, and watches on from that write, knows all about the key.
+        retaken = self._taken.get(gap.new.start_revision - 1) == change.key
+        if listed or read or retaken or self._was_sent(change):
             return False
         if change.value is not None and self._reads.beginnings.first(key, revision) <= due:
             return False

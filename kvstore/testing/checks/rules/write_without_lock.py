@@ -80,10 +80,7 @@ class _Writes:
                 break  # a missed release would leave a wrong holder for good
             self._pass_locks(version.change.revision)
             if (claim := version.ended) and version.expired and claim.lock in self._shapes:
-                lost = self._locks[self._life_of(claim)].lost
-                lost[self._shapes[claim.lock]] = _Loss(claim, version)
-                if len(lost) > _MAX_LOCKS:
-                    del lost[next(iter(lost))]
+                self._on_expiry(claim, version)
             elif version.call and version.writer in self._users and not claim:
                 self._on_write(version, version.call)
         for pair, life, version, loss in self._late:
@@ -123,7 +120,7 @@ class _Writes:
 
     def _overwrites_successor(self, version: Version, loss: _Loss) -> bool:
         versions, late = self._run.history.versions[version.change.key], version.change.revision
-        at = bisect_left(versions, late, key=lambda each: each.change.revision)
+        at = bisect_left(versions, late, key=_revision)
         return any(
             each.writer != version.writer and each.change.revision > loss.version.change.revision
             for each in versions[max(0, at - 1) : at]
@@ -145,6 +142,19 @@ class _Writes:
                 locks.held[shape] += 1
                 locks.lost.pop(shape, None)
 
+    def _on_expiry(self, claim: Claim, version: Version) -> None:
+        life, versions = self._life_of(claim), self._run.history.versions[claim.key]
+        first = versions[bisect_left(versions, claim.since.revision, key=_revision)]
+        # A key that was simply put, under a lease that nobody renews, is meant to expire.
+        was_put = first.call is not None and first.call.method == "Put"
+        is_place = claim.lock != claim.key
+        if life is None or (was_put and not is_place and claim.lease not in life.renewals):
+            return
+        lost = self._locks[life].lost
+        lost[self._shapes[claim.lock]] = _Loss(claim, version)
+        if len(lost) > _MAX_LOCKS:
+            del lost[next(iter(lost))]
+
     def _on_write(self, version: Version, call: Call) -> None:
         if version.change.lease or (life := self._run.life(version.writer, call.start)) is None:
             return
@@ -160,6 +170,10 @@ class _Writes:
             loss = None if lock in locks.held else locks.lost[lock]
             if loss is not None and not _is_fenced(call, loss.claim):
                 self._late.append(((shape, lock), life, version, loss))
+
+
+def _revision(version: Version) -> int:
+    return version.change.revision
 
 
 def _is_fenced(call: Call, claim: Claim) -> bool:
