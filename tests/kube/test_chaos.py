@@ -26,7 +26,8 @@ def run(tmp_path, *words):
 
 def test_the_checks_find_a_watch_that_is_stuck_and_one_that_skips_events(tmp_path):
     options = ("--strict", "--copies=4", "--steps=compact-watch@1", "--pause-seconds=5")
-    code, output = run(tmp_path, *options, "--fault-seconds=4", "--", *PROGRAM, "watchers")
+    options += ("--fault-seconds=4", "--patience=4")  # so all are certain at the first verdict
+    code, output = run(tmp_path, *options, "--", *PROGRAM, "watchers")
     assert code == 1, output
     assert "watch-abandoned after compact-watch" in output
     assert re.search(r'error no-recovery: A watch .* by copy 1 .* "410 Gone"', output)
