@@ -70,9 +70,8 @@ def outages(recording: Recording, grace: int) -> Iterator[Setback]:
     for fault in recording.faults:
         reach = recording.reach[fault.name]
         member_down = reach is Reach.MEMBERS and not fault.name.startswith(_ON_LINKS)
-        if fault.effect and (
-            (member_down and not recording.has_refusals) or reach is Reach.CONNECTIONS
-        ):
+        unrecorded = reach is Reach.CONNECTIONS or (member_down and not recording.has_refusals)
+        if fault.effect and unrecorded:
             yield Setback(fault.start, fault.end + grace)
 
 

@@ -84,14 +84,14 @@ def _still_rejected(run: Run, life: Life, series: list[Call]) -> Finding | None:
     last = series[-1 if number is None else number]
     error = printable(last.message or last.code, 200)
     calls = count(series.index(last), "more call")
-    what = f"In the next {duration(last.end - first.end)} it made {calls} like it, the last with"
+    what = f"In the next {duration(last.end - first.end)} the server rejected {calls}"
     fault = _fault(run, life, first)
     return Finding(
         level=LEVEL,
         who=life.process.name,
         time=first.end,
         certain_at=NEVER if number is None else last.end,
-        text=f'{_failure(life, first, fault)} {what} the error "{error}".',
+        text=f'{_failure(life, first, fault)} {what}, the last with "{error}".',
         calls=[first, last],
         fault=fault,
     )
