@@ -36,7 +36,7 @@ class Reloads:
 
     def __init__(self, run: Run, life: Life) -> None:
         self._run, self._life = run, life
-        self._reads = [r for r in life.reads() if r.action is Action.GET and not r.partial]
+        self._reads = [r for r in life.reads if r.action is Action.GET and not r.partial]
         self._starts: dict[Span, list[int]] = defaultdict(list)
         self._repeats: list[Read] = []
         for read in self._reads:

@@ -88,8 +88,12 @@ class Life:
         told += [(r.time, r.lease) for call in self.calls for r in call.renewals if r.ttl == 0]
         return {lease: time for time, lease in sorted(told, reverse=True)}
 
-    def reads(self) -> Iterator[Read]:
-        """Yield all that it has read."""
+    @cached_property
+    def reads(self) -> list[Read]:
+        """All that it has read, in the order of its calls."""
+        return list(self._reads())
+
+    def _reads(self) -> Iterator[Read]:
         for call in self.calls:
             for watch in call.watches:
                 if watch.initial and watch.first:

@@ -34,6 +34,8 @@ class Uses:
 
     def first(self, span: Span, through: int) -> int:
         """Return the first start of the uses that overlap a range and hold that far, or NEVER."""
+        if not span.end and span not in self._of_span and not self._wide:
+            return NEVER  # checks ask about many keys that were never used
         if span not in self._overlapping:
             low, high = (bisect_left(self._single, Span(key)) for key in (span.key, span.limit))
             inside = _Starts(use for key in self._single[low:high] for use in self._of_span[key])

@@ -31,7 +31,7 @@ def find(run: Run) -> Iterator[Finding]:
 
 def _in_life(run: Run, life: Life) -> Iterator[Finding]:
     lists: dict[Span, list[Read]] = {watch.span: [] for watch, _ in life.watches}
-    for read in life.reads():
+    for read in life.reads:
         if read.action is Action.GET and read.span in lists:
             lists[read.span].append(read)
     for reads in lists.values():

@@ -40,7 +40,7 @@ def _failed_reads(life: Life) -> dict[Span, list[Call]]:
 
 
 def _in_life(run: Run, life: Life, failed: dict[Span, list[Call]]) -> Iterator[Finding]:
-    values = (read for read in life.reads() if read.action is not Action.COUNT)
+    values = (read for read in life.reads if read.action is not Action.COUNT)
     reads = Uses(Use(read.span, read.call.start, read.call.start) for read in values)
     watches = Uses(Use(watch.span, watch.end, watch.start) for watch, _ in life.watches)
     for watch, stream, since in _fresh_watches(life):

@@ -127,7 +127,7 @@ def _uses(run: Run, life: Life) -> Iterator[Use]:
             through = NEVER if watch.ending is Ending.OPEN else watch.end - REACTION_NS
             yield Use(watch.span, max(watch.start, through), watch.start)
     watched = {watch.span for watch, _ in life.watches}
-    for read in life.reads():
+    for read in life.reads:
         # To learn the revision or to test a member, clients count one key, or get a made-up one.
         has_no_value = read.action is Action.COUNT or read.span.key not in run.history.versions
         is_probe = has_no_value and not read.span.end and read.span not in watched

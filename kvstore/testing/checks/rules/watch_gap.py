@@ -90,7 +90,7 @@ class _Reads(NamedTuple):
     @classmethod
     def of(cls, life: Life) -> _Reads:
         peeks, beginnings, whole = [], [], []
-        for read in life.reads():
+        for read in life.reads:
             if read.action is Action.COUNT and not read.span.end:
                 continue  # clients count one key to learn the revision, and not its value
             if read.call.watches:
