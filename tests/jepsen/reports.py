@@ -108,3 +108,7 @@ def program_run(
         facts={"seed": foreign},
         left_out={"wall-clock": foreign},
     )
+
+
+def section(page: str, name: str) -> str:
+    return page.split(f'<h2 id="{name}">')[1].split("<h2")[0]

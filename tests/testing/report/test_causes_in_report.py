@@ -15,8 +15,7 @@ from kvstore.testing.recording.records import Validity
 from kvstore.testing.recording.run import Change, Line, Process, Recording, Role
 from kvstore.testing.report import cause_lanes, program, tenures
 from kvstore.testing.report.program_run import ProgramRun
-from tests.jepsen.reports import HOSTILE, MS, S
-from tests.testing.report.test_program_report import section
+from tests.jepsen.reports import HOSTILE, MS, S, section
 
 
 def found(level=Level.ERROR, check="write-without-lock", **fields) -> Found:

@@ -13,7 +13,7 @@ from kvstore.testing.recording.records import Fault, Validity
 from kvstore.testing.recording.run import Exit, Line, Process, Recording
 from kvstore.testing.report import program, program_log
 from kvstore.testing.report.program_run import ProgramRun, Shrunk
-from tests.jepsen.reports import HOSTILE, MARKUP, MS, S, program_run
+from tests.jepsen.reports import HOSTILE, MARKUP, MS, S, program_run, section
 
 BARE = ProgramRun(
     validity=Validity.UNKNOWN,
@@ -26,10 +26,6 @@ BARE = ProgramRun(
 
 def recorded(run: ProgramRun = BARE, **changes) -> ProgramRun:
     return replace(run, recording=replace(run.recording, **changes))
-
-
-def section(page: str, name: str) -> str:
-    return page.split(f'<h2 id="{name}">')[1].split("<h2")[0]
 
 
 def rows(markup: str) -> list[tuple[str, str]]:
