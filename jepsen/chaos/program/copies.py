@@ -24,7 +24,8 @@ LOG_BYTES: Final = 100 * 1024 * 1024
 """Output after this is not written to the log file."""
 MAX_NOT_FOUND: Final = 20
 """A program that has not called yet, and whose shell has missed a command so often, never will."""
-_NOT_FOUND: Final = re.compile(rb"(\S+): (?:command )?not found$")
+_NOT_FOUND: Final = re.compile(rb"(?:\d|sh): (\S+): (?:command )?not found$")
+"""A shell puts its name or a line's number first. A server's "error: not found" must not match."""
 _LINES_AT_ONCE: Final = 2000
 """Only the last lines of one read are kept, so that a flood cannot delay the faults."""
 _DRAIN_S: Final = 1.0

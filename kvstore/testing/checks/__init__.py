@@ -11,5 +11,5 @@ reloads     whether a process started afresh after a lost watch
 spans       finds the first use of a range of keys
 
 A check judges each incident by what follows it within the patience. What a later fault makes the
-process do is no excuse. Checks sort and search, and never compare each call with each other one.
+process do is no excuse. Checks use sorted indexes, because a run can have 500,000 calls.
 """

@@ -145,7 +145,7 @@ class Run:
 
     def due(self, life: Life, incident: int) -> int:
         """Return when a process must have answered an incident."""
-        # The proxy may end a call after its process has died. That is no incident of the next life.
+        # The proxy may end a call after its process has died. Its next life is not to blame.
         is_posthumous = incident >= life.end and not life.running
         return NEVER if is_posthumous else self.undisturbed(life, incident + self.patience)
 

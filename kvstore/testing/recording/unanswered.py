@@ -23,7 +23,7 @@ _MAX_WITNESSES: Final = 1000
 """The answers after a call's start that are searched for its revision."""
 
 _Target = bytes | int | None
-"""What a call writes: a key, the keys of a lease, or None for any range."""
+"""The target of a write: a key, the keys of a lease, or None for any range."""
 
 
 class Sent(NamedTuple):

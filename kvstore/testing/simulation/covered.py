@@ -17,7 +17,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """What a child has run, by file: lines, or pairs of lines with `has_arcs`."""
+    """The lines that a child has run, by file. With `has_arcs`, they come in pairs."""
 
     executed: dict[str, list[int] | list[tuple[int, int]]]
     has_arcs: bool

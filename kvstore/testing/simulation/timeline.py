@@ -56,7 +56,7 @@ def words(entry: Entry) -> str:
 
 
 def _rows(log: Log, versions: Sequence[Version], cited: set[Call]) -> list[_Row]:
-    """Return all entries in order, with a row for each version. No write is told twice."""
+    """Return all entries in order, with a row for each version. No write appears twice."""
     shown = log.outline(MAX_ROWS - len(versions) // 2)
     made = {version.call for version in versions}
     first_leader = next((entry for entry in log.entries if entry.kind is Kind.LEADER), None)

@@ -145,6 +145,13 @@ def test_a_load_that_fails_gives_no_verdict_on_the_program(tmp_path, command, co
 
 
 @pytest.mark.long
+def test_a_load_that_prints_a_servers_not_found_lacks_no_command(tmp_path):
+    options = [*QUICK, "--steps=fail@1", "--check=true", "--load=echo 'error: not found'"]
+    code, output = chaos_here(tmp_path, *options, "--", "bash", "-c", GRPC)
+    assert code == 0, output
+
+
+@pytest.mark.long
 def test_a_first_fault_comes_as_soon_as_a_slow_starter_can_feel_it(tmp_path):
     script = "etcdctl get a; sleep 2; etcdctl watch a; sleep 99"
     options = [*QUICK, "--strict", "--patience=2", "--seconds=300"]
