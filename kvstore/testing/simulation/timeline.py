@@ -20,6 +20,8 @@ MAX_ROWS: Final = 24
 """Rows besides the findings with their calls, the writes without an answer, and the gaps."""
 MAX_UNANSWERED: Final = 6
 MAX_COLUMNS: Final = 200
+_FEW: Final = 3
+"""A gap of so few calls that wrote nothing is marked at the end of the row before it."""
 _NO_TIME: Final = f"{'⋮':>8}  "
 
 _Row = tuple[Entry, bool]
@@ -40,11 +42,15 @@ def lines(outcome: Outcome) -> Iterator[str]:
     # A single entry takes no more room than the mark of its gap.
     runs = [(shown or len(entries) == 1, entries) for shown, entries in runs]
     width = max((len(e.who) for shown, entries in runs if shown for e in entries), default=0)
+    text: list[str] = []
     for shown, entries in runs:
         if shown:
-            yield from (f"{e.time / NS_PER_S:8.3f} s  {e.who:{width}}  {words(e)}" for e in entries)
+            text += (f"{e.time / NS_PER_S:8.3f} s  {e.who:{width}}  {words(e)}" for e in entries)
+        elif text and len(entries) <= _FEW and all(_noun(e) == Kind.CALL.value for e in entries):
+            text[-1] += f"  ⋮ {_gap(entries)}"
         else:
-            yield f"{_NO_TIME}  {'':{width}}  {_gap(entries)}"
+            text.append(f"{_NO_TIME}  {'':{width}}  {_gap(entries)}")
+    yield from text
     if others:
         yield unanswered_writes.left_out(others)
 
@@ -61,7 +67,7 @@ def _rows(log: Log, versions: Sequence[Version], cited: set[Call]) -> list[_Row]
     made = {version.call for version in versions}
     first_leader = next((entry for entry in log.entries if entry.kind is Kind.LEADER), None)
     rows: list[_Row] = []
-    told_late = set()
+    told = set()
     for number, entry in enumerate(log.entries):
         call = entry.what if isinstance(entry.what, Call) else None
         only_wrote = call is not None and call in made and entry.kind is Kind.CALL
@@ -74,11 +80,13 @@ def _rows(log: Log, versions: Sequence[Version], cited: set[Call]) -> list[_Row]
         is_shown = number in shown or (entry.write is not None and call in made)
         rows.append((entry, is_shown))
         if is_shown and entry.write and entry.kind is Kind.LATE:
-            told_late.add(entry.write.revision)
+            told.add(entry.write.revision)
+        elif is_shown and call in cited and call is not None and call.method == "Put":
+            told.add(call.revision)
     rows += (
         (Entry(v.change.time, Kind.CALL, evidence.writer(v), "ok", evidence.words(v)), True)
         for v in versions
-        if v.change.revision not in told_late
+        if v.change.revision not in told
     )
     return sorted(rows, key=lambda row: (row[0].time, row[0].kind is Kind.FAILURE))
 
