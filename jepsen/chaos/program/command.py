@@ -9,35 +9,30 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from jepsen.chaos.arguments import TIMEOUT_S
 from jepsen.chaos.invocation import REPORT, Invocation, UsageError
-from jepsen.chaos.program import shrink, trial
-from jepsen.chaos.program.copies import LOG_BYTES, CannotStart
+from jepsen.chaos.program import notes, shrink, trial
+from jepsen.chaos.program.copies import CannotStart
 from jepsen.chaos.program.outcome import Outcome, judge
 from jepsen.chaos.program.plan import Plan
 from jepsen.chaos.progress import LinesOnly, Progress
 from jepsen.report import html
 from kvstore.testing.checks import patience
 from kvstore.testing.checks.verdict import Verdict
-from kvstore.testing.faults.calls import SCRATCH_KEY
 from kvstore.testing.faults.steps import Step, spell
 from kvstore.testing.kube.programs import ControlPlaneError
 from kvstore.testing.recording import file
 from kvstore.testing.recording.records import NS_PER_S, Validity
-from kvstore.testing.recording.run import Recording, Role
 from kvstore.testing.report import program
 from kvstore.testing.report.program_run import ProgramRun, Shrunk
-from kvstore.text.words import count, printable, without_ansi
+from kvstore.text.words import printable, without_ansi
 
 LAST_LINES: Final = 10
-MAX_STEP_DOWNS: Final = 5
-_OUTPUT_NS: Final = NS_PER_S // 4
-"""Time after an exit in which its last output arrives."""
 MAX_SPELLED: Final = 60
 """The command that repeats a run with more steps than this has only its seed."""
 OTHER_FAULTS: Final = (
@@ -183,8 +178,7 @@ def _run(plan: Plan, progress: Progress) -> Outcome:
 def _report(
     invocation: Invocation, plan: Plan, outcome: Outcome, verdict: Verdict, sentence: str
 ) -> ProgramRun:
-    options, steps = invocation.options, [step for step, _ in outcome.steps]
-    notes = _notes(outcome, verdict.validity, options.faults if options.steps is None else ())
+    steps = [step for step, _ in outcome.steps]
     drawn = {"steps": spell(steps)} if 0 < len(steps) <= MAX_SPELLED else {}
     return ProgramRun(
         recording=outcome.recording,
@@ -193,7 +187,7 @@ def _report(
         program=shlex.join(invocation.command),
         repeat=invocation.repeat(shrink=None, **drawn),
         found=verdict.found,
-        notes=[*verdict.notes, *_advice(plan, outcome, verdict), *notes],
+        notes=notes.of(plan, outcome, verdict),
         facts=invocation.facts(),
         left_out=outcome.left_out,
         explain=lambda name: (outcome.catalogue[name].__doc__ or "").partition("\n")[0],
@@ -219,61 +213,6 @@ def _write(invocation: Invocation, run: ProgramRun) -> None:
         shrunk = run.shrunk and replace(run.shrunk, command=hide(run.shrunk.command))
         run = replace(run, program=hide(run.program), repeat=hide(run.repeat), shrunk=shrunk)
     html.write(invocation.directory / REPORT, program.render(run))
-
-
-def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
-    """Yield the options that may change what the checks can say."""
-    if verdict.needs_patience:
-        yield (
-            f"A process has {plan.patience_s:g} s to answer an incident. If yours waits longer on"
-            " purpose, raise --patience."
-        )
-    if plan.strict and verdict.validity is Validity.VALID and _watches_in_vain(outcome.recording):
-        remedy = "Pass --load with a command that keeps writing there"
-        if load := next((each for each in outcome.processes if each.name == trial.LOAD), None):
-            end = load.exits[-1]
-            remedy = f"The load {end.text} at {end.time / NS_PER_S:.1f} s; see {load.log}"
-        yield f"No watched key changed during the faults, so no event could be lost. {remedy}."
-
-
-def _watches_in_vain(recording: Recording) -> bool:
-    copies = (each for each in recording.processes if each.role is Role.PROGRAM)
-    watched = {watch.span for copy in copies for call in copy.calls for watch in call.watches}
-    began = min((fault.start for fault in recording.faults), default=0)
-    changed = {each.key for each in recording.changes if each.time >= began} - {SCRATCH_KEY}
-    return bool(watched) and not any(span.covers(key) for key in changed for span in watched)
-
-
-def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[str]:
-    notes = list(outcome.notes)
-    if validity is Validity.VALID:
-        hit = {fault.name for _, fault in outcome.steps if fault.effect}
-        unfelt = [
-            f"{name} (needs {need})" for name, need in outcome.unfelt.items() if name not in hit
-        ]
-        if missed := dict.fromkeys([*map(outcome.with_need, outcome.missed), *unfelt]):
-            notes.append(f"Nothing to hit while they lasted: {', '.join(missed)}.")
-        tried = {step.name for step, _ in outcome.steps} | {*outcome.left_out, *outcome.unfelt}
-        if untried := [name for name in faults if name not in tried]:
-            notes.append(f"The run ended before these faults came: {', '.join(untried)}.")
-    for copy, end in outcome.stepped_down[:MAX_STEP_DOWNS]:
-        before = (line.text for line in reversed(copy.output) if line.time < end.time + _OUTPUT_NS)
-        last = printable(without_ansi(next(before, "")), 200)
-        notes.append(
-            f"At {end.time / NS_PER_S:.1f} s, {copy.name} {end.text} after it had lost its Lease,"
-            f" and was started again.{f' Its last line was: {last}' * bool(last)}"
-        )
-    if more := len(outcome.stepped_down[MAX_STEP_DOWNS:]):
-        notes.append(f"The report has {count(more, 'more such exit')}.")
-    if whole_from := outcome.recording.whole_from:
-        notes.append(f"The report omits the calls of the first {whole_from / NS_PER_S:.0f} s.")
-    for copy in outcome.processes:
-        if dropped := copy.lines - len(copy.output):
-            where = "the start of its output" if copy.logged_bytes > LOG_BYTES else "them"
-            notes.append(
-                f"The report omits {count(dropped, 'line')} of {copy.name}; {copy.log} has {where}."
-            )
-    return notes
 
 
 def _summary(run: ProgramRun, outcome: Outcome, report: Path) -> str:

@@ -29,7 +29,11 @@ CLOSING_SHARE: Final = 0.25
 
 
 class Injector:
-    """Fills in the outcome's `steps` and `unfelt`. It stops when the nemesis does."""
+    """Fills in the outcome's `steps` and `unfelt`. It stops when the nemesis does.
+
+    Attributes:
+        is_closing: the closing faults begin, or have begun.
+    """
 
     def __init__(
         self,
@@ -44,6 +48,7 @@ class Injector:
         self._plan, self._cluster, self._plane, self._nemesis = plan, cluster, plane, nemesis
         self._activity, self._copies, self._outcome = activity, copies, outcome
         self._end = 0.0
+        self.is_closing = False
 
     async def run(
         self, end: float, progress: Progress, ready: Callable[[], Awaitable[float]]
@@ -104,6 +109,7 @@ class Injector:
         for name in plan.owed:
             if name in names and not self._has_come(name):
                 yield next(endless)._replace(name=name)
+        self.is_closing = True
         for kind in () if named else closing:
             if not kind.lacking(self._activity):
                 yield next(endless)._replace(name=kind.name)

@@ -23,6 +23,8 @@ class Plan:
 
     Attributes:
         manifests: the objects of --apply.
+        ignored: the patterns of --ignore.
+        convergence_s: how long after healing the state may still differ from the references'.
         first: the faults that begin each round, in this order.
         owed: the faults that come once even if `seconds` are over.
         steps: the only ones to run; None for all that fit into `seconds`.
@@ -33,6 +35,9 @@ class Plan:
     command: Sequence[str]
     check: str
     load: str = ""
+    compare: bool = False
+    ignored: Sequence[str] = ()
+    convergence_s: float = 0.0
     copies: int
     loop: bool
     kubernetes: bool = False

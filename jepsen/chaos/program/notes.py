@@ -1,0 +1,81 @@
+"""The sentences that follow the verdict on a program."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from jepsen.chaos.program import trial
+from jepsen.chaos.program.copies import LOG_BYTES
+from jepsen.chaos.program.outcome import Outcome
+from jepsen.chaos.program.plan import Plan
+from kvstore.testing.checks.verdict import Verdict
+from kvstore.testing.faults.calls import SCRATCH_KEY
+from kvstore.testing.recording.records import NS_PER_S, Validity
+from kvstore.testing.recording.run import Recording, Role
+from kvstore.text.words import count, printable, without_ansi
+
+MAX_STEP_DOWNS: Final = 5
+_OUTPUT_NS: Final = NS_PER_S // 4
+"""Time after an exit in which its last output arrives."""
+
+
+def of(plan: Plan, outcome: Outcome, verdict: Verdict) -> list[str]:
+    """Return all notes on a trial."""
+    own = _notes(outcome, verdict.validity, plan.faults if plan.steps is None else ())
+    return [*verdict.notes, *_advice(plan, outcome, verdict), *own]
+
+
+def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
+    """Yield the options that may change what the checks can say."""
+    if verdict.needs_patience:
+        yield (
+            f"A process has {plan.patience_s:g} s to answer an incident. If yours waits longer on"
+            " purpose, raise --patience."
+        )
+    if plan.strict and verdict.validity is Validity.VALID and _watches_in_vain(outcome.recording):
+        remedy = "Pass --load with a command that keeps writing there"
+        if load := next((each for each in outcome.processes if each.name == trial.LOAD), None):
+            end = load.exits[-1]
+            remedy = f"The load {end.text} at {end.time / NS_PER_S:.1f} s; see {load.log}"
+        yield f"No watched key changed during the faults, so no event could be lost. {remedy}."
+
+
+def _watches_in_vain(recording: Recording) -> bool:
+    copies = (each for each in recording.processes if each.role is Role.PROGRAM)
+    watched = {watch.span for copy in copies for call in copy.calls for watch in call.watches}
+    began = min((fault.start for fault in recording.faults), default=0)
+    changed = {each.key for each in recording.changes if each.time >= began} - {SCRATCH_KEY}
+    return bool(watched) and not any(span.covers(key) for key in changed for span in watched)
+
+
+def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[str]:
+    notes = list(outcome.notes)
+    if validity is Validity.VALID:
+        hit = {fault.name for _, fault in outcome.steps if fault.effect}
+        unfelt = [
+            f"{name} (needs {need})" for name, need in outcome.unfelt.items() if name not in hit
+        ]
+        if missed := dict.fromkeys([*map(outcome.with_need, outcome.missed), *unfelt]):
+            notes.append(f"Nothing to hit while they lasted: {', '.join(missed)}.")
+        tried = {step.name for step, _ in outcome.steps} | {*outcome.left_out, *outcome.unfelt}
+        if untried := [name for name in faults if name not in tried]:
+            notes.append(f"The run ended before these faults came: {', '.join(untried)}.")
+    for copy, end in outcome.stepped_down[:MAX_STEP_DOWNS]:
+        before = (line.text for line in reversed(copy.output) if line.time < end.time + _OUTPUT_NS)
+        last = printable(without_ansi(next(before, "")), 200)
+        notes.append(
+            f"At {end.time / NS_PER_S:.1f} s, {copy.name} {end.text} after it had lost its Lease,"
+            f" and was started again.{f' Its last line was: {last}' * bool(last)}"
+        )
+    if more := len(outcome.stepped_down[MAX_STEP_DOWNS:]):
+        notes.append(f"The report has {count(more, 'more such exit')}.")
+    if whole_from := outcome.recording.whole_from:
+        notes.append(f"The report omits the calls of the first {whole_from / NS_PER_S:.0f} s.")
+    for copy in outcome.processes:
+        if dropped := copy.lines - len(copy.output):
+            where = "the start of its output" if copy.logged_bytes > LOG_BYTES else "them"
+            notes.append(
+                f"The report omits {count(dropped, 'line')} of {copy.name}; {copy.log} has {where}."
+            )
+    return notes
