@@ -8,6 +8,9 @@ calm        how long a run goes on after healing
 run         the recording with the indexes that checks share
 leased_keys how long each of them lasted
 reloads     whether a process started afresh after a lost watch
+terms       who held each Lease of Kubernetes
+writes      which requests to kube-apiserver are a controller's work
+futile      requests to kube-apiserver that never worked
 spans       finds the first use of a range of keys
 
 A check judges each incident by what follows it within the patience. What a later fault makes the

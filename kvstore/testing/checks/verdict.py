@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from kvstore.testing.checks.finding import Finding, Found, Level
+from kvstore.testing.checks.futile import never_wrote
 from kvstore.testing.checks.rules import CHECKS, Check
 from kvstore.testing.checks.run import Life, Run
 from kvstore.testing.checks.spans import NEVER
@@ -55,7 +56,7 @@ class Verdict:
     @property
     def needs_patience(self) -> bool:
         """Whether a longer backoff might explain an error. None explains a late write."""
-        return bool(set(self.errors) - {"write-without-lock"})
+        return bool(set(self.errors) - {"write-without-lock", "two-leaders"})
 
 
 class _Result(NamedTuple):
@@ -82,7 +83,8 @@ def judge(
     if failure or errors:
         validity, reason = Validity.INVALID, (failure + circumstances) or _errors_words(errors)
     else:
-        reason = _doubt(run, crashes, strict=strict) if touching else "no fault touched it"
+        doubt = _doubt(run, crashes, strict=strict) if touching else "no fault touched it"
+        reason = (never_wrote(recording) if run.on_kubernetes else "") or doubt
         validity = Validity.UNKNOWN if reason else Validity.VALID
     notes = _notes(run, still_open) if strict and validity is Validity.VALID else []
     return Verdict(

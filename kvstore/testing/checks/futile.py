@@ -1,0 +1,111 @@
+"""Finds the requests to kube-apiserver that never worked. They point to a mistake in the set-up.
+
+An operator that cannot write does nothing that a fault could spoil, so its run proves nothing.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from kvstore.testing.checks import terms, writes
+from kvstore.testing.recording.calls import OPEN, VERBS, WRITE_VERBS, Call
+from kvstore.testing.recording.causes import Causes
+from kvstore.testing.recording.run import Recording, Role
+from kvstore.text.words import count, printable
+
+_INVALID: Final = "compare the object with its definition and the admission policies in --apply"
+_ADVICE: Final = {
+    "400": _INVALID,
+    "401": "use the token in KUBECONFIG",
+    "403": "check its RBAC rules, and the quotas and admission policies in --apply",
+    "404": "check that --apply has the namespace, the CustomResourceDefinition and the object",
+    "409": "read the object again before each try",
+    "422": _INVALID,
+    "500": "if --apply has a webhook that nobody serves, leave its configuration out",
+}
+_OWN_MISTAKES: Final = ("400", "401", "403", "404", "405", "413", "415", "422")
+"""No fault leads to these."""
+_RACES: Final = ("404", "409")
+_REPEATS: Final = 3
+"""Fewer of `_RACES` can be lost races with another writer."""
+
+
+def never_wrote(recording: Recording) -> str:
+    """Say so, as a clause, if the program tried to write objects and never managed to; or ""."""
+    calls = _requests(recording)
+    leases = terms.leases(calls)
+    tries = [call for call in calls if writes.is_work(call, leases)]
+    # An operator that cannot write its Lease never gets as far as its work.
+    election = (c for c in calls if c.method in WRITE_VERBS and writes.is_on_lease(c, leases))
+    judged = tries or list(election)
+    if not judged or any(map(writes.was_accepted, judged)):
+        return ""
+    if failures := _unprovoked(Causes(recording), judged):
+        return f"it never managed a write: {_commonest(failures)}"
+    # Any other end leaves open whether a write was applied.
+    if tries and all(call.refused for call in tries) and not _has_proved_itself(recording):
+        return (
+            f"it never managed a write: faults refused its {count(len(tries), 'write')}, such as"
+            f" {_kind(tries[-1])}, and it did not try again; pass --check if it need not"
+        )
+    return ""
+
+
+def failing_kinds(recording: Recording) -> Iterator[str]:
+    """Yield a clause for each kind of request that never worked, although no fault was why."""
+    by_kind: dict[str, list[Call]] = defaultdict(list)
+    for call in _requests(recording):
+        if call.method != "watch":  # it ends with an error even if it has worked
+            by_kind[writes.kind(call)].append(call)
+    causes = Causes(recording)
+    for calls in by_kind.values():
+        if not any(writes.was_accepted(call) or _is_expected(call) for call in calls):
+            failures = _unprovoked(causes, calls)
+            if len(failures) >= _REPEATS or any(c.code[:3] not in _RACES for c in failures):
+                yield _commonest(failures)
+
+
+def _requests(recording: Recording) -> list[Call]:
+    """Return those of the program that have ended, or none if a success may have been dropped."""
+    if recording.whole_from:
+        return []
+    copies = (p for p in recording.processes if p.role in (Role.PROGRAM, Role.SHARED))
+    calls = (call for copy in copies for call in copy.calls if call.method in VERBS)
+    return [call for call in calls if call.code != OPEN or writes.was_accepted(call)]
+
+
+def _is_expected(call: Call) -> bool:
+    """Return whether it has only learned that an object exists already, or is missing."""
+    return (call.method, call.code[:3]) in (("create", "409"), ("delete", "404"), ("get", "404"))
+
+
+def _unprovoked(causes: Causes, calls: Sequence[Call]) -> list[Call]:
+    """Return the calls that kube-apiserver turned down for a reason other than a fault."""
+
+    def is_provoked(call: Call) -> bool:
+        if call.code.startswith(_OWN_MISTAKES):
+            return False
+        unmarked = replace(call, hits=())  # a delay does not change an answer
+        return call.refused or causes.of_call(unmarked, call.end) is not None
+
+    statuses = (call for call in calls if call.code[:3].isdigit())
+    return [call for call in statuses if not _is_expected(call) and not is_provoked(call)]
+
+
+def _has_proved_itself(recording: Recording) -> bool:
+    """Return whether the program has finished its work, or has passed its check."""
+    judges = (p for p in recording.processes if p.role in (Role.PROGRAM, Role.CHECK))
+    return any(end.text == "exited with code 0" for each in judges for end in each.exits[-1:])
+
+
+def _commonest(failures: Sequence[Call]) -> str:
+    [((kind, code), times)] = Counter((_kind(c), c.code) for c in failures).most_common(1)
+    advice = _ADVICE.get(code[:3], "its own output may have kube-apiserver's reason")
+    return f"{kind} failed {count(times, 'time')} with {code}; {advice}"
+
+
+def _kind(call: Call) -> str:
+    return f'"{printable(writes.kind(call), 100)}"'

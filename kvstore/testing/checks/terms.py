@@ -1,0 +1,86 @@
+"""Who held each Lease of Kubernetes, and until when, according to the copies' own writes."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+
+from kvstore.testing.checks import writes
+from kvstore.testing.checks.run import Life
+from kvstore.testing.recording.calls import WRITE_VERBS, Call
+from kvstore.testing.recording.records import NS_PER_S
+
+
+@dataclass(eq=False, slots=True)
+class Term:
+    """The time in which one life held a Lease.
+
+    Attributes:
+        renewal: the last one that was applied, even if its answer was lost.
+        ending: its own free release, or the write with which `successor` took the Lease.
+    """
+
+    life: Life
+    start: int
+    renewal: Call
+    ending: Call | None = None
+    successor: Life | None = None
+
+    @property
+    def duration(self) -> int:
+        """That of the Lease. A release does not tell it, since client-go then writes 1 s."""
+        return (self.renewal.ttl or 0) * NS_PER_S
+
+    def is_in_force(self, time: int) -> bool:
+        """Return whether the Lease was its own at a moment, and had not expired."""
+        has_ended = self.ending is not None and self.ending.start <= time
+        return self.start <= time <= self.renewal.end + self.duration and not has_ended
+
+
+def leases(calls: Iterable[Call]) -> set[bytes]:
+    """Return the paths of the objects that an answer has shown to be Leases."""
+    return {call.key for call in calls if call.holder and call.ttl}
+
+
+def of(lives: Iterable[Life], paths: set[bytes]) -> list[Term]:
+    """Return all terms on some Leases, oldest first."""
+    by_lease: dict[bytes, list[tuple[Life, Call]]] = defaultdict(list)
+    for life in lives:
+        for call in life.calls:
+            if call.key in paths and call.method in WRITE_VERBS and writes.made_a_change(call):
+                by_lease[call.key].append((life, call))
+    terms = (term for changes in by_lease.values() for term in _on_one_lease(_in_order(changes)))
+    return sorted(terms, key=lambda term: term.start)
+
+
+def _in_order(changes: list[tuple[Life, Call]]) -> list[tuple[Life, Call]]:
+    """Sort by revision, since faults delay requests and answers. A deletion may have none."""
+    placed, newest = [], 0
+    for life, call in sorted(changes, key=lambda each: each[1].end):
+        newest = max(newest, call.revision)
+        placed.append((call.revision or newest, life, call))
+    return [(life, call) for _, life, call in sorted(placed, key=lambda each: each[0])]
+
+
+def _on_one_lease(changes: list[tuple[Life, Call]]) -> Iterator[Term]:
+    holders: dict[Life, Term] = {}  # several, if they share one identity
+    for life, call in changes:
+        own = holders.get(life)
+        if not (call.holder and call.ttl):
+            if own is not None and _is_free_release(own, call):
+                holders.pop(life).ending = call
+            continue
+        for term in list(holders.values()):
+            if term is not own and term.renewal.holder != call.holder:
+                term.ending, term.successor = call, life
+                del holders[term.life]
+        if own is None:
+            holders[life] = own = Term(life, call.start, call)
+            yield own
+        own.renewal = call
+
+
+def _is_free_release(term: Term, release: Call) -> bool:
+    """With ReleaseOnCancel, client-go also releases a Lease that it has long failed to renew."""
+    return release.start < term.renewal.start + term.duration // 2
