@@ -33,7 +33,10 @@ FACTS = {
     "write-without-lock": r'w\d ended .* after expire-lease .* the lock "billing", but .* wrote'
     r' "invoices/\d+" at revision \d+\..* after it could know\.',
 }
-INCIDENTS = sorted(set(CHECKS) - {"list-watch-gap", "write-without-lock"})
+ONLY_ON_KUBERNETES = {"two-leaders": "test_two_leaders.py"}
+"""The simulation has no kube-apiserver, so each of these has a file of tests instead."""
+SIMULATED = [name for name in CHECKS if name not in ONLY_ON_KUBERNETES]
+INCIDENTS = sorted(set(SIMULATED) - {"list-watch-gap", "write-without-lock"})
 
 
 def run(name, *, wrong=True, **options):
@@ -62,11 +65,14 @@ def names(recording):
     return [found.check for found in judge(recording).found]
 
 
-def test_every_check_has_a_scenario():
-    assert set(misuse.SCENARIOS) == set(FACTS) == set(CHECKS)
+def test_every_check_has_a_scenario_unless_it_needs_kubernetes():
+    assert set(misuse.SCENARIOS) == set(FACTS) == set(SIMULATED)
+    for name, file in ONLY_ON_KUBERNETES.items():
+        assert name in CHECKS
+        assert name in Path(__file__).with_name(file).read_text()
 
 
-@pytest.mark.parametrize("name", CHECKS)
+@pytest.mark.parametrize("name", SIMULATED)
 def test_a_mistake_is_named_with_its_facts_and_does_not_fail_the_test(name):
     text = run(name)
     sentence = findings(text)[f"{CHECKS[name].level} {name}"]
@@ -82,12 +88,12 @@ def test_a_mistake_is_named_with_its_facts_and_does_not_fail_the_test(name):
     assert f"{CHECKS[name].level} {name}: {sentence}" in map(str, again.found)
 
 
-@pytest.mark.parametrize("name", CHECKS)
+@pytest.mark.parametrize("name", SIMULATED)
 def test_the_corrected_program_has_no_finding(name):
     assert findings(run(name, wrong=False, strict=True)) == {}
 
 
-@pytest.mark.parametrize("name", CHECKS)
+@pytest.mark.parametrize("name", SIMULATED)
 def test_only_an_error_fails_a_strict_test_and_only_if_it_is_not_allowed(name):
     assert name not in " ".join(findings(run(name, strict=True, allow=[name])))
     if CHECKS[name].level == "warning":

@@ -1,0 +1,159 @@
+"""On Kubernetes, a copy changed an object although another copy had taken its Lease. It gets one
+Lease of grace after the takeover, or after a fault on it. Events, copies that hold another Lease,
+and work that standby copies also do are left out. It is a warning if the write changed nothing, or
+if a standby copy changed the leader's object.
+
+When the Lease is lost, exit or stop all work. In client-go, exit in `OnStoppedLeading`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from kvstore.testing.checks import terms, writes
+from kvstore.testing.checks.finding import Finding, Level
+from kvstore.testing.checks.patience import Deadlines, Setback
+from kvstore.testing.checks.run import Life, Run, when
+from kvstore.testing.checks.spans import NEVER
+from kvstore.testing.checks.terms import Term
+from kvstore.testing.kube.leadership import is_outage
+from kvstore.testing.recording.calls import OPEN, Call
+from kvstore.testing.recording.key_history import key_shape
+from kvstore.testing.recording.records import NS_PER_S, Fault
+from kvstore.text.words import duration, quoted
+
+LEVEL: Final = Level.ERROR
+_NEXT_WRITE_NS: Final = 5 * NS_PER_S
+"""Time after its grace for which a run waits for another write of a former leader."""
+
+
+def find(run: Run) -> Iterator[Finding]:
+    leases = terms.leases(call for life in run.lives for call in life.calls)
+    if leases:
+        work = [(life, c) for life in run.lives for c in life.calls if writes.is_work(c, leases)]
+        work.sort(key=lambda each: each[1].start)
+        yield from _Leaders(run, terms.of(run.lives, leases)).judge(work)
+
+
+class _Leaders:
+    def __init__(self, run: Run, all_terms: Sequence[Term]) -> None:
+        self._run, self._coming = run, deque(all_terms)
+        self._last: dict[Life, tuple[int, Term]] = {}
+        """Until when each life may write, and the term that allows it: any of its Leases does."""
+        self._unelected: set[tuple[str, bytes]] = set()
+        """The places in the program that have written without a Lease."""
+        self._owners: dict[bytes, Term] = {}
+        """The term in which a leader has last changed each object."""
+        self._overdue: dict[Term, Call] = {}
+        """The last write after each takeover."""
+
+    def judge(self, work: Sequence[tuple[Life, Call]]) -> Iterator[Finding]:
+        for life, call in work:
+            self._begin_terms(call.start)
+            until, term = self._last.get(life, (-1, None))
+            place = (call.method, key_shape(call.key))
+            if term is not None and call.start <= until:
+                self._on_allowed_write(term, call)
+            elif term is None or term.successor is None or place in self._unelected:
+                self._unelected.add(place)
+                yield from self._on_standby_write(life, call)
+            elif call.code != OPEN:
+                yield _late_write(self._run, term, call, certain_at=0)
+        self._begin_terms(NEVER)
+        yield from self._suspects()
+
+    def _begin_terms(self, time: int) -> None:
+        while self._coming and self._coming[0].start <= time:
+            term = self._coming.popleft()
+            until = _grace_end(self._run, term)
+            if until >= self._last.get(term.life, (0, None))[0]:
+                self._last[term.life] = (until, term)
+
+    def _on_allowed_write(self, term: Term, call: Call) -> None:
+        if term.successor and term.ending and term.ending.end < call.start:
+            self._overdue[term] = call
+        elif writes.made_a_change(call):
+            self._owners[call.key] = term
+
+    def _on_standby_write(self, life: Life, call: Call) -> Iterator[Finding]:
+        """Some work is meant for every copy, so only a contest for one object is worth a word."""
+        owner = self._owners.get(call.key)
+        if owner is None or owner.life.process is life.process:
+            return
+        is_set_up = call.start <= life.calls[0].start + owner.duration  # as for a certificate
+        if owner.is_in_force(call.start) and writes.made_a_change(call) and not is_set_up:
+            yield _standby_write(life, call, owner)
+
+    def _suspects(self) -> Iterator[Finding]:
+        """Keep the run going for a former leader that has written in its grace, and lives on."""
+        for life, (until, term) in self._last.items():
+            known_at = until + _NEXT_WRITE_NS
+            if term in self._overdue and life.running and life.end < known_at:
+                yield _late_write(self._run, term, self._overdue[term], certain_at=known_at)
+
+
+def _grace_end(run: Run, term: Term) -> int:
+    """A copy that was frozen or cut off learns only afterwards, and then tries for a while."""
+    if term.ending is None:
+        return NEVER
+    if term.successor is None:
+        return term.ending.end
+    setbacks = (Setback(f.start, f.end + term.duration) for f in _faults_on(run, term.life))
+    return Deadlines(setbacks).moved(term.ending.end + term.duration)
+
+
+def _faults_on(run: Run, life: Life) -> Iterator[Fault]:
+    name, reach = life.process.name, run.recording.reach
+    for fault in run.recording.faults:
+        if fault.effect and (name in fault.targets or is_outage(fault, reach[fault.name], name)):
+            yield fault
+
+
+def _cause(run: Run, term: Term, takeover: Call) -> Fault | None:
+    """Return the fault that kept a copy from renewing: one aimed at it, or one on its calls."""
+    since = term.renewal.start
+    during = [f for f in _faults_on(run, term.life) if f.end >= since and f.start <= takeover.end]
+    if during:
+        return max(during, key=lambda fault: min(fault.end, takeover.end) - max(fault.start, since))
+    return next(reversed(run.causes.touching([term.life.process], takeover.end)), None)
+
+
+def _late_write(run: Run, term: Term, call: Call, *, certain_at: int) -> Finding:
+    takeover, successor = term.ending, term.successor
+    assert takeover is not None
+    assert successor is not None
+    fault, changed = _cause(run, term, takeover), writes.made_a_change(call)
+    effect = "" if changed else " That changed nothing." if call.answered else " That failed."
+    return Finding(
+        level=LEVEL if changed else Level.WARNING,
+        who=term.life.process.name,
+        time=call.start,
+        certain_at=certain_at,
+        text=f"The Lease {_name(takeover)} passed from {term.life.who} to {successor.who}"
+        f" {when(takeover.end, fault)}, but {duration(call.start - takeover.end)} later"
+        f" {term.life.who} still sent {_request(call)}.{effect}",
+        calls=[term.renewal, takeover, call],
+        fault=fault,
+    )
+
+
+def _standby_write(life: Life, call: Call, owner: Term) -> Finding:
+    return Finding(
+        level=Level.WARNING,
+        who=life.process.name,
+        time=call.start,
+        certain_at=0,
+        text=f"Without a Lease, {life.who} sent {_request(call)} {when(call.start, None)}, although"
+        f" {owner.life.who} held the Lease {_name(owner.renewal)} and had changed that object too.",
+        calls=[call],
+    )
+
+
+def _name(on_lease: Call) -> str:
+    return quoted(on_lease.key.rpartition(b"/")[2])
+
+
+def _request(call: Call) -> str:
+    return f"{call.method} {quoted(call.key, 120)}"
