@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from jepsen.chaos.program.output import Panics
 from kvstore.testing.recording.run import Exit, Line
 
 MAX_LINES: Final = 100_000
@@ -41,6 +42,7 @@ class Copy:
 
     Attributes:
         lines: how many it has written, including those that `output` has dropped.
+        panics: those in all of these lines.
         crashed: a fault has killed its present or last start.
     """
 
@@ -55,6 +57,7 @@ class Copy:
         self.name, self.log = name, log
         self.output: deque[Line] = deque(maxlen=MAX_LINES)
         self.exits: list[Exit] = []
+        self.panics = Panics()
         self.lines = self.logged_bytes = 0
         self.running = self.crashed = False
         self._command, self._environment, self._now = command, environment, now
@@ -133,6 +136,7 @@ class Copy:
         self.logged_bytes += len(data)
         self.lines += len(lines)
         now = self._now()
+        self.panics.read(lines, now)
         self.output.extend(Line(now, line[:LINE_BYTES], stderr) for line in lines[-_LINES_AT_ONCE:])
 
 

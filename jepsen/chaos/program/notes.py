@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from typing import Final
 
 from jepsen.chaos.program import trial
 from jepsen.chaos.program.copies import LOG_BYTES
 from jepsen.chaos.program.outcome import Outcome
+from jepsen.chaos.program.output import last_words
 from jepsen.chaos.program.plan import Plan
+from kvstore.testing.checks import futile, terms, writes
 from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.faults.calls import SCRATCH_KEY
 from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.recording.run import Recording, Role
-from kvstore.text.words import count, printable, without_ansi
+from kvstore.text.words import count, printable
 
 MAX_STEP_DOWNS: Final = 5
+MAX_FAILING_KINDS: Final = 3
 _OUTPUT_NS: Final = NS_PER_S // 4
 """Time after an exit in which its last output arrives."""
 
@@ -23,7 +27,50 @@ _OUTPUT_NS: Final = NS_PER_S // 4
 def of(plan: Plan, outcome: Outcome, verdict: Verdict) -> list[str]:
     """Return all notes on a trial."""
     own = _notes(outcome, verdict.validity, plan.faults if plan.steps is None else ())
-    return [*verdict.notes, *_advice(plan, outcome, verdict), *own]
+    doubts = [*_failing_requests(outcome.recording, verdict), *_panics(outcome)]
+    if "two-leaders" not in plan.allowed:
+        doubts += _election(outcome.recording)
+    return [*verdict.notes, *doubts, *_advice(plan, outcome, verdict), *own]
+
+
+def _failing_requests(recording: Recording, verdict: Verdict) -> Iterator[str]:
+    unsaid = (each for each in futile.failing_kinds(recording) if each not in verdict.reason)
+    for clause in islice(unsaid, MAX_FAILING_KINDS):
+        yield f"One kind of request never worked: {clause}."
+
+
+def _panics(outcome: Outcome) -> Iterator[str]:
+    """controller-runtime recovers from a reconciler's panic, so no exit shows it."""
+    for copy in outcome.processes:
+        if (panics := copy.panics).count:
+            yield (
+                f"{copy.log} has {count(panics.count, 'recovered panic')}. The first, at"
+                f" {panics.time / NS_PER_S:.1f} s, was: {printable(panics.message, 200)}"
+            )
+
+
+def _election(recording: Recording) -> Iterator[str]:
+    """Say so if several copies worked, and no election could have kept them apart."""
+    copies = [each for each in recording.processes if each.role is Role.PROGRAM]
+    leases = terms.leases(call for copy in copies for call in copy.calls)
+    writers = [
+        copy
+        for copy in copies
+        if any(writes.is_work(call, leases) and writes.made_a_change(call) for call in copy.calls)
+    ]
+    if len(writers) < 2:
+        return
+    claims = [{(c.key, c.holder) for c in copy.calls if c.holds_lease} for copy in copies]
+    if not any(claims):
+        yield (
+            f"{len(writers)} copies wrote objects, and none held a Lease. If only one should work"
+            " at a time, turn its election on; kubebuilder's needs --leader-elect."
+        )
+    elif len(set().union(*claims)) < sum(map(len, claims)):
+        yield (
+            "Several copies held one Lease under the same identity, so each took itself for the"
+            " leader. They share a host name here; add KVSTORE_COPY to the identity."
+        )
 
 
 def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
@@ -62,8 +109,7 @@ def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[
         if untried := [name for name in faults if name not in tried]:
             notes.append(f"The run ended before these faults came: {', '.join(untried)}.")
     for copy, end in outcome.stepped_down[:MAX_STEP_DOWNS]:
-        before = (line.text for line in reversed(copy.output) if line.time < end.time + _OUTPUT_NS)
-        last = printable(without_ansi(next(before, "")), 200)
+        last = printable(last_words(copy.output, end.time + _OUTPUT_NS), 200)
         notes.append(
             f"At {end.time / NS_PER_S:.1f} s, {copy.name} {end.text} after it had lost its Lease,"
             f" and was started again.{f' Its last line was: {last}' * bool(last)}"
