@@ -80,12 +80,14 @@ class Write:
     Attributes:
         claim: the caller's newest one, if the request writes other keys than claims.
         previous: the caller's last write, if that has just succeeded.
+        targets: the names by which a fault selects a request to kube-apiserver.
     """
 
     caller: str
     shape: Shape
     claim: Claim | None
     previous: Shape | None
+    targets: tuple[bytes, ...] = ()
 
 
 class Breakpoint:
@@ -170,12 +172,14 @@ class Activity:
             return None
         return self.stops_write(caller, method, keys)
 
-    def stops_write(self, caller: str, method: str, keys: dict[bytes, int]) -> Breakpoint | None:
+    def stops_write(
+        self, caller: str, method: str, keys: dict[bytes, int], targets: tuple[bytes, ...] = ()
+    ) -> Breakpoint | None:
         """Like `stops`, for the keys that a request writes, each with its lease."""
         claim = self.newest_claim(caller) if self._is_work(keys) else None
         shape, at = self._last_write.get(caller, (None, 0.0))
         previous = shape if time.monotonic() < at + RELATED_S else None
-        write = Write(caller, _shape(method, keys), claim, previous)
+        write = Write(caller, _shape(method, keys), claim, previous, targets)
         for point in self.breakpoints:
             if point.hit is None and self._stops(point, write):
                 point.hit = write

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import random
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from difflib import get_close_matches
 from typing import Any, Final
 
@@ -119,6 +119,7 @@ class Rule:
     Attributes:
         name: the fault's name in the catalogue.
         error: a key of `ERRORS`, or of those of kube-apiserver.
+        mixed: errors to draw from for each call, instead of `error`.
         caller: if set, the only one that it hits.
         hits: calls that it has selected.
         quota: if set, how many more calls of each caller it may select.
@@ -134,6 +135,7 @@ class Rule:
         seed: int,
         *,
         error: str = "",
+        mixed: Sequence[str] = (),
         delay_s: float = 0.0,
         caller: str = "",
     ) -> None:
@@ -143,7 +145,7 @@ class Rule:
             raise ValueError(f"rate: expected a share above 0 and at most 1, not {rate!r}")
         self.name, self.error, self.delay_s, self.caller = name, error, delay_s, caller
         self._methods, self._prefix, self._count, self._rate = methods, prefix, count, rate
-        self._random = random.Random(seed)
+        self.mixed, self._random = mixed, random.Random(seed)
         self.hits = self._holding = 0
         self.quota: Counter[str] | None = None
         self.healed = asyncio.Event()
@@ -163,6 +165,11 @@ class Rule:
         if self.quota is not None:
             self.quota[caller] -= hit
         return hit
+
+    def next_error(self, *, unless: str = "") -> str:
+        """Return the error for a call that it has selected. `unless` is left out of a mix."""
+        choices = [error for error in self.mixed if error != unless]
+        return self._random.choice(choices) if choices else self.error
 
     async def hold(self, seconds: float | None) -> None:
         """Wait until the time is over or the fault is healed."""

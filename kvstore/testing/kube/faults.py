@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -16,8 +16,9 @@ from kvstore.testing.calls.proxy import PROGRAM
 from kvstore.testing.calls.rules import HANG, RESET, Rule
 from kvstore.testing.faults import rollback as restoring
 from kvstore.testing.faults.injection import FaultMissed, FaultUnavailable, Injection
-from kvstore.testing.kube.api import ApiError
+from kvstore.testing.kube.api import ApiError, Object
 from kvstore.testing.kube.components import Component
+from kvstore.testing.kube.proxy import selection
 from kvstore.testing.kube.proxy.ports import RequestProxy, Selects
 from kvstore.testing.kube.proxy.watches import OpenWatch
 from kvstore.testing.recording.calls import VERBS, WRITE_VERBS
@@ -63,15 +64,15 @@ def lose_answer(
 
     Args:
         verb: such as create or update,patch.
-        resource: such as pods, which includes its subresources, or pods/status.
+        resource: such as pods, which includes its subresources, pods/status or jobs.batch.
         copy: hit only this one.
         count: stop after this many requests.
         rate: the share of the requests to hit, up to 1.
         seed: for the random choice of those requests.
         error: 500, 504, "reset" (break the connection) or "hang" (do not answer).
     """
-    selection = (_verbs(verb, WRITE_VERBS), resource, copy, count, rate, seed)
-    return _add(self, "lose-answer", verb, *selection, error=_error(error, _UNKNOWN_OUTCOMES))
+    chosen = (_verbs(verb, WRITE_VERBS), resource, copy, count, rate, seed)
+    return _add(self, "lose-answer", verb, *chosen, error=_error(error, _UNKNOWN_OUTCOMES))
 
 
 def fail(
@@ -96,6 +97,11 @@ def fail(
     return _add(self, "fail", verb, verbs, resource, copy, count, rate, seed, error=error)
 
 
+def fail_in_many_ways(plane: ControlPlane, rate: float, seed: int) -> Injection:
+    """Like `fail`, but draw the error for each request: client-go retries 429 by itself."""
+    return _add(plane, "fail", "", VERBS, "", "", None, rate, seed, mixed=("429", "500", "504"))
+
+
 def delay(
     self: ControlPlane,
     delay_s: float,
@@ -110,8 +116,8 @@ def delay(
     """Apply requests at once, but delay their answers. `lose_answer` explains the arguments."""
     if isinstance(delay_s, str) or not 0 < delay_s < math.inf:
         raise ValueError(f"the delay must be a number of seconds above 0, not {delay_s!r}")
-    selection = (_verbs(verb, _ANSWERED_ONCE), resource, copy, count, rate, seed)
-    return _add(self, "delay", verb, *selection, delay_s=delay_s)
+    chosen = (_verbs(verb, _ANSWERED_ONCE), resource, copy, count, rate, seed)
+    return _add(self, "delay", verb, *chosen, delay_s=delay_s)
 
 
 def silence_watch(self: ControlPlane, *, resource: str = "", copy: Copy = "") -> Injection:
@@ -143,7 +149,21 @@ def cut_watch(
 def compact_watch(self: ControlPlane, *, resource: str = "", copy: Copy = "") -> Injection:
     """Like `cut_watch`, but a client that resumes where it was gets 410 until it lists again."""
     selects, words = _watches(self, resource, copy)
-    return _on_watches(self, "compact-watch", words, proxy(self).compact(selects))
+    revision = _revision(self)
+
+    def has_begun(watch: OpenWatch) -> bool:
+        # To refuse a future revision, the proxy would have to refuse all present ones too.
+        return selects(watch) and watch.request.resumes_at <= revision
+
+    return _on_watches(self, "compact-watch", words, proxy(self).compact(has_begun))
+
+
+def _revision(plane: ControlPlane) -> float:
+    """Return the store's revision, or infinity if kube-apiserver cannot tell."""
+    with contextlib.suppress(ApiError):
+        listed = plane._api.request("GET", "/api/v1/namespaces?limit=1")
+        return int(listed["metadata"]["resourceVersion"])
+    return math.inf
 
 
 def cut_copy(self: ControlPlane, copy: Copy = PROGRAM) -> Injection:
@@ -191,8 +211,7 @@ def kill_copy(
     verbs, prefix = _verbs(verb, WRITE_VERBS), _target(self, resource)
 
     def place(write: Write) -> object:
-        method, keys = write.shape
-        chosen = method in verbs and any(key.startswith(prefix) for key in keys)
+        chosen = write.shape[0] in verbs and selection.selects(prefix, write.targets)
         return object() if chosen else None  # no place counts as tried
 
     def restart(process: Component) -> None:
@@ -270,14 +289,27 @@ def _add(
     seed: int,
     *,
     error: str = "",
+    mixed: Sequence[str] = (),
     delay_s: float = 0.0,
 ) -> Injection:
     caller, prefix = _name(plane, copy), _target(plane, resource)
-    rule = Rule(name, verbs, prefix, count, rate, seed, error=error, delay_s=delay_s, caller=caller)
+    rule = Rule(
+        name,
+        verbs,
+        prefix,
+        count,
+        rate,
+        seed,
+        error=error,
+        mixed=mixed,
+        delay_s=delay_s,
+        caller=caller,
+    )
+    errors = f"{', '.join(mixed[:-1])} or {mixed[-1]}" if mixed else error
     words = [
         verb,
         _selection(resource, caller),
-        f"with {error}" if error else f"by {delay_s:g} s",
+        f"with {errors}" if errors else f"by {delay_s:g} s",
         f"for {rate * 100:g}% of requests" if rate < 1 else "",
         f"at most {count} time{'s' * (count > 1)}" if count else "",
     ]
@@ -296,7 +328,8 @@ def _watches(plane: ControlPlane, resource: str, copy: Copy) -> tuple[Selects, s
     caller, prefix = _name(plane, copy), _target(plane, resource)
 
     def selects(watch: OpenWatch) -> bool:
-        return caller in ("", watch.connection.caller) and watch.request.target.startswith(prefix)
+        is_callers = caller in ("", watch.connection.caller)
+        return is_callers and selection.selects(prefix, watch.request.targets)
 
     return selects, _selection(resource, caller)
 
@@ -329,18 +362,12 @@ def _verbs(text: str, possible: frozenset[str]) -> frozenset[str]:
 
 
 def _target(plane: ControlPlane, resource: str) -> bytes:
-    """Return the prefix of `Request.target`. Any of kubectl's names for a resource will do."""
     if not isinstance(resource, str):
         raise ValueError(f"resource: expected text such as 'pods', not {resource!r}")
-    qualified, slash, subresource = resource.lower().strip("/").partition("/")
-    name, known = qualified.partition(".")[0], dict[str, str]()
+    served: dict[str, list[Object]] = {}
     with contextlib.suppress(ApiError):
-        groups = plane._api.resources().values() if name else ()
-        for each in (each for group in groups for each in group):
-            for other in (each["singularResource"], *each.get("shortNames", ())):
-                known.setdefault(other, each["resource"])
-    # An unknown one may be a custom resource that the program is going to define.
-    return f"{known.get(name, name)}{slash}{subresource}/".encode() if name else b""
+        served = plane._api.resources() if resource else {}
+    return selection.prefix_for(resource, served)
 
 
 def _name(plane: ControlPlane, copy: Copy) -> str:

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvstore.testing.calls.streams import Head
 from kvstore.testing.checks import selectors
-from kvstore.testing.kube.proxy import bodies
+from kvstore.testing.kube.proxy import bodies, selection
 from kvstore.testing.kube.proxy.requests import parse
 
 SPACE = "/api/v1/namespaces/shop"
@@ -62,6 +62,42 @@ def test_what_may_carry_a_secret_is_not_part_of_the_path(url):
 )
 def test_only_the_programs_own_writes_are_work(url, write, work):
     assert (parse("POST", url).is_write, parse("POST", url).is_work) == (write, work)
+
+
+SERVED = {
+    "v1": [{"resource": "pods", "singularResource": "pod"}],
+    "apps/v1": [{"resource": "deployments", "singularResource": "", "shortNames": ["deploy"]}],
+    "a.example/v1": [{"resource": "widgets", "singularResource": "widget"}],
+}
+URLS = {
+    "pod": "/api/v1/pods",
+    "deployment": "/apis/apps/v1/deployments",
+    "a": "/apis/a.example/v1/widgets",
+    "a-status": "/apis/a.example/v1/widgets/one/status",
+    "b": "/apis/b.example/v1/widgets",
+}
+
+
+@pytest.mark.parametrize(
+    ("resources", "hit"),
+    [
+        (["deploy", "deployments.apps", "deployments.v1.apps", "deploy.apps"], ["deployment"]),
+        (["pods", "pod", "pods.v1", "pods.v1."], ["pod"]),
+        (["widgets", "Widget"], ["a", "a-status", "b"]),
+        (["widgets.a.example", "widget.v1.a.example", "widgets.a"], ["a", "a-status"]),
+        (["widgets.b.example", "widgets.v2beta1.b.example"], ["b"]),
+        (["widgets/status", "widgets.a.example/status"], ["a-status"]),
+        (["pods.apps", "widgets.b.example/status"], []),
+        ([""], list(URLS)),
+    ],
+)
+def test_a_resource_is_selected_by_any_of_kubectls_names_but_only_in_its_group(resources, hit):
+    for resource in resources:
+        prefix = selection.prefix_for(resource, SERVED)
+        found = [
+            n for n, url in URLS.items() if selection.selects(prefix, parse("GET", url).targets)
+        ]
+        assert found == hit, resource
 
 
 def test_generated_names_have_one_shape_and_other_names_their_own():

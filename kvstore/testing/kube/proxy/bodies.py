@@ -27,6 +27,8 @@ _LOCK_ANNOTATION: Final = "control-plane.alpha.kubernetes.io/leader"
 """Older elections keep their Lease in this annotation of a ConfigMap or an Endpoints object."""
 _UNREADABLE: Final = (ValueError, TypeError, AttributeError, RecursionError, DecodeError)
 _LENGTH_BYTES: Final = 4
+_DRY_RUN_FIELD: Final = 5
+"""Its number in DeleteOptions."""
 
 
 class Facts(NamedTuple):
@@ -72,6 +74,15 @@ def _of_protobuf(body: bytes) -> Facts:
     return Facts(as_number(first_field(metadata, 6).decode()), name.decode())
 
 
+def asks_for_dry_run(options: bytes) -> bool | None:
+    """Return whether DeleteOptions have dryRun, or None if there are none that can be read."""
+    with contextlib.suppress(*_UNREADABLE):
+        if options.startswith(MAGIC):
+            return bool(first_field(envelope(options[len(MAGIC) :])[2], _DRY_RUN_FIELD))
+        return bool(json.loads(options).get("dryRun"))
+    return None
+
+
 def lease(resource: str, body: bytes) -> tuple[str, int] | None:
     """Return the holder and the duration of a Lease, or None for another object."""
     annotated = resource in ("configmaps", "endpoints") and _LOCK_ANNOTATION.encode() in body
@@ -91,6 +102,11 @@ class Event(NamedTuple):
 
     framed: bytes
     facts: Facts = Facts()
+
+    @property
+    def is_bookmark(self) -> bool:
+        """Whether it has a revision, but no object."""
+        return bool(self.facts.revision) and not self.facts.name
 
 
 class Events:

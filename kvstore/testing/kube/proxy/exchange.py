@@ -6,7 +6,7 @@ import contextlib
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import Final
 
@@ -35,6 +35,7 @@ class Shared(Interception):
     Attributes:
         held: the number of each caller's requests that its gate has stopped.
         oldest: for a caller and the prefix of a resource, the oldest revision to watch from.
+        written: the resources, with their groups, that any caller has worked on.
     """
 
     activity: Activity = field(default_factory=Activity)
@@ -43,6 +44,7 @@ class Shared(Interception):
     gates: defaultdict[str, Gate] = field(default_factory=lambda: defaultdict(Gate))
     held: Counter[str] = field(default_factory=Counter)
     oldest: dict[tuple[str, bytes], int] = field(default_factory=dict)
+    written: set[str] = field(default_factory=set)
 
 
 class Exchange:
@@ -84,6 +86,7 @@ class Exchange:
         body, last = await _read(self._client, MAX_BODY_BYTES)
         if isinstance(last, Reset):
             return None
+        self._read_delete_options(body)
         request = self._request
         facts = bodies.facts(body)
         self._name(name := request.name or facts.name[:MAX_NAME])
@@ -104,6 +107,12 @@ class Exchange:
             await self._server.send(last)
         return await self._forward_answer()
 
+    def _read_delete_options(self, body: bytes) -> None:
+        """kube-apiserver ignores the options in the URL of a delete that has a body."""
+        deletes = self._request.verb in ("delete", "deletecollection")
+        if deletes and (is_dry_run := bodies.asks_for_dry_run(body)) is not None:
+            self._request = replace(self._request, is_dry_run=is_dry_run)
+
     def _name(self, name: str) -> None:
         """A request that creates an object is recorded under the object's path."""
         if self._request.verb == "create" and not self._request.name and name:
@@ -118,7 +127,7 @@ class Exchange:
             await gate.passable()
 
     def _select(self, fault: str) -> Rule | None:
-        ranges = [(self._request.target, b"")]
+        ranges = [(target, b"") for target in self._request.targets]
         for rule in self._shared.rules:
             if rule.error == "409" and not self._may_conflict:
                 continue
@@ -135,9 +144,8 @@ class Exchange:
         activity, request = self._shared.activity, self._request
         if not (activity.breakpoints and self._is_work()):
             return True
-        if not (
-            point := activity.stops_write(self._caller, request.verb, {request.shape(name): 0})
-        ):
+        keys = {request.shape(name): 0}
+        if not (point := activity.stops_write(self._caller, request.verb, keys, request.targets)):
             return True
         self._record.hit(point.name)
         return await point.hold()
@@ -171,7 +179,9 @@ class Exchange:
 
     async def _forward_watch(self, head: Head) -> Part:
         shared = self._shared
-        watch = OpenWatch(self._connection, self._request, self._record, self._server)
+        watch = OpenWatch(
+            self._connection, self._request, self._record, self._server, self._allow_watch_from
+        )
         shared.watches[watch] = None
         try:
             revision = shared.recorder.revision
@@ -194,8 +204,7 @@ class Exchange:
         elif request.verb == "list" and facts.revision:
             call.request = Operation(Action.GET, *request.span, partial=facts.partial)
             call.read_at = facts.revision
-            if (key := (self._caller, request.prefix)) in shared.oldest:
-                shared.oldest[key] = min(shared.oldest[key], facts.revision)
+            self._allow_watch_from(facts.revision)
         elif request.is_write and succeeded:
             # A write that changes nothing returns the revision of an earlier one.
             call.revision = facts.revision * (facts.revision > self._revision)
@@ -204,6 +213,13 @@ class Exchange:
             elif request.is_work:
                 shape = request.shape(facts.name or request.name)
                 shared.activity.on_write(self._caller, call, {shape: 0})
+                shared.written.add(request.full_resource)
+
+    def _allow_watch_from(self, revision: int) -> None:
+        """Note the revision of a list, or of the bookmark that ends a streamed list."""
+        oldest = self._shared.oldest
+        if (key := (self._caller, self._request.prefix)) in oldest:
+            oldest[key] = min(oldest[key], revision)
 
     async def _finish(self, parts: list[Part], last: Part, status: int) -> None:
         await self._pass_gate()
@@ -224,12 +240,14 @@ class Exchange:
 
     async def _end_with(self, rule: Rule) -> None:
         self._server.cancel()
-        if rule.error == HANG:
+        # kube-apiserver has no timeout for a watch.
+        error = rule.next_error(unless="504" if self._request.verb == "watch" else "")
+        if error == HANG:
             await rule.hold(None)
         self._record.hit(rule.name)
-        if rule.error == RESET:
+        if error == RESET:
             return break_off(self._connection, rule.name)
-        *parts, last = bodies.error(status := "504" if rule.error == HANG else rule.error)
+        *parts, last = bodies.error(status := "504" if error == HANG else error)
         return await self._finish(parts, last, int(status))
 
     async def _send(self, parts: Iterable[Part]) -> None:

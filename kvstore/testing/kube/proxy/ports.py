@@ -75,6 +75,14 @@ class RequestProxy(Interceptor[Shared]):
         """Those that have a port."""
         return list(self._ports)
 
+    def watches(self) -> list[OpenWatch]:
+        """Return those that are open."""
+        return self._each(lambda _: True, lambda _: None)
+
+    def written(self) -> set[str]:
+        """Return the resources, with their groups, that any caller has worked on."""
+        return self._call(self._shared.written.copy)
+
     def port(self, caller: str) -> int:
         """Return the port whose requests are recorded under a name. It opens at the first call."""
         return self._call(partial(self._listen, caller))

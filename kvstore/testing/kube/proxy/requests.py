@@ -44,6 +44,7 @@ class Request:
 
     Attributes:
         path: without the parts that may carry a secret, such as the query.
+        is_dry_run: it asks kube-apiserver to store nothing. A delete's body can overrule its URL.
     """
 
     path: str
@@ -54,6 +55,7 @@ class Request:
     name: str = ""
     subresource: str = ""
     query: dict[str, str] = field(default_factory=dict, repr=False)
+    is_dry_run: bool = False
 
     @property
     def is_streamed(self) -> bool:
@@ -64,8 +66,7 @@ class Request:
     def is_write(self) -> bool:
         """Whether it is meant to change what is stored."""
         asks = self.resource.endswith("reviews") or self.subresource == "token"
-        tries = "dryRun" in self.query
-        return self.verb in WRITE_VERBS and not (asks or tries or self.is_streamed)
+        return self.verb in WRITE_VERBS and not (asks or self.is_dry_run or self.is_streamed)
 
     @property
     def is_work(self) -> bool:
@@ -73,9 +74,19 @@ class Request:
         return self.is_write and self.resource not in ("leases", "events")
 
     @property
+    def full_resource(self) -> str:
+        """Its resource and group as kubectl shows them: "pods" or "deployments.apps"."""
+        return f"{self.resource}.{self.group}".rstrip(".")
+
+    @property
     def target(self) -> bytes:
-        """The name by which a fault selects it: "pods/" or "pods/status/"."""
-        return "".join(f"{part}/" for part in (self.resource, self.subresource) if part).encode()
+        """Its resource in any group: "pods/" or "pods/status/"."""
+        return target(self.resource, None, self.subresource)
+
+    @property
+    def targets(self) -> tuple[bytes, bytes]:
+        """The names by which a fault selects it: in any group, and in its own."""
+        return self.target, target(self.resource, self.group, self.subresource)
 
     def shape(self, name: str) -> bytes:
         """Return what stands for a place in the program that writes an object of this name."""
@@ -126,7 +137,14 @@ def parse(method: str, url: str) -> Request:
     if watches or (verb == "list" and _is_set(query, "watch")):
         verb = "watch"
     shown = "/" + "/".join(parts[: len(parts) - len(words[3:])])
-    return Request(shown, verb, group, namespace, resource, name, subresource, query)
+    is_dry_run = "dryRun" in query
+    return Request(shown, verb, group, namespace, resource, name, subresource, query, is_dry_run)
+
+
+def target(resource: str, group: str | None, subresource: str) -> bytes:
+    """Return "pods/", "pods/status/" or "jobs.batch/". A group of None stands for any."""
+    named = resource if group is None else f"{resource}.{group}"
+    return "".join(f"{part}/" for part in (named, subresource) if part).encode()
 
 
 def _is_set(query: dict[str, str], parameter: str) -> bool:

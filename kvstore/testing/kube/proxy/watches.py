@@ -39,13 +39,20 @@ class OpenWatch:
     Attributes:
         withheld: the revision of the last event that its client has not been sent, or 0.
         ending: a fault has ended it.
+        opened: when it was accepted, on the monotonic clock.
     """
 
     def __init__(
-        self, connection: Connection, request: Request, record: Record, server: Stream
+        self,
+        connection: Connection,
+        request: Request,
+        record: Record,
+        server: Stream,
+        on_bookmark: Callable[[int], None],
     ) -> None:
         self.connection, self.request, self.record = connection, request, record
         self.withheld, self.ending = 0, False
+        self.opened, self._on_bookmark = time.monotonic(), on_bookmark
         self._server, self._watch = server, record.call.watches[0]
         self._silenced_by: set[object] = set()
         self._held: list[Event] = []
@@ -55,6 +62,11 @@ class OpenWatch:
     def sent(self) -> int:
         """The revision up to which its client is up to date."""
         return self._watch.last
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether a change to an object is being held back. Any thread may ask."""
+        return any(not event.is_bookmark for event in self._held.copy())
 
     def silence(self, fault: object, name: str) -> None:
         """Hold its events back until `resume` with the same `fault`."""
@@ -109,6 +121,9 @@ class OpenWatch:
 
     async def _release(self, send: Callable[[Part], Awaitable[None]]) -> None:
         held, self._held, self._held_bytes, self.withheld = self._held, [], 0, 0
+        for event in held:
+            if event.is_bookmark:
+                self._on_bookmark(event.facts.revision)
         if held:
             await send(b"".join(event.framed for event in held))
         for _, facts in held:
