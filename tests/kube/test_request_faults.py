@@ -6,15 +6,21 @@ import socket
 import ssl
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+from random import Random
 
 import h2.connection
 import pytest
 
 from kvstore.testing import Cluster, ControlPlane, FaultMissed, FaultUnavailable, wait_until
-from kvstore.testing.kube.api import HOST, Api, ApiError
+from kvstore.testing.calls.activity import Activity
+from kvstore.testing.faults import kubernetes_kinds
+from kvstore.testing.faults.kind import Scene
+from kvstore.testing.faults.settling import Settling
+from kvstore.testing.kube.api import HOST, MERGE, Api, ApiError
 from kvstore.testing.kube.programs import KUBECTL, require
 from kvstore.testing.kube.proxy import bodies
 from tests.kube.control_plane import missing
@@ -228,6 +234,128 @@ def test_a_compacted_watch_gets_410_until_its_client_lists(plane, maps):
     create(api, maps, "next")
     with closing(api.watch(f"{maps}?watch=1&resourceVersion={listed}")) as events:
         assert next(events)["object"]["metadata"]["name"] == "next"
+
+
+def test_a_streamed_list_ends_the_410_of_a_compacted_watch(plane, maps):
+    api = client(plane, "streams")
+    url = f"{maps}?watch=1&allowWatchBookmarks=1"
+
+    def version_of_list(fault):
+        events = api.watch(f"{url}&sendInitialEvents=true&resourceVersionMatch=NotOlderThan")
+        end = next(event for event in events if event["type"] == "BOOKMARK")
+        fault(copy="streams")
+        list(events)
+        return end["object"]["metadata"]["resourceVersion"]
+
+    version_of_list(plane.compact_watch)
+    version = version_of_list(plane.cut_watch)
+    create(plane._api, maps, "next")
+    with closing(api.watch(f"{maps}?watch=1&resourceVersion={version}")) as events:
+        assert next(events)["type"] == "ADDED"
+
+
+def test_a_watch_from_the_future_does_not_get_fresh_revisions_refused(plane, maps):
+    api = client(plane)
+    future = api._answer("GET", f"{maps}?watch=1&resourceVersion={10**15}", None, {})
+    with future, watching(plane, maps):
+        plane.compact_watch()
+    version = create(api, maps, "fresh")
+    create(api, maps, "next")
+    with closing(api.watch(f"{maps}?watch=1&resourceVersion={version}")) as events:
+        assert next(events)["type"] == "ADDED"
+
+
+def script_of(kind, plane):
+    return kind.script(Scene(plane.etcd, Random(1), Random(1), plane=plane, usual_s=WAIT_S))
+
+
+def test_the_fail_of_chaos_mixes_its_errors_but_gives_no_watch_504(plane, maps):
+    api = client(plane)
+
+    def statuses(url):
+        found = set()
+        for _ in range(40):
+            try:
+                with api._answer("GET", url, None, {}) as answer:
+                    found.add(answer.status)
+            except ApiError as error:
+                found.add(error.status)
+        return found
+
+    with next(script_of(kubernetes_kinds.fail, plane)) as fault:
+        assert str(fault) == "fail with 429, 500 or 504 for 50% of requests"
+        assert statuses(maps) == {200, 429, 500, 504}
+        assert statuses(f"{maps}?watch=1") == {200, 429, 500}
+
+
+def test_the_silence_of_chaos_lets_each_resource_lag_in_turn_in_all_copies(plane, maps):
+    wait_until(lambda: not plane._proxy.watches(), WAIT_S, "earlier watches have ended")
+    paths = {"configmaps": maps, "secrets": maps.replace("configmaps", "secrets")}
+    create(client(plane), maps, "written")
+    create(plane._api, paths["secrets"], "only-read")
+    streams = {
+        resource: [client(plane, copy).watch(f"{path}?watch=1") for copy in ("program", "hit")]
+        for resource, path in paths.items()
+    }
+
+    def next_names(resource):
+        return {next(each)["object"]["metadata"]["name"] for each in streams[resource]}
+
+    assert [next_names(resource) for resource in paths] == [{"written"}, {"only-read"}]
+    script = script_of(kubernetes_kinds.silence_watch, plane)
+    with next(script) as fault:
+        for lagging, other in (("configmaps", "secrets"), ("secrets", "configmaps")):
+            is_behind = next(script).until
+            create(plane._api, paths[lagging], "late")
+            wait_until(is_behind, WAIT_S, "an event is held back")
+            if lagging == "secrets":
+                assert next_names(other) == {"late"}
+            create(plane._api, paths[other], "prompt")
+            assert next_names(other) == {"prompt"}
+            next(script)
+        assert list(script) == []
+    assert next_names("secrets") == {"late"}
+    assert (fault.detail, fault.proof) == ("on configmaps, then secrets", "4 watches")
+
+
+def test_a_program_has_settled_once_its_new_leader_has_the_watches_of_the_old(plane, maps):
+    wait_until(lambda: not plane._proxy.watches(), WAIT_S, "earlier watches have ended")
+    plane._proxy.follow(plane._proxy._shared.recorder, activity := Activity())
+    settling, new = Settling(plane._proxy, activity), client(plane, "hit")
+    leases = maps.replace("api/v1", "apis/coordination.k8s.io/v1").replace("configmaps", "leases")
+    with watching(plane, maps):
+        settling.note_watches()
+        plane.cut_watch()
+    assert settling.awaited(["program"], 0) == "the program to watch again"
+    spec = {"holderIdentity": "old", "leaseDurationSeconds": 15}
+    client(plane).request("POST", leases, {"metadata": {"name": "leader"}, "spec": spec})
+    arguments = (["program", "hit"], time.monotonic())
+    assert settling.awaited(*arguments) == "a copy to hold the Lease"
+    new.request("PATCH", f"{leases}/leader", {"spec": {"holderIdentity": "new"}}, MERGE)
+    assert settling.awaited(*arguments) == "the program to watch again"
+    with new._answer("GET", f"{maps}?watch=1", None, {}):
+        wait_until(lambda: not settling.awaited(*arguments), WAIT_S, "it has settled")
+
+
+PROTOBUF_DRY_RUN = "k8s\0\n\x13\n\x02v1\x12\rDeleteOptions\x12\x05*\x03All"
+
+
+def test_the_body_of_a_delete_decides_whether_it_is_a_dry_run(plane, maps):
+    api, path = client(plane), f"{maps}/a"
+    create(api, maps, "a")
+    with plane.lose_answer() as fault:
+        api.request("DELETE", path, {"dryRun": ["All"]})
+        api.request("DELETE", path, PROTOBUF_DRY_RUN, "application/vnd.kubernetes.protobuf")
+        assert (fault.hits, names(plane, maps)) == (0, ["a"])
+        assert status_of(api.request, "DELETE", f"{path}?dryRun=All", {"dryRun": []}) == 504
+    assert names(plane, maps) == []
+
+
+def test_a_resource_with_a_group_spares_its_namesake_in_another_group(plane):
+    api = client(plane)
+    with plane.fail(500, resource="events.v1.events.k8s.io"):
+        assert status_of(api.request, "GET", "/apis/events.k8s.io/v1/events") == 500
+        assert api.answers("/api/v1/events")
 
 
 def test_protobuf_lists_and_watches_are_recorded_with_their_revisions(plane, maps):

@@ -22,17 +22,20 @@ from kvstore.testing import Cluster
 from kvstore.testing.calls.activity import Activity
 from kvstore.testing.faults import steps
 from kvstore.testing.faults.backend import Copy
+from kvstore.testing.faults.settling import Settling
+from kvstore.testing.kube import faults as request_faults
 from kvstore.testing.kube.control_plane import ControlPlane
 
 CLOSING_SHARE: Final = 0.25
 """Most of the time that is kept for the closing faults."""
+_POLL_S: Final = 0.1
 
 
 class Injector:
     """Fills in the outcome's `steps` and `unfelt`. It stops when the nemesis does.
 
     Attributes:
-        is_closing: the closing faults begin, or have begun.
+        is_closing: the first closing fault is about to begin, or has begun.
     """
 
     def __init__(
@@ -48,6 +51,9 @@ class Injector:
         self._plan, self._cluster, self._plane, self._nemesis = plan, cluster, plane, nemesis
         self._activity, self._copies, self._outcome = activity, copies, outcome
         self._end = 0.0
+        self._settling = Settling(request_faults.proxy(plane), activity) if plane else None
+        self._closing_due: float | None = None
+        """When the last of the other faults ended, on the monotonic clock."""
         self.is_closing = False
 
     async def run(
@@ -74,7 +80,7 @@ class Injector:
                 progress.say(steps.unnamed_note(each.step for each in chosen))
             unchecked = dict.fromkeys(each.name for each in chosen if each.name not in plan.faults)
             self._nemesis.available(catalogue[name] for name in unchecked)
-            timed = (each for each in chosen if each.name not in self._nemesis.left_out)
+            timed = self._repeat([s for s in chosen if s.name not in self._nemesis.left_out])
         paused = False
         for each in timed:
             if not paused:
@@ -83,12 +89,47 @@ class Injector:
                 later_s = min(await ready(), latest_end - self._end)
                 self._end += later_s
                 progress.extend(later_s)
+            if self._closing_due is not None:
+                await self._settle(self._closing_due, progress)
+                self.is_closing = True
             if over.is_set():
                 return
             if not (paused := self._skips(each.name)):
+                if self._settling:
+                    self._settling.note_watches()
                 record = await self._nemesis.inject(self._fault(each), self._seconds(each))
                 if record.effect or not over.is_set():  # or it had no time to hit anything
                     self._outcome.steps.append((each.step, record))
+        self.is_closing |= self._closing_due is not None  # also if there was no closing fault
+
+    async def _settle(self, since: float, progress: Progress) -> None:
+        """Wait until no new list and no new leader is due, as either would repair the next fault.
+
+        The second closing fault waits too, because the first can break a connection.
+        """
+        end = time.monotonic() + self._plan.patience_s
+        while self._settling and not self._nemesis.stop.is_set():
+            running = [copy.name for copy in self._copies()]
+            if not (awaited := self._settling.awaited(running, since)):
+                break
+            if time.monotonic() < end:
+                progress.fault(f"waiting for {awaited}")
+                await asyncio.sleep(_POLL_S)
+            else:
+                self._settling = None
+                self._outcome.notes.append(
+                    f"The closing faults waited {self._plan.patience_s:g} s in vain for {awaited}."
+                    " A later list may have repaired what they broke."
+                )
+        progress.fault("")
+
+    def _repeat(self, chosen: Sequence[Timed]) -> Iterator[Timed]:
+        """Yield named steps. Closing faults wait as they did in the run that is repeated."""
+        start = schedule.closing_start([each.name for each in chosen], self._plan.catalogue)
+        yield from chosen[:start]
+        if chosen[start:]:
+            self._closing_due = time.monotonic()
+            yield from chosen[start:]
 
     def _until_the_end(self, endless: Iterator[Timed], names: Sequence[str]) -> Iterator[Timed]:
         plan = self._plan
@@ -109,8 +150,9 @@ class Injector:
         for name in plan.owed:
             if name in names and not self._has_come(name):
                 yield next(endless)._replace(name=name)
-        self.is_closing = True
-        for kind in () if named else closing:
+        self._closing_due = time.monotonic()
+        # On Kubernetes one fault can take a whole Lease, so named ones are often left over.
+        for kind in () if named and not plan.kubernetes else closing:
             if not kind.lacking(self._activity):
                 yield next(endless)._replace(name=kind.name)
 
@@ -145,6 +187,6 @@ class Injector:
             fault.plane = self._plane
         if isinstance(fault, Scripted):
             fault.scene.activity, fault.scene.copies = self._activity, self._copies
-            fault.scene.plane = self._plane
+            fault.scene.plane, fault.scene.usual_s = self._plane, each.usual_s
             fault.scene.may_revoke = "expire-lease" in self._plan.faults and not self._plane
         return fault

@@ -92,7 +92,19 @@ def closing(names: Sequence[str], catalogue: Catalogue = FOR_PROGRAMS) -> list[K
     """
     kinds = _kinds(names, catalogue)
     last = sorted((kind for kind in kinds if kind.closing), key=lambda kind: kind.closing)
+    if catalogue is FOR_CONTROLLERS:
+        # Any fault can cost a controller a watch or its Lease, and so make it start afresh.
+        return [kind for kind in last if kind.name in IN_FRONT] if len(set(names)) > 1 else []
     return last if any(kind.repairs for kind in kinds) and len(kinds) > 1 else []
+
+
+def closing_start(names: Sequence[str], catalogue: Catalogue) -> int:
+    """Return the index at which a controller's steps end like a whole run, or else their number."""
+    start = len(names)
+    for kind in reversed(closing(names, catalogue) if catalogue is FOR_CONTROLLERS else []):
+        if start > 1 and names[start - 1] == kind.name:
+            start -= 1
+    return start
 
 
 def _kinds(names: Iterable[str], catalogue: Catalogue) -> list[Kind]:

@@ -64,6 +64,7 @@ class Scene:
         exact: what only the simulation can do, where faults are cheap and runs repeat.
         plane: the Kubernetes whose client the program is, if it is one.
         targets: the names of the members that the script has chosen so far.
+        usual_s: how long a fault of the usual length lasts, for a script that keeps its own time.
     """
 
     cluster: Backend
@@ -75,6 +76,7 @@ class Scene:
     exact: Exact | None = None
     plane: ControlPlane | None = None
     targets: list[str] = field(default_factory=list)
+    usual_s: float = 0.0
 
 
 class Requires(Enum):

@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvstore.testing.calls.activity import Claim, Need
-from kvstore.testing.faults import cluster_kinds, program_kinds
+from kvstore.testing.faults import cluster_kinds, lagging, program_kinds
 from kvstore.testing.faults.cluster_kinds import RATE, draw_seed, soon
 from kvstore.testing.faults.injection import FaultMissed, Injection
 from kvstore.testing.faults.kind import Kind, Mix, Requires, Scene, Script, Wait, kind
@@ -109,7 +109,7 @@ def _kill_copy(scene: Scene) -> Script:
 kill_copy = replace(program_kinds.kill_copy, script=_kill_copy)
 
 
-@_on_requests(needs=Need.WRITE, aimed=True)
+@_on_requests(needs=Need.WRITE, aimed=True, closing=1)
 def lose_answer(scene: Scene) -> Script:
     """Apply half of the writes, but answer them with 500, 504 or a broken connection."""
     error = scene.random.choice(["500", "504", "reset"])
@@ -122,7 +122,7 @@ def _fall_behind(scene: Scene, name: str) -> Script:
     yield Wait(BEHIND_S, lambda: any(watch.withheld for watch in watches))
 
 
-@_on_requests(needs=Need.WATCH, closing=4)
+@_on_requests(needs=Need.WATCH)
 def cut_watch(scene: Scene) -> Script:
     """Let all open watches fall behind, then end them or break their connections."""
     reset = scene.random.random() < 0.5
@@ -131,7 +131,7 @@ def cut_watch(scene: Scene) -> Script:
         yield from soon(partial(_plane(scene).cut_watch, reset=reset))
 
 
-@_on_requests(needs=Need.WATCH, after="cut-watch", repairs=True, closing=3)
+@_on_requests(needs=Need.WATCH, after="cut-watch")
 def compact_watch(scene: Scene) -> Script:
     """Let all open watches fall behind and end them. Resuming them gets 410 until a new list."""
     yield from _fall_behind(scene, "compact-watch")
@@ -139,17 +139,16 @@ def compact_watch(scene: Scene) -> Script:
         yield from soon(_plane(scene).compact_watch)
 
 
-@_on_requests(needs=Need.WATCH, length=2.5)
+@_on_requests(needs=Need.WATCH, length=0)
 def silence_watch(scene: Scene) -> Script:
-    """Hold back the events of all open watches, so that caches are stale."""
-    yield (yield from soon(_plane(scene).silence_watch))
+    """Hold back the events of up to four resources in turn, so that one cache lags at a time."""
+    yield from lagging.in_turn(scene, _plane(scene))
 
 
-@_on_requests(needs=Need.CALL)
+@_on_requests(needs=Need.CALL, closing=2)
 def fail(scene: Scene) -> Script:
-    """Answer half of the requests with 429, 500 or 504."""
-    error = scene.random.choice(["429", "500", "504"])
-    yield _plane(scene).fail(error, rate=RATE, seed=draw_seed(scene))
+    """Answer half of the requests with a mix of 429, 500 and 504."""
+    yield faults.fail_in_many_ways(_plane(scene), RATE, draw_seed(scene))
 
 
 @_on_requests(needs=Need.CALL)

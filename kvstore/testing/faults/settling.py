@@ -1,0 +1,59 @@
+"""Tells when a controller has got over the faults so far.
+
+A new list reconciles every object again, and so does a new leader. If either is still to come, it
+repairs whatever the next fault breaks.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection
+from typing import Final
+
+from kvstore.testing.calls.activity import Activity, Need
+from kvstore.testing.kube.proxy.ports import RequestProxy
+
+STABLE_S: Final = 1.0
+"""A younger watch may yet get 410, and client-go lists again if a watch ends this soon."""
+_Subject = tuple[bytes, str, str]
+"""The first key of a watch, and its selectors."""
+
+
+class Settling:
+    """Compares the program's watches and Leases with those that it had before the faults."""
+
+    def __init__(self, proxy: RequestProxy, activity: Activity) -> None:
+        self._proxy, self._activity = proxy, activity
+        self._expected: set[tuple[str, _Subject]] = set()
+
+    def note_watches(self) -> None:
+        """Expect those that are open now to come back. Call it before each fault."""
+        self._expected |= self._open(0.0)
+
+    def awaited(self, running: Collection[str], since: float) -> str:
+        """Return what has yet to happen, or "" if the program has settled.
+
+        Args:
+            running: the names of the copies that run.
+            since: on the monotonic clock. A leader that has not renewed since may be giving up.
+        """
+        expected, stable = self._expected, self._open(STABLE_S)
+        if Need.LEASE in self._activity.shown:
+            claims = self._activity.claims.copy().values()
+            if not (leaders := {claim.caller for claim in claims if claim.renewed > since}):
+                return "a copy to hold the Lease"
+            # A former leader need not watch, but its successor must.
+            of_leaders = {subject for caller, subject in stable if caller in leaders}
+            lacks_watch = any(subject not in of_leaders for _, subject in expected)
+        else:
+            lacks_watch = any(caller in running for caller, _ in expected - stable)
+        return "the program to watch again" if lacks_watch else ""
+
+    def _open(self, for_s: float) -> set[tuple[str, _Subject]]:
+        found, latest = set(), time.monotonic() - for_s
+        for watch in self._proxy.watches():
+            if watch.opened <= latest:
+                query = watch.request.query
+                selectors = query.get("labelSelector", ""), query.get("fieldSelector", "")
+                found.add((watch.connection.caller, (watch.request.span.key, *selectors)))
+        return found
