@@ -1,26 +1,29 @@
 """Reads files of Kubernetes objects, and installs them.
 
-Each object goes to kube-apiserver as YAML again, with its scalars as they were written. So values
-such as 12:30 or 0o644 mean what they mean to kubectl.
+kube-apiserver gets the object that kubectl would read from the file, without the fields that tie
+an exported object to its cluster.
 """
 
 from __future__ import annotations
 
 import contextlib
-import json
 import os
+import shlex
+import shutil
 import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 from urllib.parse import quote
 
 import yaml
 
+from kvstore.testing.kube import documents
 from kvstore.testing.kube.api import APPLY, Api, ApiError, Object
-from kvstore.testing.kube.programs import ControlPlaneError
+from kvstore.testing.kube.documents import Document, fields_of, items_of, text_of
+from kvstore.testing.kube.programs import KUBECTL, ControlPlaneError, find
 from kvstore.testing.processes import NotInTime, wait_until
 
 SUFFIXES: Final = (".yaml", ".yml", ".json")
@@ -38,7 +41,9 @@ _ORDER: Final = {
 """Other kinds have 0."""
 _OF_ANOTHER_CLUSTER: Final = ("managedFields", "resourceVersion", "uid")
 _MAY_PASS: Final = (0, 403, 429, 503, 504)
-_LOADER: Final = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
+_KUSTOMIZATIONS: Final = ("kustomization.yaml", "kustomization.yml", "Kustomization")
+_PATCHES: Final = ("patches", "patchesStrategicMerge", "patchesJson6902")
+_SOURCES: Final = ("resources", "bases", "components")
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +71,10 @@ def read(path: str | os.PathLike[str]) -> list[Manifest]:
             files = [each for each in entries if _has_objects(each)]
             if folders := [str(each) for each in entries if each.is_dir()]:
                 hint = f"; the folders in it are not read, so name one: {', '.join(folders)}"
+            for kustomization in (each for each in entries if each.name in _KUSTOMIZATIONS):
+                if not files or _needs_kustomize(kustomization):
+                    hint = hint if not files else ""
+                    raise ValueError(f"{path} is a folder for kustomize{hint}. {_build(path)}")
         found = [manifest for file in files for manifest in _read(file)]
     except OSError as error:
         raise ValueError(f"{error.filename or path}: {error.strerror}") from None
@@ -79,50 +88,57 @@ def _has_objects(file: Path) -> bool:
     return file.suffix.lower() in SUFFIXES and not for_kustomize and not file.is_dir()
 
 
-def _read(file: Path) -> Iterator[Manifest]:
-    data = file.read_bytes()
-    with contextlib.suppress(ValueError):  # YAML lacks JSON's tabs and pairs of surrogates
-        data = json.dumps(json.loads(data), ensure_ascii=False).encode()
+def _needs_kustomize(kustomization: Path) -> bool:
+    """Return whether the files beside it are only parts: it has patches, or adds other folders."""
+    for document in _documents(kustomization):
+        lists = {name: items_of(node) for name, node in fields_of(document.root).items()}
+        has_patches = any(lists.get(name) for name in _PATCHES)
+        sources = (text_of(item) for name in _SOURCES for item in lists.get(name, ()))
+        if has_patches or any(each and (kustomization.parent / each).is_dir() for each in sources):
+            return True
+    return False
+
+
+def _build(folder: Path) -> str:
+    """Say how to turn a folder for kustomize into objects."""
+    kubectl = KUBECTL if shutil.which(KUBECTL) else find(KUBECTL) or KUBECTL
+    command = shlex.join([kubectl, "kustomize", str(folder)])
+    return f"Build its objects, and apply that file instead: {command} > kustomized.yaml"
+
+
+def _documents(file: Path) -> list[Document]:
     try:
-        documents = list(yaml.compose_all(data, _LOADER))
-    except yaml.MarkedYAMLError as error:  # its own text quotes the line, which may be a Secret's
-        line = error.problem_mark.line + 1 if error.problem_mark else 1
-        raise ValueError(f"{file}, line {line}: this is not YAML: {error.problem}") from None
-    except yaml.YAMLError:
-        raise ValueError(f"{file}: this is not text in UTF-8 or UTF-16") from None
-    for document in documents:
-        if document.value not in ("", "null", "~", []):
-            yield from _objects(file, document)
+        return list(documents.split(file.read_bytes()))
+    except documents.NotYamlError as error:
+        where = f"{file}, line {error.line}" if error.line else file
+        raise ValueError(f"{where}: {error}") from None
 
 
-def _objects(file: Path, node: yaml.Node) -> Iterator[Manifest]:
-    fields = _fields(node)
-    api_version, kind = (_text(fields.get(name)) for name in ("apiVersion", "kind"))
+def _read(file: Path) -> Iterator[Manifest]:
+    for document in _documents(file):
+        yield from _objects(file, document, document.root)
+
+
+def _objects(file: Path, document: Document, node: yaml.Node) -> Iterator[Manifest]:
+    fields = fields_of(node)
+    api_version, kind = (text_of(fields.get(name)) for name in ("apiVersion", "kind"))
     if kind.endswith("List") and isinstance(items := fields.get("items"), yaml.SequenceNode):
         for item in items.value:
-            yield from _objects(file, item)
+            yield from _objects(file, document, item)
         return
-    where, metadata = f"{file}, line {node.start_mark.line + 1}", _fields(fields.get("metadata"))
-    if kind == "Kustomization" and api_version.startswith("kustomize.config"):
-        raise ValueError(f"{where}: apply the output of kubectl kustomize {file.parent} instead")
-    name, namespace = (_text(metadata.get(each)) for each in ("name", "namespace"))
-    named = name or _text(metadata.get("generateName"))
+    where, metadata = f"{file}, line {document.line_of(node)}", fields_of(fields.get("metadata"))
+    if api_version.startswith("kustomize.config") or (file.name in _KUSTOMIZATIONS and not kind):
+        raise ValueError(f"{where}: this is a file for kustomize. {_build(file.parent)}")
+    name, namespace = (text_of(metadata.get(each)) for each in ("name", "namespace"))
+    named = name or text_of(metadata.get("generateName"))
     for what, value in {"apiVersion": api_version, "kind": kind, "metadata.name": named}.items():
         if not value:
             raise ValueError(f"{where}: this is not a Kubernetes object: it has no {what}")
-    pairs = fields["metadata"].value
-    pairs[:] = [pair for pair in pairs if pair[0].value not in _OF_ANOTHER_CLUSTER]
-    text = yaml.serialize(node, Dumper=yaml.BaseDumper, explicit_start=True)
+    if metadata.keys() & _OF_ANOTHER_CLUSTER:
+        portable = documents.with_fields(fields["metadata"], dict.fromkeys(_OF_ANOTHER_CLUSTER))
+        node = documents.with_fields(node, {"metadata": portable})
+    text = document.text if node is document.root else documents.write(node)
     yield Manifest(file, api_version, kind, namespace, name, text)
-
-
-def _fields(node: Any) -> dict[str, Any]:
-    pairs = node.value if isinstance(node, yaml.MappingNode) else ()
-    return {_text(key): value for key, value in pairs}
-
-
-def _text(node: Any) -> str:
-    return str(node.value) if isinstance(node, yaml.ScalarNode) else ""
 
 
 def install(api: Api, manifests: Iterable[Manifest]) -> None:

@@ -3,8 +3,10 @@
 import json
 
 import pytest
+import yaml
 
 from kvstore.testing.kube import manifests
+from tests.testing.kube.drawn import draw_file
 
 MAP = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: %s}\n"
 
@@ -66,3 +68,48 @@ def test_a_wrong_folder_points_to_those_in_it(tmp_path):
         manifests.read(tmp_path)
     with pytest.raises(ValueError, match="crds: No such file"):
         manifests.read(tmp_path / "crds")
+
+
+def test_each_object_means_what_it_meant_in_its_file(tmp_path):
+    for seed in range(30):
+        (file := tmp_path / "a.yaml").write_text(text := draw_file(seed), "utf-8")
+        first, listed, last = yaml.safe_load_all(text)
+        wanted = [first, *listed["items"], last]
+        for each in wanted:
+            each["metadata"] = {"name": each["metadata"]["name"]}
+        assert [yaml.safe_load(each.text) for each in manifests.read(file)] == wanted, seed
+
+
+def test_a_document_keeps_its_own_text(tmp_path):
+    text = MAP % "a" + "data:  # why\n  a: >\n    b\n      " + "c " * 60 + "\n  d: !!str 1\n"
+    (file := tmp_path / "a.yaml").write_text(text.removesuffix("\n"), newline="\r\n")
+    assert manifests.read(file)[0].text == text
+
+
+def test_a_name_may_come_from_a_merge_whose_source_keeps_its_uid(tmp_path):
+    text = "spec: &m {name: a, uid: u}\napiVersion: v1\nkind: A\nmetadata: {<<: *m, namespace: ~}"
+    (file := tmp_path / "a.yaml").write_text(text)
+    [found] = manifests.read(file)
+    assert (found.name, found.namespace) == ("a", "")
+    assert yaml.safe_load(found.text)["spec"] == {"name": "a", "uid": "u"}
+    assert "uid" not in yaml.safe_load(found.text)["metadata"]
+
+
+def test_a_stream_of_json_keeps_the_characters_that_are_special_in_yaml(tmp_path):
+    whole = {"apiVersion": "v1", "kind": "A", "metadata": {"name": "a"}, "b": "\x7f \x85 \u2028 😀"}
+    (file := tmp_path / "a.json").write_text(json.dumps(whole) * 2)
+    assert [yaml.safe_load(each.text) for each in manifests.read(file)] == [whole, whole]
+
+
+@pytest.mark.parametrize(
+    "kustomization",
+    ["patches:\n- path: a.yaml", "patchesStrategicMerge: [a.yaml]", "resources: [../crd, a.yaml]"],
+)
+def test_a_folder_of_parts_says_how_to_run_kustomize(tmp_path, kustomization):
+    (tmp_path / "crd").mkdir()
+    (folder := tmp_path / "my default").mkdir()
+    (folder / "a.yaml").write_text(MAP % "a")
+    (folder / "kustomization.yaml").write_text(kustomization)
+    for path in (folder, folder / "kustomization.yaml"):
+        with pytest.raises(ValueError, match=f"kubectl kustomize '{folder}' > kustomized.yaml$"):
+            manifests.read(path)
