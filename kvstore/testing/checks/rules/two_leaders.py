@@ -53,10 +53,11 @@ class _Leaders:
         for life, call in work:
             self._begin_terms(call.start)
             until, term = self._last.get(life, (-1, None))
-            place = (call.method, key_shape(call.key))
             if term is not None and call.start <= until:
                 self._on_allowed_write(term, call)
-            elif term is None or term.successor is None or place in self._unelected:
+                continue
+            place = (call.method, key_shape(call.key))
+            if term is None or term.successor is None or place in self._unelected:
                 self._unelected.add(place)
                 yield from self._on_standby_write(life, call)
             elif call.code != OPEN:
