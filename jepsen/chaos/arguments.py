@@ -19,6 +19,7 @@ from jepsen.chaos.faults import (
     PROGRAM_MIX,
     cluster_options,
 )
+from jepsen.chaos.program import samples
 from jepsen.chaos.program.schedule import FIRST
 from jepsen.chaos.server_command import TERMS
 from jepsen.options import above_zero, whole
@@ -37,12 +38,16 @@ MAX_COPIES: Final = 32
 TIMEOUT_S: Final = 30.0
 SECONDS: Final = 60
 KUBERNETES_S: Final = 90
+_ABBREVIATED: Final = {"--co": "--copies", "--lo": "--loop", "--pa": "--pause-seconds"}
+"""A release accepted these, and later options begin with the same letters."""
 _FOR_WORKLOADS: Final = ("workloads", "clients", "rate", "network")
 _FOR_PROGRAMS: Final = (
     "allow",
     "apply",
     "check",
+    "compare",
     "copies",
+    "ignore",
     "kubernetes",
     "load",
     "loop",
@@ -181,6 +186,19 @@ def _add_program_options(group: argparse._ArgumentGroup) -> None:
         help="run it once beside the program, to give that work; no fault is aimed at it",
     )
     group.add_argument(
+        "--compare",
+        action="store_true",
+        help="do the work twice without faults, and fail unless faults lead to the same keys or"
+        " objects; with --kubernetes and no --load, the work is on copies of the applied objects",
+    )
+    group.add_argument(
+        "--ignore",
+        action="append",
+        metavar="PATTERN",
+        help="with --compare, leave out a key, a kind or a field: 'logs/*', Job, .status.retries;"
+        " repeatable",
+    )
+    group.add_argument(
         "--copies",
         type=whole(1, MAX_COPIES),
         default=1,
@@ -242,6 +260,7 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
         at = words.index("--")
         words, command = words[:at], words[at + 1 :]
     made.set_defaults(faults=(), workloads=(), seconds=None)
+    words = [_unabbreviated(word) for word in words]
     options, unknown = made.parse_known_args(words)
     if unknown:
         hint = "" if unknown[0].startswith("-") else "; write -- before a command"
@@ -260,6 +279,7 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
         made.error(f"{needing[0]} works only with --kubernetes")
     if options.kubernetes and options.user:
         made.error("--user does not work with --kubernetes: kube-apiserver sends no password")
+    _check_compare(made, options, named)
     if command is None:
         _choose_for_workloads(made, options)
     elif not options.faults:
@@ -270,10 +290,33 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
     open_ended = not options.seconds and not options.named_faults
     best = IN_FRONT if options.kubernetes else FIRST
     options.owed = [name for name in options.faults if open_ended and name in best]
+    options.fits_load = bool(options.load) and not options.seconds
     options.seconds = options.seconds or (KUBERNETES_S if options.kubernetes else SECONDS)
     if options.restartable:
         options.faults += tuple(n for n in defaults(Mix.RESTARTABLE) if n not in options.faults)
     return words, options, command
+
+
+def _unabbreviated(word: str) -> str:
+    flag, equals, value = word.partition("=")
+    return _ABBREVIATED.get(flag, flag) + equals + value
+
+
+def _check_compare(
+    made: argparse.ArgumentParser, options: argparse.Namespace, faults: Sequence[str]
+) -> None:
+    if not options.compare:
+        if options.ignore:
+            made.error("--ignore works only with --compare; --allow turns a check off")
+    elif options.loop:
+        made.error("--compare needs a fixed amount of work, so it does not work with --loop")
+    elif "rollback" in faults:
+        made.error("--compare does not work with the fault rollback, which loses writes on purpose")
+    elif options.kubernetes and not options.load and not samples.among(options.apply or ()):
+        made.error(
+            "--compare needs work for the controller: --apply a sample of its custom resource, such"
+            " as config/samples, or pass --load"
+        )
 
 
 def _choose_for_workloads(made: argparse.ArgumentParser, options: argparse.Namespace) -> None:

@@ -104,7 +104,16 @@ def _directory(out: Path | None) -> Path:
         raise UsageError(
             f"--out: {directory} contains the members of another run: choose another folder"
         )
-    names = (HISTORY, REPORT, FILE_NAME, "program.log", "copy-1.log", "check.log", "shrink")
+    names: tuple[str, ...] = (
+        HISTORY,
+        REPORT,
+        FILE_NAME,
+        "program.log",
+        "copy-1.log",
+        "check.log",
+        "shrink",
+    )
+    names += ("reference-1",)
     for path in (directory / name for name in names):
         if path.exists():
             raise UsageError(f"--out: the run would overwrite {path}: choose another folder")

@@ -9,17 +9,19 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from jepsen.chaos.arguments import TIMEOUT_S
 from jepsen.chaos.invocation import REPORT, Invocation, UsageError
-from jepsen.chaos.program import notes, shrink, trial
+from jepsen.chaos.program import convergence, notes, shrink, trial
 from jepsen.chaos.program.copies import CannotStart
 from jepsen.chaos.program.outcome import Outcome, judge
 from jepsen.chaos.program.plan import Plan
+from jepsen.chaos.program.references import Comparison
+from jepsen.chaos.program.work import Goal
 from jepsen.chaos.progress import LinesOnly, Progress
 from jepsen.report import html
 from kvstore.testing.checks import patience
@@ -39,6 +41,7 @@ OTHER_FAULTS: Final = (
     "The default faults change between releases. If an earlier one printed this seed, it now means"
     " other faults."
 )
+_RunTrial = Callable[[Plan, Progress], Outcome]
 
 
 def require_programs(command: Sequence[str], **shell_commands: str | None) -> None:
@@ -67,6 +70,9 @@ def execute(invocation: Invocation) -> Validity:
         command=invocation.command,
         check=options.check or "",
         load=options.load or "",
+        compare=options.compare,
+        ignored=options.ignore or (),
+        convergence_s=options.patience or convergence.default_s(kubernetes=options.kubernetes),
         copies=options.copies,
         loop=options.loop,
         kubernetes=options.kubernetes,
@@ -91,12 +97,15 @@ def execute(invocation: Invocation) -> Validity:
         cluster={"program": invocation.server, "flags": options.flags, "tls": options.tls},
         directory=directory,
     )
+    run_trial: _RunTrial = _run
+    if plan.compare:
+        run_trial = Comparison(plan, _run, fits_load=options.fits_load).trial
     try:
         with Progress(sys.stdout) as progress:
             progress.say(f"seed {plan.seed}, in {directory}")
             if options.repeats and plan.steps is None and not plan.named_faults:
                 progress.say(OTHER_FAULTS)
-            outcome = _run(plan, progress)
+            outcome = run_trial(plan, progress)
             progress.phase("writing the report")
             verdict, sentence = judge(plan, outcome)
             run = _report(invocation, plan, outcome, verdict, sentence)
@@ -104,7 +113,7 @@ def execute(invocation: Invocation) -> Validity:
             _save(run, directory, progress)
             if options.shrink and run.validity is Validity.INVALID and outcome.hits:
                 progress.say(run.sentence)
-                shrunk = _shrink(invocation, plan, outcome, verdict, progress)
+                shrunk = _shrink(invocation, plan, run_trial, outcome, verdict, progress)
                 run = replace(run, shrunk=shrunk, sentence=_with_fewest(run, verdict, shrunk))
                 _write(invocation, run)
     except (CannotStart, ControlPlaneError) as error:
@@ -119,7 +128,12 @@ def execute(invocation: Invocation) -> Validity:
 
 
 def _shrink(
-    invocation: Invocation, plan: Plan, first: Outcome, verdict: Verdict, progress: Progress
+    invocation: Invocation,
+    plan: Plan,
+    run_trial: _RunTrial,
+    first: Outcome,
+    verdict: Verdict,
+    progress: Progress,
 ) -> Shrunk:
     numbers, changes = itertools.count(1), dict[str, object](shrink=None)
     if plan.strict and not plan.check and not verdict.failed_check:
@@ -133,7 +147,7 @@ def _shrink(
         names = ", ".join(map(str, steps)) or "no fault"
         progress.phase(f"shrinking, run {number}: {names}")
         smaller = replace(plan, steps=steps, directory=directory)
-        outcome = _run(smaller, LinesOnly(lambda _: None))
+        outcome = run_trial(smaller, LinesOnly(lambda _: None))
         again, _ = judge(smaller, outcome)
         invalid = again.validity is Validity.INVALID
         progress.say(f"  run {number}: {printable(_problem(again)) if invalid else 'passed'}")
@@ -166,10 +180,10 @@ def _with_fewest(run: ProgramRun, verdict: Verdict, shrunk: Shrunk) -> str:
     return printable(f"Invalid: {_problem(verdict)}. {again}")
 
 
-def _run(plan: Plan, progress: Progress) -> Outcome:
+def _run(plan: Plan, progress: Progress, goal: Goal | None = None) -> Outcome:
     """Run a trial. Then delete the members' data, 65 MB each, and keep their logs."""
     try:
-        return trial.run(plan, progress)
+        return trial.run(plan, progress, goal)
     finally:
         for data in plan.directory.glob("members/*/"):
             shutil.rmtree(data, ignore_errors=True)

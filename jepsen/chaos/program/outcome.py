@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from jepsen.chaos.compare import findings
+from jepsen.chaos.compare.expected import Difference
+from jepsen.chaos.compare.state import State
 from jepsen.chaos.faults import Fault
 from jepsen.chaos.program.copies import Copy
 from jepsen.chaos.program.plan import Plan
@@ -28,6 +31,10 @@ class Outcome:
         stepped_down: the exits with an error that followed the loss of a Lease.
         untested: why the run says nothing about the program, as a clause.
         unfelt: the faults that were skipped, with what the program lacked.
+        state: with --compare, the last one, unless the run has failed before.
+        still_ran: the program had not exited then.
+        work_s: when the work that led to it ended.
+        secrets: the values that a finding on `differences` must not show.
     """
 
     catalogue: Mapping[str, type[Fault]]
@@ -43,6 +50,11 @@ class Outcome:
     left_out: dict[str, str] = field(default_factory=dict)
     errors: dict[str, str] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
+    state: State | None = None
+    still_ran: bool = False
+    work_s: float = 0.0
+    differences: Sequence[Difference] = ()
+    secrets: frozenset[str] = field(default=frozenset(), repr=False)
 
     @property
     def hits(self) -> list[tuple[Step, records.Fault]]:
@@ -67,6 +79,8 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
     judged = verdict.judge(
         outcome.recording, strict=plan.strict, allowed=plan.allowed, patience_s=plan.patience_s
     )
+    if outcome.differences:
+        judged = _with_differences(judged, outcome)
     if outcome.untested:
         return replace(judged, validity=Validity.UNKNOWN), f"Unknown: {outcome.untested}."
     if judged.validity is Validity.INVALID:
@@ -78,6 +92,22 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
     tried = f"{count(len(hits), 'fault')} of {count(len(set(hits)), 'kind')}"
     calls = count(outcome.call_count, "call")
     return judged, f"Valid: the program passed, with {calls} under {tried}."
+
+
+def _with_differences(judged: Verdict, outcome: Outcome) -> Verdict:
+    """Add the findings of --compare, which are errors in any run."""
+    found = findings.found(outcome.differences, outcome.secrets, outcome.recording, judged.history)
+    entries = outcome.state.entries if outcome.state else ()
+    noun = "object" if any(each.kind for each in entries) else "key"
+    differ = count(len(outcome.differences), f"{noun} differs", f"{noun}s differ")
+    reason = f"{differ} from the runs without faults"
+    return replace(
+        judged,
+        validity=Validity.INVALID,
+        reason=judged.reason if judged.validity is Validity.INVALID else reason,
+        found=[*found, *judged.found],
+        errors=[*judged.errors, *(each.check for each in found)],
+    )
 
 
 def _unproven(outcome: Outcome, named: Sequence[str], judged: Verdict) -> str:

@@ -1,0 +1,190 @@
+"""The state on which the references agree, and how another state differs from it."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from jepsen.chaos.compare.state import Entry, Path, State
+
+_WORD: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}|[^\W_]{5,}")
+"""The parts of a name that can be random. Shorter ones would often agree by chance."""
+_NUMBER: Final = re.compile(r"\d+")
+
+
+class How(StrEnum):
+    """The names of the findings."""
+
+    MISSING = "missing"
+    LEFT_OVER = "left-over"
+    DIFFERENT = "different"
+
+
+class Name(NamedTuple):
+    """The name of an entry with "*" for what is random. Several entries can share one.
+
+    Entries of one `kind` are random in the same fields. That of a key is its name without numbers.
+    """
+
+    kind: str
+    text: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False)
+class Difference:
+    """The entries of one name, in a reference and in a run.
+
+    Attributes:
+        path: the first field that is different.
+        is_replaced: that field is random, but has not kept its first value as in the references.
+        is_isolated: similar entries are as expected. Otherwise time alone may explain it.
+    """
+
+    how: How
+    name: Name
+    expected: Sequence[Entry]
+    actual: Sequence[Entry]
+    path: Path = ()
+    is_replaced: bool = False
+    is_isolated: bool = False
+
+
+class Expected:
+    """What the references have in common. The first one decides which names there are.
+
+    Attributes:
+        disagreements: the names of which two references have different numbers.
+        random: the kinds and fields whose values differ between the references.
+    """
+
+    def __init__(self, references: Sequence[State]) -> None:
+        self.references = references
+        words = ({w for e in each.entries for w in _WORD.findall(e.name)} for each in references)
+        first_words, *other_words = words
+        self._fixed_words = first_words.intersection(*other_words)
+        self.random: set[tuple[str, Path]] = set()
+        self._optional: set[tuple[str, Path]] = set()
+        self._with_random_keys: set[tuple[str, Path]] = set()
+        self._rotated: set[tuple[str, Path]] = set()
+        self.disagreements: list[Difference] = []
+        self._groups, *others = map(self._grouped, references)
+        for other in others:
+            for name in sorted(self._groups.keys() | other.keys()):
+                one, two = self._groups.get(name, ()), other.get(name, ())
+                if len(one) == len(two):
+                    self._learn(name.kind, one, two)
+                else:
+                    self.disagreements.append(_in_number(name, one, two))
+
+    @property
+    def has_fixed_part(self) -> bool:
+        """Whether there is a value, or a number of entries, that a fault could change."""
+        return any(
+            len(group) > 1 or any((name.kind, path) not in self.random for path in _values(group))
+            for name, group in self._groups.items()
+        )
+
+    def differences(self, state: State) -> list[Difference]:
+        """Return one for each name whose entries are not as expected."""
+        groups, found = self._grouped(state), []
+        agreeing = set()
+        for name in sorted(self._groups.keys() | groups.keys()):
+            if difference := self._compare(name, self._groups.get(name, ()), groups.get(name, ())):
+                found.append(difference)
+            else:
+                agreeing.add(_shape(name))
+        return [replace(each, is_isolated=_shape(each.name) in agreeing) for each in found]
+
+    def _grouped(self, state: State) -> dict[Name, list[Entry]]:
+        def masked(word: re.Match[str]) -> str:
+            return word[0] if word[0] in self._fixed_words else "*"
+
+        groups = defaultdict(list)
+        for entry in sorted(state.entries, key=lambda each: each.created):
+            text = _WORD.sub(masked, entry.name)
+            groups[Name(entry.kind or _NUMBER.sub("*", text), text)].append(entry)
+        return groups
+
+    def _learn(self, kind: str, one: Sequence[Entry], two: Sequence[Entry]) -> None:
+        first, second = _values(one), _values(two)
+        for path in first.keys() | second.keys():
+            if first.get(path) != second.get(path):
+                self.random.add((kind, path))
+            if len(first.get(path, ())) != len(second.get(path, ())):
+                self._optional.add((kind, path))
+        # Each has keys of its own in the same map, so a third run will have yet others.
+        forks = _forks(first, second) & _forks(second, first)
+        self._with_random_keys.update((kind, path) for path in forks)
+        self._rotated.update((kind, path) for entry in (*one, *two) for path in entry.replaced)
+
+    def _compare(
+        self, name: Name, expected: Sequence[Entry], actual: Sequence[Entry]
+    ) -> Difference | None:
+        if len(expected) != len(actual):
+            return _in_number(name, expected, actual)
+        replaced = (path for entry in actual for path in entry.replaced)
+        lost = [
+            p
+            for p in replaced
+            if (name.kind, p) in self.random and (name.kind, p) not in self._rotated
+        ]
+        if not (paths := [*self._different_paths(name.kind, expected, actual), *sorted(lost)]):
+            return None
+        return Difference(
+            how=How.DIFFERENT,
+            name=name,
+            expected=expected,
+            actual=actual,
+            path=paths[0],
+            is_replaced=paths[0] in lost,
+        )
+
+    def _different_paths(
+        self, kind: str, expected: Sequence[Entry], actual: Sequence[Entry]
+    ) -> Iterator[Path]:
+        wanted, got = _values(expected), _values(actual)
+        for path in sorted(wanted.keys() | got.keys()):
+            old, new = wanted.get(path, []), got.get(path, [])
+            if old == new or (kind, path) in self._optional:
+                continue
+            is_random_value = (kind, path) in self.random and len(old) == len(new)
+            parents = ((kind, path[:depth]) for depth in range(len(path)))
+            is_random_key = not old and not self._with_random_keys.isdisjoint(parents)
+            if not is_random_value and not is_random_key:
+                yield path
+
+
+def values_at(entries: Sequence[Entry], path: Path) -> list[str]:
+    """Return the values of one field in the entries of one name."""
+    return _values(entries).get(path, [])
+
+
+def _values(entries: Sequence[Entry]) -> dict[Path, list[str]]:
+    found: dict[Path, list[str]] = defaultdict(list)
+    for entry in entries:
+        for path, values in entry.fields.items():
+            found[path] += values
+    return {path: sorted(values) for path, values in found.items()}
+
+
+def _forks(own: Mapping[Path, object], other: Mapping[Path, object]) -> set[Path]:
+    """Return the maps and lists in which the first has keys that the other lacks."""
+    if not (extra := own.keys() - other.keys()):
+        return set()
+    shared = {path[:depth] for path in other for depth in range(len(path))} | {()}
+    return {
+        max((p[:n] for n in range(len(p)) if p[:n] in shared), key=len, default=()) for p in extra
+    }
+
+
+def _in_number(name: Name, expected: Sequence[Entry], actual: Sequence[Entry]) -> Difference:
+    how = How.MISSING if len(actual) < len(expected) else How.LEFT_OVER
+    return Difference(how=how, name=name, expected=expected, actual=actual)
+
+
+def _shape(name: Name) -> tuple[str, str]:
+    return name.kind, _NUMBER.sub("*", name.text)

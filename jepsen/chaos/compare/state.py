@@ -1,0 +1,265 @@
+"""The keys of a store as fields, without what depends on time or on Kubernetes itself.
+
+A state holds the values of Secrets, so it stays in memory and has no repr.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import json
+import re
+import time
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from kvstore.pb.kv_pb2 import KeyValue
+from kvstore.testing.faults.calls import SCRATCH_KEY
+from kvstore.testing.recording.run import Change
+from kvstore.text.field_diff import path_text, written
+from kvstore.text.kube.objects import Stored, decode
+
+Path = tuple[str, ...]
+"""The steps to a field as they are printed: (".status", ".conditions", "[Ready]", ".status")."""
+Fields = Mapping[Path, tuple[str, ...]]
+"""The sorted values of each field. The order of a list often depends on timing."""
+
+TIME: Final = "(time)"
+_DATE: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d([.,]\d+)?)?(Z|[+-]\d\d:?\d\d)?")
+_UNIX_TIME: Final = re.compile(r"(?<![\d.])(\d{10})(\d{3}){0,3}(\.\d+)?(?!\d)")
+_DAY_S: Final = 86_400
+_MAX_DEPTH: Final = 100
+_BOOKKEEPING: Final = (
+    *(SCRATCH_KEY, b"compact_rev_key"),
+    *(b"/registry/%s/" % each for each in (b"events", b"leases", b"ipaddresses", b"ranges")),
+)
+"""The keys that faults and Kubernetes keep for themselves."""
+_LOCK: Final = "control-plane.alpha.kubernetes.io/leader"
+"""The annotation with which older elections use a ConfigMap as their Lease."""
+_COUNTER: Final = re.compile(
+    r'(?<!observed)generation$|resourceVersion$|kubernetes\.io/revision(-history)?"$', re.IGNORECASE
+)
+"""Fields that depend on how many changes a controller happened to see at once."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False)
+class Entry:
+    """One key or Kubernetes object.
+
+    Attributes:
+        kind: that of an object; "" for any other key.
+        name: "default/web", or the key. A generated name ends with "*" instead of its suffix.
+        title: its real name in a sentence.
+        writes: how often it has been written.
+        created: the revision at which it came to be.
+        mentions: the names of its owners, and the values of its labels.
+        replaced: the fields of a Secret that do not have their first value.
+        is_terminating: it is deleted, and waits for a finalizer that a controller has added.
+    """
+
+    key: bytes
+    kind: str = ""
+    name: str
+    title: str
+    fields: Fields
+    writes: int = field(compare=False)
+    created: int = field(compare=False)
+    mentions: tuple[str, ...] = ()
+    replaced: frozenset[Path] = frozenset()
+    is_terminating: bool = False
+
+    @property
+    def is_secret(self) -> bool:
+        return self.kind == "Secret"
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class State:
+    """All that is compared. `secrets` are the values that no sentence may contain."""
+
+    entries: Sequence[Entry]
+    secrets: frozenset[str] = field(default=frozenset(), compare=False)
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class _Parsed:
+    """One version of a key. It has no `entry` if it is not compared."""
+
+    entry: Entry | None
+    uid: str = ""
+    owners: tuple[str, ...] = ()
+    secrets: tuple[str, ...] = ()
+
+
+class Reader:
+    """Makes the states of one run."""
+
+    def __init__(self, ignored: Iterable[str] = (), background: Collection[str] = ()) -> None:
+        """Args:
+        ignored: the patterns of --ignore.
+        background: the field managers that belong to the control plane, and not to the program.
+        """
+        patterns = (".*".join(map(re.escape, each.split("*"))) for each in ignored)
+        self._ignored = re.compile("|".join(patterns) or "(?!)", re.DOTALL)
+        self._background = background
+        self._parsed: dict[tuple[bytes, int], _Parsed] = {}
+        self._first_data: defaultdict[bytes, dict[str, str]] = defaultdict(dict)
+
+    def change(self, change: Change) -> None:
+        """Learn the first values of Secrets from the store's events."""
+        if change.stored and change.key.startswith(b"/registry/secrets/"):
+            stored = decode(change.key, change.stored, secrets=True)
+            for name, value in _data(stored.fields if stored else None).items():
+                self._first_data[change.key].setdefault(name, value)
+
+    def state(self, pairs: Iterable[KeyValue]) -> State:
+        """Return the state that all keys of a store make."""
+        known = self._parsed
+        # A leased key says who is alive at the moment, and not what work was done.
+        versions = {(p.key, p.mod_revision): p for p in pairs if not p.lease}
+        self._parsed = {each: known.get(each) or self._parse(p) for each, p in versions.items()}
+        kept = _without_garbage(list(self._parsed.values()))
+        secrets = (secret for each in self._parsed.values() for secret in each.secrets)
+        return State([each.entry for each in kept if each.entry], frozenset(secrets))
+
+    def _parse(self, pair: KeyValue) -> _Parsed:
+        stored = decode(pair.key, pair.value, secrets=True)
+        if stored is not None and stored.fields is not None:
+            return self._object(pair, stored, stored.fields)
+        name = pair.key.decode(errors="backslashreplace")
+        if pair.key.startswith(_BOOKKEEPING) or self._ignores(name):
+            return _Parsed(None)
+        entry = Entry(
+            key=pair.key,
+            name=without_times(name),
+            title=f"key {written(name)}",
+            fields=self._fields(_structure(pair.value)),
+            writes=pair.version,
+            created=pair.create_revision,
+        )
+        return _Parsed(entry)
+
+    def _object(self, pair: KeyValue, stored: Stored, whole: dict[str, Any]) -> _Parsed:
+        kind, metadata = whole["kind"], whole.get("metadata", {})
+        owners = metadata.get("ownerReferences") or ()
+        data = _data(whole)
+        entry = None
+        if self._is_compared(pair.key, stored, kind, metadata):
+            if any(self._is_background(m) and m.get("subresource") for m in stored.managers):
+                whole = {name: value for name, value in whole.items() if name != "status"}
+            first, prefix = self._first_data.get(pair.key, {}), metadata.get("generateName")
+            # A Secret without an owner may well be the certificate that each start makes anew.
+            replaced = [
+                name for name in data if owners and data[name] != first.get(name, data[name])
+            ]
+            name = f"{prefix}*" if prefix else metadata.get("name", "")
+            finalizers = [f for f in metadata.get("finalizers") or () if "kubernetes" not in f]
+            labels = metadata.get("labels") or {}
+            entry = Entry(
+                key=pair.key,
+                kind=kind,
+                name="/".join(filter(None, (metadata.get("namespace"), name))),
+                title=stored.title,
+                fields=_without_counters(self._fields(whole), metadata.get("generation")),
+                writes=pair.version,
+                created=pair.create_revision,
+                mentions=(*(owner.get("name", "") for owner in owners), *labels.values()),
+                replaced=frozenset((".data", path_text((name,))) for name in replaced),
+                is_terminating=bool(finalizers and metadata.get("deletionTimestamp")),
+            )
+        uids = tuple(owner.get("uid", "") for owner in owners)
+        return _Parsed(entry, metadata.get("uid", ""), uids, tuple(_spellings(data.values())))
+
+    def _is_compared(self, key: bytes, stored: Stored, kind: str, metadata: dict[str, Any]) -> bool:
+        is_lock = _LOCK in (metadata.get("annotations") or ())
+        is_bookkeeping = is_lock or key.startswith(_BOOKKEEPING)
+        is_foreign = bool(stored.managers) and all(map(self._is_background, stored.managers))
+        names = (key.decode(errors="backslashreplace"), stored.title, kind)
+        return not (is_bookkeeping or is_foreign or any(map(self._ignores, names)))
+
+    def _is_background(self, manager: Mapping[str, Any]) -> bool:
+        return manager.get("manager") in self._background
+
+    def _ignores(self, text: str) -> bool:
+        return bool(self._ignored.fullmatch(text))
+
+    def _fields(self, value: Any) -> Fields:
+        found = defaultdict(list)
+        for path, leaf in self._leaves(value, ()):
+            found[path].append(without_times(written(leaf)))
+        return {path: tuple(sorted(values)) for path, values in found.items()}
+
+    def _leaves(self, value: Any, path: Path) -> Iterator[tuple[Path, Any]]:
+        if value is None or (path and self._ignores("".join(path))):
+            return
+        if isinstance(value, dict) and len(path) < _MAX_DEPTH:
+            for name, each in value.items():
+                yield from self._leaves(each, (*path, path_text((str(name),))))
+        elif isinstance(value, list) and len(path) < _MAX_DEPTH:
+            for each in value:
+                yield from self._leaves(each, (*path, f"[{_label(each)}]"))
+        else:
+            yield path, value
+
+
+def without_times(text: str) -> str:
+    """Replace dates with a time of day, and the Unix times of about today."""
+
+    def of_today(found: re.Match[str]) -> str:
+        return TIME if abs(int(found[1]) - time.time()) < _DAY_S else found[0]
+
+    return _UNIX_TIME.sub(of_today, _DATE.sub(TIME, text))
+
+
+def _structure(value: bytes) -> Any:
+    """Return a value's JSON, so that one random field does not hide the others."""
+    with contextlib.suppress(ValueError, RecursionError):
+        if value.lstrip()[:1] in (b"{", b"["):
+            return json.loads(value)
+    return value.decode(errors="backslashreplace")
+
+
+def _label(item: Any) -> str:
+    """Name an item of a list, such as a condition or a container. A reference has no own name."""
+    is_named = isinstance(item, dict) and "kind" not in item
+    label = item.get("type") or item.get("name") if is_named else ""
+    return label if isinstance(label, str) else ""
+
+
+def _without_counters(fields: Fields, generation: object) -> Fields:
+    kept = {path: values for path, values in fields.items() if not _COUNTER.search(path[-1])}
+    for path, values in kept.items():
+        # A condition keeps the generation at which it was last set, however old that is.
+        if path == (".status", ".observedGeneration"):
+            kept[path] = (
+                "(the latest)" if values == (written(generation),) else "(an earlier one)",
+            )
+        elif path[-1] == ".observedGeneration":
+            kept[path] = ("(a generation)",) * len(values)
+    return kept
+
+
+def _data(whole: dict[str, Any] | None) -> dict[str, str]:
+    is_secret = whole is not None and (whole["apiVersion"], whole["kind"]) == ("v1", "Secret")
+    return dict(whole.get("data") or {}) if whole and is_secret else {}
+
+
+def _spellings(values: Iterable[str]) -> Iterator[str]:
+    """Yield the values of a Secret as they could stand in a field of another object."""
+    for value in filter(None, values):
+        yield value
+        with contextlib.suppress(ValueError):
+            if plain := base64.b64decode(value).decode().strip():
+                yield written(plain)[1:-1]
+
+
+def _without_garbage(parsed: list[_Parsed]) -> list[_Parsed]:
+    """Drop the objects whose owners are all gone. The garbage collector is late or does not run."""
+    while True:
+        alive = {each.uid for each in parsed}
+        kept = [each for each in parsed if not each.owners or not alive.isdisjoint(each.owners)]
+        if len(kept) == len(parsed):
+            return kept
+        parsed = kept

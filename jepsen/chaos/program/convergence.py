@@ -1,0 +1,113 @@
+"""Reads a trial's state again and again, until it has stopped changing."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from jepsen.chaos.compare.state import Reader, State
+from jepsen.chaos.program.plan import Plan
+from kvstore.client import ClientError
+from kvstore.pb.kv_pb2 import KeyValue
+from kvstore.testing import Cluster
+from kvstore.testing.checks.patience import PATIENCE_S
+from kvstore.testing.kube.control_plane import NODES, ControlPlane
+
+QUIET_S: Final = 5.0
+KUBERNETES_QUIET_S: Final = 12.0
+"""A state that has not changed for so long is at rest. Controllers often look again after 10 s."""
+KUBERNETES_S: Final = 90.0
+"""Time to converge. client-go waits up to a minute before a new list, and kopf before a retry."""
+_READ_EVERY_S: Final = 0.5
+_PAGE: Final = 500
+
+
+def default_s(*, kubernetes: bool) -> float:
+    """Return how long after the work a state may still differ from the references'."""
+    return KUBERNETES_S if kubernetes else PATIENCE_S
+
+
+class Restless(Exception):
+    """The state could not be read, or kept changing. The text is a clause.
+
+    Attributes:
+        state: the last one, if any.
+    """
+
+    def __init__(self, text: str, state: State | None = None) -> None:
+        super().__init__(text)
+        self.state = state
+
+
+class Convergence:
+    """The states of one trial."""
+
+    def __init__(self, plan: Plan, cluster: Cluster, plane: ControlPlane | None) -> None:
+        self._plan, self._cluster = plan, cluster
+        managers = (
+            ("kubelet" if name == NODES else name for name in plane._components) if plane else ()
+        )
+        self.reader = Reader(plan.ignored, set(managers))
+        self.quiet_s = min(KUBERNETES_QUIET_S if plane else QUIET_S, plan.convergence_s)
+
+    async def at_rest(
+        self,
+        is_final: Callable[[State], bool],
+        is_over: Callable[[], Awaitable[bool]],
+        *,
+        quiet_s: float,
+        limit_s: float,
+    ) -> State:
+        """Return a state that has lasted for `quiet_s`. Raises Restless after `limit_s`.
+
+        Rest is not convergence: a client may be backing off. So a state that is not final is
+        returned only after the plan's time for convergence.
+
+        Args:
+            is_over: returns whether nothing can change the state any more, or nobody needs it.
+        """
+        began = changed = time.monotonic()
+        state, why = None, "the cluster's keys could not be read"
+        while (now := time.monotonic()) < began + limit_s:
+            was_over = await is_over()
+            if (latest := await self._read()) is not None:
+                if latest != state:
+                    changed, why = now, _change(state, latest, limit_s) if state else why
+                state = latest
+                has_had_time = now >= began + self._plan.convergence_s
+                if was_over or (now >= changed + quiet_s and (has_had_time or is_final(state))):
+                    return state
+            await asyncio.sleep(_READ_EVERY_S)
+        raise Restless(why, state)
+
+    async def _read(self) -> State | None:
+        cluster, pairs = self._cluster, list[KeyValue]()
+        endpoints = [cluster.members[number].own_endpoint for number in cluster.numbers]
+        key, revision, more = b"\0", 0, True
+        try:
+            async with cluster.async_client(endpoints=endpoints) as client:
+                while more:
+                    page = await client.get(key, range_end=b"\0", limit=_PAGE, revision=revision)
+                    pairs += page.kvs
+                    revision, more = revision or page.header.revision, page.more
+                    key = pairs[-1].key + b"\0" if more else key
+        except ClientError:
+            return None
+        return await asyncio.to_thread(self.reader.state, pairs)
+
+
+def _change(earlier: State, later: State, limit_s: float) -> str:
+    """Name something that has changed, as --ignore takes it."""
+    old, new = ({each.key: each for each in state.entries} for state in (earlier, later))
+    key = min(key for key in old.keys() | new.keys() if old.get(key) != new.get(key))
+    what = f"the {(new.get(key) or old[key]).title}"
+    if key in old and key in new:
+        paths = old[key].fields.keys() | new[key].fields.keys()
+        changed = (p for p in paths if old[key].fields.get(p) != new[key].fields.get(p))
+        what = f"{field} of {what}" if (field := "".join(min(changed, default=()))) else what
+    return (
+        f"{what} still changed {limit_s:.0f} s after the work had ended; name it with --ignore, or"
+        " raise --timeout"
+    )

@@ -1,0 +1,122 @@
+"""Runs the references of ``--compare``, and then the trials that are compared with them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from jepsen.chaos.compare import findings
+from jepsen.chaos.compare.expected import Difference, Expected
+from jepsen.chaos.compare.state import State
+from jepsen.chaos.program.outcome import Outcome
+from jepsen.chaos.program.plan import Plan
+from jepsen.chaos.program.work import Goal
+from jepsen.chaos.progress import Progress
+from kvstore.text.words import count
+
+MIN_S: Final = 10.0
+"""Faults last this long even after a shorter load, since the program has yet to act on it."""
+MAX_LISTED: Final = 5
+_ALWAYS_RANDOM: Final = (".uid", ".name")
+"""The ends of the fields that tell objects apart, which nobody expects to be compared."""
+
+Run = Callable[[Plan, Progress, Goal], Outcome]
+
+
+class _Unusable(Exception):
+    """A reference has failed, and its outcome is that of the whole run."""
+
+    def __init__(self, outcome: Outcome) -> None:
+        self.outcome = outcome
+
+
+class Comparison:
+    """The references of one command line. They run when the first trial needs them."""
+
+    def __init__(self, plan: Plan, run: Run, *, fits_load: bool) -> None:
+        """`fits_load` lets the faults last as long as --load has taken in the references."""
+        self._plan, self._run, self._fits_load = plan, run, fits_load
+        self._expected: Expected | None = None
+        self._work_s = 0.0
+        self._count = 0
+
+    def trial(self, plan: Plan, progress: Progress) -> Outcome:
+        """Run a trial with faults, and fill in its differences."""
+        try:
+            expected = self._expected or self._learn(progress)
+            if self._fits_load:
+                plan = replace(plan, seconds=max(self._work_s, MIN_S), owed=())
+            outcome = self._run(plan, progress, Goal(expected, self._work_s))
+            if outcome.state is not None:
+                self._compare(outcome, outcome.state, progress)
+        except _Unusable as unusable:
+            return unusable.outcome
+        return outcome
+
+    def _learn(self, progress: Progress) -> Expected:
+        (_, first), (outcome, second) = (self._reference(progress, Goal()) for _ in range(2))
+        self._expected = expected = Expected([first, second])
+        if disagreements := expected.disagreements:
+            example = findings.words(disagreements[0], first.secrets | second.secrets)
+            more = f", and {len(disagreements) - 1:,} more differ" * bool(disagreements[1:])
+            outcome.untested = (
+                f"two runs without faults have ended differently: in the second, {example}{more}."
+                " Make the work the same in each run, or name what may differ with --ignore"
+            )
+        elif not expected.has_fixed_part:
+            why = "every value differs" if first.entries else "no key without a lease is left"
+            outcome.untested = f"there is nothing to compare: {why} after two runs without faults"
+        if outcome.untested:
+            raise _Unusable(outcome)
+        return expected
+
+    def _reference(self, progress: Progress, goal: Goal) -> tuple[Outcome, State]:
+        self._count += 1
+        plan = self._plan
+        directory = plan.directory / f"reference-{self._count}"
+        directory.mkdir(exist_ok=True)
+        progress.say(f"reference {self._count}, without faults")
+        size = 1 if plan.kubernetes else plan.size  # a controller cannot tell, and it is faster
+        plan = replace(plan, steps=(), faults=(), check="", size=size, directory=directory)
+        outcome = self._run(plan, progress, goal)
+        if outcome.state is None or outcome.untested or outcome.culprit:
+            outcome.notes.append(f"This was a run without faults; its logs are in {directory}.")
+            raise _Unusable(outcome)
+        self._work_s = max(self._work_s, outcome.work_s)
+        return outcome, outcome.state
+
+    def _compare(self, outcome: Outcome, state: State, progress: Progress) -> None:
+        assert self._expected is not None
+        differences = self._expected.differences(state)
+        if outcome.still_ran and self._may_be_early(differences):
+            progress.say("All similar keys differ, so the references may have ended too early.")
+            _, patient = self._reference(progress, Goal(is_patient=True))
+            self._expected = Expected([patient, *self._expected.references])
+            differences = self._expected.differences(state)
+        states = (state, *self._expected.references)
+        outcome.secrets = frozenset().union(*(each.secrets for each in states))
+        # Only the isolated ones are certain without a patient reference.
+        isolated = [each for each in differences if each.is_isolated]
+        is_confirmed = not outcome.still_ran or self._count > 2
+        outcome.differences = differences if is_confirmed else isolated
+        outcome.notes += _compared(self._expected, state)
+
+    def _may_be_early(self, differences: Sequence[Difference]) -> bool:
+        """A program that takes its next step after half a minute was at rest in the references."""
+        is_patient = self._count > 2
+        return bool(differences) and not is_patient and not any(d.is_isolated for d in differences)
+
+
+def _compared(expected: Expected, state: State) -> list[str]:
+    noun = "object" if any(each.kind for each in state.entries) else "key"
+    told = [f"Compared {count(len(state.entries), noun)} with those of runs without faults."]
+    random = sorted(
+        f"{kind} {''.join(path)}".strip()
+        for kind, path in expected.random
+        if not "".join(path).startswith(".metadata") or path[-1] not in _ALWAYS_RANDOM
+    )
+    if random:
+        more = f" and {len(random) - MAX_LISTED:,} more" * (len(random) > MAX_LISTED)
+        told.append(f"Not compared, since it is random: {', '.join(random[:MAX_LISTED])}{more}.")
+    return [" ".join(told)]

@@ -1,0 +1,187 @@
+"""Takes a trial of ``--compare`` through a fixed amount of work, to its last state.
+
+The work is that of the samples' load, or of ``--load``, or else the program's own until it exits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Final, NamedTuple
+
+from jepsen.chaos.compare.expected import Expected
+from jepsen.chaos.compare.state import State
+from jepsen.chaos.program.convergence import Convergence, Restless
+from jepsen.chaos.program.plan import Plan
+from jepsen.chaos.program.samples import LoadError, SampleLoad
+from jepsen.chaos.progress import Progress
+from kvstore.testing import Cluster
+from kvstore.testing.kube.control_plane import ControlPlane
+from kvstore.testing.recording.records import Fault
+
+_FIRST_QUIET_S: Final = 2.0
+"""The faults begin once the program has not touched the first copies for so long."""
+_POLL_S: Final = 0.05
+
+
+class Goal(NamedTuple):
+    """What a trial of --compare waits for.
+
+    Attributes:
+        expected: None in a reference.
+        work_s: the time that the work has taken in the references.
+        is_patient: a reference that waits as long as a run with faults would.
+    """
+
+    expected: Expected | None = None
+    work_s: float = 0.0
+    is_patient: bool = False
+
+
+class Untested(Exception):
+    """The run says nothing about the program. The text says why, as a clause."""
+
+
+class Work:
+    """Its methods raise Untested, and return early once `has_failed` says that the run has."""
+
+    def __init__(
+        self,
+        plan: Plan,
+        goal: Goal,
+        cluster: Cluster,
+        plane: ControlPlane | None,
+        progress: Progress,
+        has_failed: Callable[[], bool],
+    ) -> None:
+        self._plan, self.goal, self._progress, self._has_failed = plan, goal, progress, has_failed
+        self._convergence = Convergence(plan, cluster, plane)
+        self.change = self._convergence.reader.change
+        self._samples: SampleLoad | None = None
+        self._steps: asyncio.Task[None] | None = None
+        self._are_faults_over = False
+        if plane and not plan.load:
+            self._samples = SampleLoad(plane._api, plan.manifests, plan.seconds)
+
+    @property
+    def is_the_programs(self) -> bool:
+        """Whether there is no load, so that the work ends when the program exits."""
+        return self._samples is None and not self._plan.load
+
+    def read_samples(self) -> list[str]:
+        """Return notes on them. Call this before the program starts."""
+        with _load_errors():
+            if self._samples:
+                self._samples.read_samples()
+        return self._samples.notes if self._samples else []
+
+    async def prepare(self, has_written: Callable[[], bool]) -> None:
+        """Create the first copies of the samples, and let the program work on them."""
+        if self._samples is None:
+            return
+        timeout_s = self._plan.timeout_s
+        self._progress.phase("creating the first objects")
+        await self._await_load(asyncio.create_task(self._samples.prepare()), timeout_s)
+        await self._until(has_written, timeout_s)
+
+        async def is_over() -> bool:
+            return self._has_failed()
+
+        with contextlib.suppress(Restless):  # the end of a reference will say so
+            await self._convergence.at_rest(
+                lambda _: True, is_over, quiet_s=_FIRST_QUIET_S, limit_s=timeout_s
+            )
+
+    def accompany(
+        self, current: Callable[[], Fault | None], is_closing: Callable[[], bool]
+    ) -> None:
+        """Start the steps of the samples' load. `current` returns the fault in force."""
+
+        async def steps(samples: SampleLoad) -> None:
+            def keeps_steps() -> bool:
+                return self._plan.steps is None and not is_closing()
+
+            await samples.accompany(current, keeps_steps, lambda: self._are_faults_over)
+            await samples.finish()
+
+        if self._samples:
+            self._steps = asyncio.create_task(steps(self._samples))
+
+    async def finish(self, load_runs: Callable[[], bool]) -> None:
+        """Wait for the end of the load, after the faults."""
+        self._are_faults_over = True
+        limit_s = self._plan.seconds + self._plan.timeout_s + self.goal.work_s
+        if self._steps is None and not load_runs():
+            return
+        self._progress.phase("waiting for the load to end")
+        if self._steps:
+            await self._await_load(self._steps, limit_s)
+        elif not await self._until(lambda: not load_runs(), limit_s):
+            raise Untested(
+                f"the load still ran after {limit_s:.0f} s without faults; --compare needs one that"
+                " ends. If it needs more time, raise --timeout"
+            )
+
+    async def last_state(self, is_over: Callable[[], Awaitable[bool]]) -> State:
+        """Wait until the state is as expected, or has had its time.
+
+        Args:
+            is_over: returns whether the program has exited or failed.
+        """
+        plan, (expected, work_s, is_patient) = self._plan, self.goal
+
+        def is_final(state: State) -> bool:
+            if expected is not None:
+                return not expected.differences(state)
+            return not is_patient and not any(each.is_terminating for each in state.entries)
+
+        if expected is None:
+            self._progress.phase("waiting until nothing changes")
+        else:
+            self._progress.phase("waiting for the references' state", plan.convergence_s)
+        quiet_s, limit_s = self._convergence.quiet_s, plan.convergence_s + plan.timeout_s + work_s
+        try:
+            return await self._convergence.at_rest(
+                is_final, is_over, quiet_s=quiet_s, limit_s=limit_s
+            )
+        except Restless as restless:
+            if expected is None or restless.state is None:
+                raise Untested(str(restless)) from None
+            return restless.state  # the references came to rest in less time
+
+    async def close(self) -> None:
+        """Stop the samples' load."""
+        if self._steps:
+            self._steps.cancel()
+            await asyncio.gather(self._steps, return_exceptions=True)
+
+    async def _await_load(self, task: asyncio.Task[None], seconds: float) -> None:
+        assert self._samples is not None
+        try:
+            if not await self._until(task.done, seconds):
+                slow = f"the load still ran after {seconds:.0f} s; raise --timeout"
+                raise Untested(self._samples.failure or slow)
+            with _load_errors():
+                if task.done():
+                    task.result()
+        finally:
+            task.cancel()
+
+    async def _until(self, condition: Callable[[], bool], seconds: float) -> bool:
+        """Return False if the time has run out."""
+        end = time.monotonic() + seconds
+        while not (condition() or self._has_failed()):
+            if time.monotonic() > end:
+                return False
+            await asyncio.sleep(_POLL_S)
+        return True
+
+
+@contextlib.contextmanager
+def _load_errors() -> Iterator[None]:
+    try:
+        yield
+    except LoadError as error:
+        raise Untested(str(error)) from None
