@@ -16,7 +16,7 @@ from typing import Final, Self
 from kvstore.client import Tls
 from kvstore.testing.calls.proxy import PROGRAM
 from kvstore.testing.cluster import Cluster
-from kvstore.testing.kube import faults, manifests
+from kvstore.testing.kube import egress, faults, manifests
 from kvstore.testing.kube import nodes as simulated
 from kvstore.testing.kube.api import HOST, Api, ApiError
 from kvstore.testing.kube.components import LOG_TAIL_LINES, Component
@@ -74,7 +74,8 @@ class ControlPlane:
         """Write its files into the cluster's directory. Raises ControlPlaneError, ValueError.
 
         Args:
-            flags: for kube-apiserver.
+            flags: for kube-apiserver. It dials no address outside this machine, unless they
+                include ``--egress-selector-config-file=``, with or without a file.
             controllers: run the controller manager and the scheduler, if they are installed.
             nodes: the number of simulated nodes. Their pods become ready, but no container runs.
             request_faults: put a proxy in front of kube-apiserver, for the faults of this class.
@@ -112,8 +113,15 @@ class ControlPlane:
         commands = {name: [path, *self._flags(name)] for name, path in found.items() if path}
         self._has_accounts = CONTROLLER_MANAGER in commands
         store = store_flags(etcd.endpoints, etcd.tls) if _store is None else _store
-        commands = {APISERVER: [apiserver, *store, *self._flags(APISERVER), *flags], **commands}
-        self._components = {name: self._component(name, words) for name, words in commands.items()}
+        self._guard: egress.Guard | None = None
+        proxies: Mapping[str, str] = {}
+        if not egress.is_overridden(flags):
+            self._guard = egress.Guard(directory / "egress.json", credentials)
+            flags, proxies = [*self._guard.flags, *flags], egress.NO_PROXY
+        command = [apiserver, *store, *self._flags(APISERVER), *flags]
+        self._components = {APISERVER: self._component(APISERVER, command, proxies)}
+        for name, words in commands.items():
+            self._components[name] = self._component(name, words, egress.DEAD_PROXY)
         if nodes:
             program = [sys.executable, "-P", "-m", simulated.__name__]
             program += map(str, (self._port, credentials.authority, nodes))
@@ -157,6 +165,8 @@ class ControlPlane:
     def _start(self, stopped: Callable[[], bool]) -> None:
         apiserver, *others = self._components.values()
         self._closed = False
+        if self._guard is not None:
+            self._guard.open()
         apiserver.start()
         # kubectl validates objects with the second one, which comes late.
         for path in ("/readyz", "/openapi/v2", "/api/v1/namespaces/default"):
@@ -278,6 +288,8 @@ class ControlPlane:
             component.kill()
         if self._proxy is not None:
             self._proxy.close()
+        if self._guard is not None:
+            self._guard.close()
 
     def __enter__(self) -> Self:
         return self

@@ -23,6 +23,7 @@ from kvstore.testing.certs import (
 
 ADMIN: Final = "admin"
 _SIGNER: Final = "service-accounts"
+_EGRESS: Final = "egress"
 
 
 class Credentials:
@@ -32,14 +33,17 @@ class Credentials:
         authority: the certificate that signs kube-apiserver's.
         serving: that certificate and its key.
         signing_key: the key for the tokens of service accounts.
+        egress: the files with which kube-apiserver calls the guard of its connections.
     """
 
     def __init__(self, directory: Path, users: Sequence[str]) -> None:
         """Make the files in a private directory. Raises CertsError, OSError."""
         folder = Folder(directory)
-        make_certificates(folder, DEFAULT_HOSTS, [_SIGNER], datetime.now(UTC), years=MAX_YEARS)
+        holders = [_SIGNER, _EGRESS]
+        make_certificates(folder, DEFAULT_HOSTS, holders, datetime.now(UTC), years=MAX_YEARS)
         self.authority, self._signer = folder.files(AUTHORITY)[0], folder.of_user(_SIGNER)
         self.signing_key = self._signer.key
+        self.egress = folder.of_user(_EGRESS)
         self.serving, self._tokens = folder.files(SERVER), directory / "tokens.csv"
         secret = directory / "secret"
         if not secret.exists():
