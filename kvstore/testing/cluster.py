@@ -82,6 +82,7 @@ class Cluster:
         call_faults: bool = False,
         network: Literal["proxies", "namespaces"] = "proxies",
         tls: bool | Literal["mutual"] = False,
+        peer_tls: bool = False,
         users: Mapping[str, str | User] | None = None,
     ) -> None:
         """Args:
@@ -99,6 +100,7 @@ class Cluster:
             all links; this class then uses the links to clients, too. Needs root and
             `unshare.enter`; raises NamespaceError (see `kvstore.testing.namespaces`).
         tls: serve clients over TLS; "mutual" also demands a client certificate.
+        peer_tls: with `tls`, also demand a certificate on the ports for other members.
         users: enable authentication with these users. A password alone gives access to all keys, a
             `User` to some. Root is always added, by default with the password "root".
         """
@@ -115,7 +117,7 @@ class Cluster:
         self.root_password = parsed[ROOT].password if parsed else ""
         self._admin = Admin(self, parsed, partial(send_by_grpc, self))
         self._layout = layout = self._new_layout(
-            directory, links, client_links, network, tls, call_faults
+            directory, links, client_links, network, tls, call_faults, peer_tls
         )
         self._clients_made = Clients(self, layout.scheme, parsed)
         self.tls = layout.certificates.client if layout.certificates else None

@@ -42,15 +42,19 @@ class Layout:
         network: str,
         tls: bool | str,
         call_faults: bool = False,
+        peer_tls: bool = False,
     ) -> None:
         if call_faults and network == "namespaces":
             raise ValueError("call_faults: faults on calls need network='proxies'")
         if tls not in (False, True, "mutual"):
             raise ValueError(f"tls: expected False, True or 'mutual', not {tls!r}")
+        if peer_tls and not tls:
+            raise ValueError("peer_tls: it needs tls, whose certificates it uses")
         directory.mkdir(parents=True, exist_ok=True)
         self._require_unused(directory)
         self._directory = directory
         self._between_members, self._to_clients = links, client_links
+        self._peer_tls = peer_tls
         self._tls_flags: dict[str, list[str]] = {}
         self.scheme = "https" if tls else "http"
         self.certificates = self._certificates(mutual=tls == "mutual") if tls else None
@@ -66,7 +70,10 @@ class Layout:
         name, place = self._name(number), self._place(number)
         if self.certificates is not None:
             self._tls_flags[name] = self.certificates.issue_to_member(name, place.host)
-        kind = _SecureMember if any(flag.startswith(_PEER_TLS) for flag in flags) else Member
+        has_own_peer_tls = any(flag.startswith(_PEER_TLS) for flag in flags)
+        if self.certificates is not None and self._peer_tls and not has_own_peer_tls:
+            self._tls_flags[name] += self.certificates.peer_flags(name)
+        kind = _SecureMember if self._peer_tls or has_own_peer_tls else Member
         return kind(name, place, self._directory / f"{name}.etcd", self._directory / f"{name}.log")
 
     def flags(self, member: Member, cluster: Sequence[Member]) -> list[str]:

@@ -86,20 +86,20 @@ def claims_to_lead(cluster: Cluster, number: int) -> bool:
     try:
         status = call(rpc_pb2.StatusRequest(), timeout=ASK_S, wait_for_ready=True)
     except grpc.RpcError as error:
-        return needs_login(error) and _IS_LEADER.search(_metrics(cluster, number)) is not None
+        return needs_login(error) and _IS_LEADER.search(metrics(cluster, number)) is not None
     return bool(status.leader and status.leader == status.header.member_id)
 
 
-def _metrics(cluster: Cluster, number: int) -> bytes:
+def metrics(cluster: Cluster, number: int, timeout_s: float = ASK_S) -> bytes:
     """Return a member's metrics, which need no login; b"" if it does not answer."""
     address = cluster.members[number].own_endpoint
     if cluster.tls is None:
-        connection = http.client.HTTPConnection(address, timeout=ASK_S)
+        connection = http.client.HTTPConnection(address, timeout=timeout_s)
     else:
         context = ssl.create_default_context(cafile=cluster.tls.cacert)
         if cluster.tls.cert:
             context.load_cert_chain(cluster.tls.cert, cluster.tls.key)
-        connection = http.client.HTTPSConnection(address, timeout=ASK_S, context=context)
+        connection = http.client.HTTPSConnection(address, timeout=timeout_s, context=context)
     with contextlib.closing(connection):
         try:
             connection.request("GET", "/metrics")

@@ -80,7 +80,7 @@ def _encoded(prefixes: Prefixes) -> set[bytes]:
 
 
 class Certificates:
-    """A new certificate authority in a directory, for the members' client ports.
+    """A new certificate authority in a directory, for the members' ports.
 
     Attributes:
         client: the files that a client needs.
@@ -103,6 +103,12 @@ class Certificates:
         if self.client.cert:
             flags += ["--client-cert-auth", f"--trusted-ca-file={self.client.cacert}"]
         return flags
+
+    def peer_flags(self, name: str) -> list[str]:
+        """Return the flags with which a member shows its certificate to peers, and demands one."""
+        cert, key = self.member_files(name)
+        flags = [f"--peer-cert-file={cert}", f"--peer-key-file={key}"]
+        return [*flags, "--peer-client-cert-auth", f"--peer-trusted-ca-file={self.client.cacert}"]
 
     def member_files(self, name: str) -> tuple[str, str]:
         """Return the certificate and key that a member shows to clients."""

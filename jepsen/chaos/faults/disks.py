@@ -16,7 +16,6 @@ import shutil
 import signal
 import subprocess
 import threading
-import urllib.request
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -32,7 +31,7 @@ from jepsen.verdict import Finding
 from kvstore.pb import rpc_pb2
 from kvstore.system import needs_linux, procfs
 from kvstore.system.files import preallocate
-from kvstore.testing import Cluster, NotInTime, wait_until
+from kvstore.testing import Cluster, NotInTime, probes, wait_until
 
 SYNC_DELAY_S = (0.02, 0.5)
 END_S = 10.0
@@ -56,8 +55,6 @@ LEAST_RATIO = 1.5
 """A disk counts as slow if syncs take this many times as long as in the reference time."""
 LEAST_SYNCS = 20
 """Minimum number of syncs by all members before the fault, and during it, to prove anything."""
-_OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-"""Opens URLs without a proxy, whatever the environment says: members are on this machine."""
 _SYNCS = r"^etcd_disk_wal_fsync_duration_seconds_(count|sum)(?:\{[^}]*\})? (\S+)$"
 
 
@@ -139,10 +136,9 @@ class SlowDisk(Fault):
         """Return members' syncs since their start. Members that do not answer are left out."""
         found = {}
         for number in numbers:
-            url = f"http://{self.cluster.members[number].own_endpoint}/metrics"
             with contextlib.suppress(OSError, KeyError, ValueError):
-                with _OPENER.open(url, timeout=METRICS_S) as answer:
-                    told = dict(re.findall(_SYNCS, answer.read().decode(), re.MULTILINE))
+                text = probes.metrics(self.cluster, number, METRICS_S).decode()
+                told = dict(re.findall(_SYNCS, text, re.MULTILINE))
                 found[number] = SyncTime(float(told["count"]), float(told["sum"]))
         return found
 

@@ -98,7 +98,7 @@ class Rejoin(Fault):
     def available(cls, cluster: Cluster) -> str:
         if cluster.program != tuple(PROGRAM) or any(member.program for member in cluster.members):
             return "only this version of kvstore has --join"
-        return "it is not set up for TLS" if cluster.tls else fewer_than_three(cluster)
+        return fewer_than_three(cluster)
 
     def begin(self) -> Done:
         self._victim = self.random.choice(self.up())
@@ -110,7 +110,12 @@ class Rejoin(Fault):
     def end(self, done: Done) -> None:
         cluster, member = self.cluster, self.cluster.members[self._victim]
         others = [cluster.members[n].own_endpoint for n in cluster.numbers if n != self._victim]
-        variables = {"ETCD_JOIN": ",".join(others), "ETCD_JOIN_REPLACE": "true"}
+        variables = {"ETCD_JOIN_REPLACE": "true"}
+        if tls := cluster.tls:
+            others = [f"https://{endpoint}" for endpoint in others]
+            files = {"CACERT": tls.cacert, "CERT": tls.cert, "KEY": tls.key}
+            variables |= {f"ETCD_JOIN_{name}": path for name, path in files.items() if path}
+        variables["ETCD_JOIN"] = ",".join(others)
         if cluster.root_password:
             variables["ETCD_JOIN_USER"] = f"root:{cluster.root_password}"
         membership.wipe(cluster, self._victim)

@@ -29,7 +29,7 @@ class Plan:
         owed: the faults that come once even if `seconds` are over.
         steps: the only ones to run; None for all that fit into `seconds`.
         may_take_s: with `strict`, how long after healing the program may still exit by itself.
-        cluster: arguments for `Cluster`.
+        cluster: arguments for `Cluster`. With `kubernetes`, all its ports demand a certificate.
     """
 
     command: Sequence[str]
@@ -62,6 +62,10 @@ class Plan:
     cluster: dict[str, Any]
     directory: Path
 
+    def __post_init__(self) -> None:
+        if self.kubernetes:  # the members hold its Secrets, and any local process can dial them
+            object.__setattr__(self, "cluster", self.cluster | {"tls": "mutual", "peer_tls": True})
+
     @property
     def catalogue(self) -> Mapping[str, type[Fault]]:
         """All faults by name."""
@@ -85,7 +89,8 @@ class Plan:
             command = [word.replace(f"{{{placeholder}}}", value) for word in command]
         variables = {"ENDPOINTS": values["urls" if cluster.tls else "endpoints"], "USER": self.user}
         if cluster.tls is not None:
-            variables["CACERT"] = os.path.abspath(cluster.tls.cacert)
+            files = {"CACERT": cluster.tls.cacert, "CERT": cluster.tls.cert, "KEY": cluster.tls.key}
+            variables |= {key: os.path.abspath(path) for key, path in files.items() if path}
         if re.search(r"\betcdctl\b.*--endpoints", " ".join(command)):
             del variables["ENDPOINTS"]  # etcdctl refuses a flag together with its variable
         return command, {
