@@ -19,6 +19,7 @@ from jepsen.chaos.invocation import REPORT, Invocation, UsageError
 from jepsen.chaos.program import convergence, notes, shrink, trial
 from jepsen.chaos.program.copies import CannotStart
 from jepsen.chaos.program.outcome import Outcome, judge
+from jepsen.chaos.program.output import last_lines
 from jepsen.chaos.program.plan import Plan
 from jepsen.chaos.program.references import Comparison
 from jepsen.chaos.program.work import Goal
@@ -32,7 +33,7 @@ from kvstore.testing.recording import file
 from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.report import program
 from kvstore.testing.report.program_run import ProgramRun, Shrunk
-from kvstore.text.words import printable, without_ansi
+from kvstore.text.words import printable
 
 LAST_LINES: Final = 10
 MAX_SPELLED: Final = 60
@@ -233,8 +234,8 @@ def _summary(run: ProgramRun, outcome: Outcome, report: Path) -> str:
     lines = [""]
     if (copy := outcome.culprit) and copy.output:
         lines.append(f"last lines of {copy.log}:")
-        last = list(copy.output)[-LAST_LINES:]
-        lines += [*(f"  {printable(without_ansi(line.text), 300)}" for line in last), ""]
+        last = last_lines(copy.output, LAST_LINES)
+        lines += [*(f"  {printable(line, 300)}" for line in last), ""]
     for found in run.found:
         lines += [
             printable(str(found)),

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import islice
 from typing import Final
 
+from jepsen.chaos.compare.expected import How
 from jepsen.chaos.program import trial
 from jepsen.chaos.program.copies import LOG_BYTES
 from jepsen.chaos.program.outcome import Outcome
@@ -75,7 +77,13 @@ def _election(recording: Recording) -> Iterator[str]:
 
 def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
     """Yield the options that may change what the checks can say."""
-    if verdict.needs_patience:
+    of_checks = [name for name in verdict.errors if name not in set(How)]
+    if outcome.differences and outcome.still_ran:
+        yield (
+            f"The program had {plan.convergence_s:g} s without faults to mend that. If it needs"
+            " longer on purpose, raise --patience."
+        )
+    elif replace(verdict, errors=of_checks).needs_patience:
         yield (
             f"A process has {plan.patience_s:g} s to answer an incident. If yours waits longer on"
             " purpose, raise --patience."

@@ -11,7 +11,7 @@ from jepsen.chaos.compare.state import State
 from jepsen.chaos.faults import Fault
 from jepsen.chaos.program.copies import Copy
 from jepsen.chaos.program.plan import Plan
-from kvstore.testing.checks import verdict
+from kvstore.testing.checks import futile, verdict
 from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.faults.steps import Step
 from kvstore.testing.recording import records
@@ -112,6 +112,8 @@ def _with_differences(judged: Verdict, outcome: Outcome) -> Verdict:
 
 def _unproven(outcome: Outcome, named: Sequence[str], judged: Verdict) -> str:
     """Say why a run without a failure proves too little; "" if it proves enough."""
+    if clause := futile.never_wrote(outcome.recording):
+        return clause
     for name in outcome.missed:
         kind = outcome.catalogue[name]
         if name in outcome.errors:

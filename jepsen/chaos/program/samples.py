@@ -123,21 +123,21 @@ class SampleLoad:
     async def accompany(
         self,
         current: Callable[[], Fault | None],
-        kept: Callable[[], bool],
+        is_closing: Callable[[], bool],
         over: Callable[[], bool],
     ) -> None:
         """Take steps while faults are in force.
 
         Args:
             current: returns that fault.
-            kept: returns whether the last steps must still be kept for the closing faults.
+            is_closing: returns whether the closing faults have begun.
             over: returns whether the faults are over.
         """
         last, began, due = None, 0.0, list[float]()
         while not over():
             if (fault := current()) is not last:
                 last, began, due = fault, time.monotonic(), list(_moments(fault))
-            may_step = len(self._steps) > CLOSING_STEPS * kept()
+            may_step = len(self._steps) > (0 if is_closing() else CLOSING_STEPS)
             if may_step and due and time.monotonic() >= began + due[0]:
                 del due[0]
                 await self._take(self._steps.pop(0))

@@ -100,10 +100,7 @@ class Work:
         """Start the steps of the samples' load. `current` returns the fault in force."""
 
         async def steps(samples: SampleLoad) -> None:
-            def keeps_steps() -> bool:
-                return self._plan.steps is None and not is_closing()
-
-            await samples.accompany(current, keeps_steps, lambda: self._are_faults_over)
+            await samples.accompany(current, is_closing, lambda: self._are_faults_over)
             await samples.finish()
 
         if self._samples:
