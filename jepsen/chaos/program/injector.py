@@ -98,6 +98,8 @@ class Injector:
                 if self._settling:
                     self._settling.note_watches()
                 record = await self._nemesis.inject(self._fault(each), self._seconds(each))
+                if self._settling and record.effect and each.name == "pause-holder":
+                    self._settling.note_thaw()
                 if record.effect or not over.is_set():  # or it had no time to hit anything
                     self._outcome.steps.append((each.step, record))
         self.is_closing |= self._closing_due is not None  # also if there was no closing fault
@@ -105,7 +107,7 @@ class Injector:
     async def _settle(self, since: float, progress: Progress) -> None:
         """Wait until no new list and no new leader is due, as either would repair the next fault.
 
-        The second closing fault waits too, because the first can break a connection.
+        Each closing fault waits, because the one before it can break a connection.
         """
         end = time.monotonic() + self._plan.patience_s
         while self._settling and not self._nemesis.stop.is_set():

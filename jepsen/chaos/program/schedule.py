@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from jepsen.chaos.faults import FOR_CONTROLLERS, FOR_PROGRAMS, IN_FRONT, Fault
 from jepsen.chaos.faults.catalogue import kind_of
+from kvstore.testing.faults import kubernetes_kinds
 from kvstore.testing.faults.kind import Kind
 from kvstore.testing.faults.steps import Step
 
@@ -94,7 +95,11 @@ def closing(names: Sequence[str], catalogue: Catalogue = FOR_PROGRAMS) -> list[K
     last = sorted((kind for kind in kinds if kind.closing), key=lambda kind: kind.closing)
     if catalogue is FOR_CONTROLLERS:
         # Any fault can cost a controller a watch or its Lease, and so make it start afresh.
-        return [kind for kind in last if kind.name in IN_FRONT] if len(set(names)) > 1 else []
+        return (
+            [kind for kind in last if kind.name in kubernetes_kinds.KINDS]
+            if len(set(names)) > 1
+            else []
+        )
     return last if any(kind.repairs for kind in kinds) and len(kinds) > 1 else []
 
 

@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvstore.testing.calls.activity import Claim, Need
-from kvstore.testing.faults import cluster_kinds, lagging, program_kinds
+from kvstore.testing.faults import cluster_kinds, failing_writes, lagging, program_kinds
 from kvstore.testing.faults.cluster_kinds import RATE, draw_seed, soon
 from kvstore.testing.faults.injection import FaultMissed, Injection
 from kvstore.testing.faults.kind import Kind, Mix, Requires, Scene, Script, Wait, kind
@@ -151,6 +151,12 @@ def fail(scene: Scene) -> Script:
     yield faults.fail_in_many_ways(_plane(scene), RATE, draw_seed(scene))
 
 
+@_on_requests(needs=Need.WRITE, length=0, closing=3)
+def fail_write(scene: Scene) -> Script:
+    """Answer all writes to one resource with 500, for up to eight written resources in turn."""
+    yield from failing_writes.in_turn(scene, _plane(scene))
+
+
 @_on_requests(needs=Need.CALL)
 def delay(scene: Scene) -> Script:
     """Delay half of the answers by 0.5 to 2 s."""
@@ -182,7 +188,7 @@ KINDS: Final = {
     kind.name: kind
     for kind in (
         *IN_FRONT,
-        *(kill_copy, rollback, partition),
+        *(fail_write, kill_copy, rollback, partition),
         *map(_beneath, (cluster_kinds.lose_answer, cluster_kinds.fail, cluster_kinds.delay)),
         _beneath(cluster_kinds.silence_watch, Reach.WATCHES),
         _beneath(cluster_kinds.compact_watch, Reach.WATCHES),

@@ -66,7 +66,8 @@ def in_turn(scene: Scene, plane: ControlPlane) -> Script:
 def _choose(proxy: RequestProxy, seed: int) -> list[str]:
     if not (watches := proxy.watches()):
         raise FaultMissed("no client has an open watch")
-    return order((watch.request.full_resource for watch in watches), proxy.written(), seed)
+    written = {each.partition("/")[0] for each in proxy.written()}
+    return order((watch.request.full_resource for watch in watches), written, seed)
 
 
 def _words(resources: Iterable[str]) -> str:

@@ -1,7 +1,7 @@
 """Tells when a controller has got over the faults so far.
 
 A new list reconciles every object again, and so does a new leader. If either is still to come, it
-repairs whatever the next fault breaks.
+repairs whatever the next fault breaks. So does a former leader that does the same work once more.
 """
 
 from __future__ import annotations
@@ -25,6 +25,11 @@ class Settling:
     def __init__(self, proxy: RequestProxy, activity: Activity) -> None:
         self._proxy, self._activity = proxy, activity
         self._expected: set[tuple[str, _Subject]] = set()
+        self._two_work_until = 0.0
+
+    def note_thaw(self) -> None:
+        """Expect a leader that was frozen and replaced to work on, for up to one Lease."""
+        self._two_work_until = time.monotonic() + self._activity.ttl_s
 
     def note_watches(self) -> None:
         """Expect those that are open now to come back. Call it before each fault."""
@@ -37,6 +42,8 @@ class Settling:
             running: the names of the copies that run.
             since: on the monotonic clock. A leader that has not renewed since may be giving up.
         """
+        if time.monotonic() < self._two_work_until:
+            return "the former leader to give up"
         expected, stable = self._expected, self._open(STABLE_S)
         if Need.LEASE in self._activity.shown:
             claims = self._activity.claims.copy().values()

@@ -28,7 +28,7 @@ _REJECTIONS: Final = (
     *("400", "401", "403", "409", "410", "415", "422"),
 )
 """How the codes begin with which a healthy server turns a request down."""
-_REFUSING: Final = ("fail", "fail-release")
+_REFUSING: Final = ("fail", "fail-release", "fail-write")
 """The faults that answer a write with an error of their choice, and do not forward it."""
 _AFTER_ALL_KEYS: Final = b"\xff" * 4096
 

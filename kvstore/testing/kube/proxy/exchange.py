@@ -35,7 +35,7 @@ class Shared(Interception):
     Attributes:
         held: the number of each caller's requests that its gate has stopped.
         oldest: for a caller and the prefix of a resource, the oldest revision to watch from.
-        written: the resources, with their groups, that any caller has worked on.
+        written: the resources that any caller has worked on, such as "jobs.batch/status".
     """
 
     activity: Activity = field(default_factory=Activity)
@@ -92,7 +92,7 @@ class Exchange:
         self._name(name := request.name or facts.name[:MAX_NAME])
         self._may_conflict = bool(facts.revision)
         await self._pass_gate()
-        if (rule := self._select("fail")) is not None:
+        if (rule := self._select("fail") or self._select("fail-write")) is not None:
             return await self._end_with(rule)
         oldest = self._shared.oldest.get((self._caller, request.prefix), 0)
         if request.verb == "watch" and 0 < request.resumes_at < oldest:
@@ -213,7 +213,7 @@ class Exchange:
             elif request.is_work:
                 shape = request.shape(facts.name or request.name)
                 shared.activity.on_write(self._caller, call, {shape: 0})
-                shared.written.add(request.full_resource)
+                shared.written.add(f"{request.full_resource}/{request.subresource}".rstrip("/"))
 
     def _allow_watch_from(self, revision: int) -> None:
         """Note the revision of a list, or of the bookmark that ends a streamed list."""

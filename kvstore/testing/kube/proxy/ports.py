@@ -80,7 +80,7 @@ class RequestProxy(Interceptor[Shared]):
         return self._each(lambda _: True, lambda _: None)
 
     def written(self) -> set[str]:
-        """Return the resources, with their groups, that any caller has worked on."""
+        """Return the resources that any caller has worked on, such as "jobs.batch/status"."""
         return self._call(self._shared.written.copy)
 
     def port(self, caller: str) -> int:

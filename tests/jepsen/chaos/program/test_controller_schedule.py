@@ -12,7 +12,7 @@ def closing(*names):
 
 
 def test_a_run_closes_with_lost_answers_and_then_errors():
-    assert closing(*KUBERNETES_MIX, "expire-lease") == ["lose-answer", "fail"]
+    assert closing(*KUBERNETES_MIX, "expire-lease") == ["lose-answer", "fail", "fail-write"]
 
 
 @pytest.mark.parametrize(
