@@ -97,7 +97,7 @@ def run(name: str, seed: int) -> float | None:
         expected = code == 0
     else:
         fits = any(kind in FINDINGS[name] for _, kind in findings)
-        expected = code == 1 and fits and seconds <= LIMIT_S
+        expected = code == 1 and fits
     if expected:
         shutil.rmtree(directory)
     else:
@@ -127,12 +127,16 @@ def main() -> None:
     require_program(CONTROLLER_MANAGER if CONTROLLER_MANAGER in names else KUBECTL)
     seeds = range(options.start, options.start + options.seeds)
     with ThreadPoolExecutor(options.jobs) as threads:
-        runs = {name: [threads.submit(run, name, seed) for seed in seeds] for name in names}
+        # Seed by seed, so that an interrupted benchmark has tried every program.
+        rounds = [{name: threads.submit(run, name, seed) for name in names} for seed in seeds]
+    runs = {name: [each[name] for each in rounds] for name in names}
     for name, futures in runs.items():
         times = [seconds for future in futures if (seconds := future.result()) is not None]
-        outcome = f"found within {LIMIT_S:g} s" if bugs else "passed"
-        median = f", median {statistics.median(times):.0f} s" if times else ""
-        print(f"{name}: {outcome} in {len(times)} of {len(futures)}{median}")
+        told = f"{name}: {'found' if bugs else 'passed'} in {len(times)} of {len(futures)}"
+        if times:
+            told += f", {sum(each <= LIMIT_S for each in times)} within {LIMIT_S:g} s"
+            told += f", median {statistics.median(times):.0f} s"
+        print(told)
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from jepsen.chaos.compare.state import Entry, Path, State
+from jepsen.chaos.compare.state import TIME, Entry, Path, State
 
 _WORD: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}|[^\W_]{5,}")
 """The parts of a name that can be random. Shorter ones would often agree by chance."""
@@ -67,6 +67,7 @@ class Expected:
         first_words, *other_words = words
         self._fixed_words = first_words.intersection(*other_words)
         self.random: set[tuple[str, Path]] = set()
+        self._equal_somewhere: set[tuple[str, Path]] = set()
         self._optional: set[tuple[str, Path]] = set()
         self._with_random_keys: set[tuple[str, Path]] = set()
         self._rotated: set[tuple[str, Path]] = set()
@@ -79,6 +80,11 @@ class Expected:
                     self._learn(name.kind, one, two)
                 else:
                     self.disagreements.append(_in_number(name, one, two))
+
+    @property
+    def differ_only_by_chance(self) -> bool:
+        """Whether the references differ only in values that are different in every entry."""
+        return not (self.disagreements or self._optional or self.random & self._equal_somewhere)
 
     @property
     def has_fixed_part(self) -> bool:
@@ -114,6 +120,8 @@ class Expected:
         for path in first.keys() | second.keys():
             if first.get(path) != second.get(path):
                 self.random.add((kind, path))
+            else:
+                self._equal_somewhere.add((kind, path))
             if len(first.get(path, ())) != len(second.get(path, ())):
                 self._optional.add((kind, path))
         # Each has keys of its own in the same map, so a third run will have yet others.
@@ -147,7 +155,9 @@ class Expected:
         self, kind: str, expected: Sequence[Entry], actual: Sequence[Entry]
     ) -> Iterator[Path]:
         wanted, got = _values(expected), _values(actual)
-        for path in sorted(wanted.keys() | got.keys()):
+        paths = wanted.keys() | got.keys()
+        # If a whole condition is absent, its status says more than its time.
+        for path in sorted(paths, key=lambda p: (TIME in str(wanted.get(p)), p)):
             old, new = wanted.get(path, []), got.get(path, [])
             if old == new or (kind, path) in self._optional:
                 continue

@@ -11,6 +11,7 @@ from jepsen.chaos.compare.expected import Difference, How, values_at
 from jepsen.chaos.compare.state import Entry
 from kvstore.testing.checks.finding import Finding, Found, Level
 from kvstore.testing.checks.run import when
+from kvstore.testing.kube.programs import APISERVER
 from kvstore.testing.kube.proxy import requests
 from kvstore.testing.recording import causes
 from kvstore.testing.recording.calls import VERBS, WAITING, WRITE_VERBS, Action, Call
@@ -183,7 +184,9 @@ class _Explainer:
             return _Cause(self._recording.end, "No call that a fault made fail had written it.")
         last = versions[-1]
         fault = self._fault_before(last.change.time)
-        by = f" by {_request(last.call)} of {_in_a_sentence(last.writer)}" if last.call else ""
+        by = ""
+        if last.call and last.writer != APISERVER:
+            by = f" by {_request(last.call)} of {_in_a_sentence(last.writer)}"
         verb = "deleted" if last.change.value is None else "last written"
         return _Cause(
             last.change.time, f"It was {verb}{by} {when(last.change.time, fault)}.", fault
@@ -224,12 +227,12 @@ def _troubles(recording: Recording) -> list[_Trouble]:
 
 def _inputs(recording: Recording, history: KeyHistory) -> dict[str, bytes]:
     """Return the keys of the objects that the program has not created, by name."""
-    copies = (each for each in recording.processes if each.role is Role.PROGRAM)
-    calls = (call for copy in copies for call in copy.calls if call.method == "create")
+    copies = {each.name: each for each in recording.processes if each.role is Role.PROGRAM}
+    calls = (call for copy in copies.values() for call in copy.calls if call.method == "create")
     created = {requests.parse("GET", call.key.decode()).span.key for call in calls}
     by_name = defaultdict(list)
     for key, versions in history.versions.items():
-        if key not in created and versions[0].call is None and versions[0].change.stored:
+        if key not in created and versions[0].writer not in copies and versions[0].change.stored:
             by_name[key.rpartition(b"/")[2].decode(errors="replace")].append(key)
     return {name: keys[0] for name, keys in by_name.items()}  # the oldest; it may have namesakes
 

@@ -31,7 +31,7 @@ _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d([.,]\d+)?)?(Z|[+-
 _UNIX_TIME: Final = re.compile(r"(?<![\d.])(\d{10})(\d{3}){0,3}(\.\d+)?(?!\d)")
 _DAY_S: Final = 86_400
 _MAX_DEPTH: Final = 100
-_BOOKKEEPING: Final = (
+BOOKKEEPING: Final = (
     *(SCRATCH_KEY, b"compact_rev_key"),
     *(b"/registry/%s/" % each for each in (b"events", b"leases", b"ipaddresses", b"ranges")),
 )
@@ -129,7 +129,7 @@ class Reader:
         if stored is not None and stored.fields is not None:
             return self._object(pair, stored, stored.fields)
         name = pair.key.decode(errors="backslashreplace")
-        if pair.key.startswith(_BOOKKEEPING) or self._ignores(name):
+        if pair.key.startswith(BOOKKEEPING) or self._ignores(name):
             return _Parsed(None)
         entry = Entry(
             key=pair.key,
@@ -174,7 +174,7 @@ class Reader:
 
     def _is_compared(self, key: bytes, stored: Stored, kind: str, metadata: dict[str, Any]) -> bool:
         is_lock = _LOCK in (metadata.get("annotations") or ())
-        is_bookkeeping = is_lock or key.startswith(_BOOKKEEPING)
+        is_bookkeeping = is_lock or key.startswith(BOOKKEEPING)
         is_foreign = bool(stored.managers) and all(map(self._is_background, stored.managers))
         names = (key.decode(errors="backslashreplace"), stored.title, kind)
         return not (is_bookkeeping or is_foreign or any(map(self._ignores, names)))

@@ -16,7 +16,7 @@ from typing import Final
 
 from jepsen.chaos.arguments import TIMEOUT_S
 from jepsen.chaos.invocation import REPORT, Invocation, UsageError
-from jepsen.chaos.program import convergence, notes, shrink, trial
+from jepsen.chaos.program import notes, shrink, trial
 from jepsen.chaos.program.copies import CannotStart
 from jepsen.chaos.program.outcome import Outcome, judge
 from jepsen.chaos.program.output import last_lines
@@ -73,7 +73,6 @@ def execute(invocation: Invocation) -> Validity:
         load=options.load or "",
         compare=options.compare,
         ignored=options.ignore or (),
-        convergence_s=options.patience or convergence.default_s(kubernetes=options.kubernetes),
         copies=options.copies,
         loop=options.loop,
         kubernetes=options.kubernetes,

@@ -7,26 +7,19 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from jepsen.chaos.compare.state import Reader, State
+from jepsen.chaos.compare.state import BOOKKEEPING, Reader, State
 from jepsen.chaos.program.plan import Plan
 from kvstore.client import ClientError
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.testing import Cluster
-from kvstore.testing.checks.patience import PATIENCE_S
 from kvstore.testing.kube.control_plane import NODES, ControlPlane
+from kvstore.testing.recording.run import Change
 
 QUIET_S: Final = 5.0
 KUBERNETES_QUIET_S: Final = 12.0
 """A state that has not changed for so long is at rest. Controllers often look again after 10 s."""
-KUBERNETES_S: Final = 90.0
-"""Time to converge. client-go waits up to a minute before a new list, and kopf before a retry."""
 _READ_EVERY_S: Final = 0.5
 _PAGE: Final = 500
-
-
-def default_s(*, kubernetes: bool) -> float:
-    """Return how long after the work a state may still differ from the references'."""
-    return KUBERNETES_S if kubernetes else PATIENCE_S
 
 
 class Restless(Exception):
@@ -49,36 +42,43 @@ class Convergence:
         managers = (
             ("kubelet" if name == NODES else name for name in plane._components) if plane else ()
         )
-        self.reader = Reader(plan.ignored, set(managers))
-        self.quiet_s = min(KUBERNETES_QUIET_S if plane else QUIET_S, plan.convergence_s)
+        self._reader = Reader(plan.ignored, set(managers))
+        self._has_news = False
+        self.quiet_s = min(KUBERNETES_QUIET_S if plane else QUIET_S, plan.patience_s)
+
+    def change(self, change: Change) -> None:
+        """Take an event of the store."""
+        self._reader.change(change)
+        self._has_news |= not change.key.startswith(BOOKKEEPING) and not change.lease
 
     async def at_rest(
         self,
-        is_final: Callable[[State], bool],
+        rest_s: Callable[[State], float],
         is_over: Callable[[], Awaitable[bool]],
-        *,
-        quiet_s: float,
         limit_s: float,
     ) -> State:
-        """Return a state that has lasted for `quiet_s`. Raises Restless after `limit_s`.
-
-        Rest is not convergence: a client may be backing off. So a state that is not final is
-        returned only after the plan's time for convergence.
+        """Return the last state. Raises Restless after `limit_s`.
 
         Args:
+            rest_s: returns how long a state must last. Rest is not convergence, as a client may be
+                backing off, so infinity waits out the plan's patience.
             is_over: returns whether nothing can change the state any more, or nobody needs it.
         """
         began = changed = time.monotonic()
-        state, why = None, "the cluster's keys could not be read"
+        state, needed_s, why = None, 0.0, "the cluster's keys could not be read"
         while (now := time.monotonic()) < began + limit_s:
-            was_over = await is_over()
-            if (latest := await self._read()) is not None:
-                if latest != state:
-                    changed, why = now, _change(state, latest, limit_s) if state else why
-                state = latest
-                has_had_time = now >= began + self._plan.convergence_s
-                if was_over or (now >= changed + quiet_s and (has_had_time or is_final(state))):
-                    return state
+            has_had_time = now >= max(began + self._plan.patience_s, changed + self.quiet_s)
+            was_over, is_due = await is_over(), has_had_time or now >= changed + needed_s
+            # The store's events can come late, so only a read can end the wait.
+            if self._has_news or is_due or was_over:
+                self._has_news = False
+                if (latest := await self._read()) is not None:
+                    if was_over or (is_due and latest == state):
+                        return latest
+                    if latest != state:
+                        why = _change(state, latest, limit_s) if state else why
+                        state, changed = latest, now
+                        needed_s = await asyncio.to_thread(rest_s, latest)
             await asyncio.sleep(_READ_EVERY_S)
         raise Restless(why, state)
 
@@ -95,7 +95,7 @@ class Convergence:
                     key = pairs[-1].key + b"\0" if more else key
         except ClientError:
             return None
-        return await asyncio.to_thread(self.reader.state, pairs)
+        return await asyncio.to_thread(self._reader.state, pairs)
 
 
 def _change(earlier: State, later: State, limit_s: float) -> str:

@@ -24,7 +24,6 @@ class Plan:
     Attributes:
         manifests: the objects of --apply.
         ignored: the patterns of --ignore.
-        convergence_s: how long after healing the state may still differ from the references'.
         first: the faults that begin each round, in this order.
         owed: the faults that come once even if `seconds` are over.
         steps: the only ones to run; None for all that fit into `seconds`.
@@ -37,7 +36,6 @@ class Plan:
     load: str = ""
     compare: bool = False
     ignored: Sequence[str] = ()
-    convergence_s: float = 0.0
     copies: int
     loop: bool
     kubernetes: bool = False

@@ -55,7 +55,8 @@ class Comparison:
         return outcome
 
     def _learn(self, progress: Progress) -> Expected:
-        (_, first), (outcome, second) = (self._reference(progress, Goal()) for _ in range(2))
+        _, first = self._reference(progress, Goal())
+        outcome, second = self._reference(progress, Goal(first=first))
         self._expected = expected = Expected([first, second])
         if disagreements := expected.disagreements:
             example = findings.words(disagreements[0], first.secrets | second.secrets)

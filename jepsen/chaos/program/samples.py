@@ -20,18 +20,23 @@ from kvstore.testing.kube.api import Api, ApiError, Object
 from kvstore.testing.kube.manifests import Manifest
 from kvstore.testing.recording.records import Fault
 
-STEPS_PER_S: Final = 1.4
-"""For each second of faults."""
+STEPS_PER_S: Final = 0.4
+"""For each second of faults. Each step is also taken in both references, and costs time there."""
 MAX_STEPS: Final = 1000
-CLOSING_STEPS: Final = 24
-"""They are kept for the closing faults, whose effect no later fault can repair."""
-DELETE_EVERY: Final = 3
-LEFT_ALONE: Final = 4
+DELETE_EVERY: Final = 2
+LEFT_ALONE: Final = 3
 """Copies that are created before the faults and never deleted. A deletion erases evidence."""
-_WHILE_WRITES_FAIL: Final = tuple(0.1 + 0.15 * step for step in range(12))
-"""The seconds after a fault's start at which steps come. Each write has its chance to fail."""
-_OTHERWISE: Final = (0.3, 1.0, 2.0, 3.0, 5.0, 7.0, 11.0, 15.0)
-"""The same for the other faults, of which some keep the program away for a whole Lease."""
+_MOMENTS: Final = {
+    "lose-answer": (0.1, 0.4, 0.7, 1.0),
+    "fail": (0.1, 0.4, 0.7, 1.0),
+    "fail-write": tuple(0.05 + 0.5 * step for step in range(24)),
+    "silence-watch": (0.2, 2.2, 4.2, 6.2),
+}
+"""The seconds after a fault's start at which steps come. Each turn of a fault needs its own."""
+_OTHER_MOMENTS: Final = (0.3, 3.0, 8.0, 14.0)
+"""Some of the other faults keep the program away for a whole Lease."""
+CLOSING_STEPS: Final = sum(len(_MOMENTS[name]) for name in ("lose-answer", "fail", "fail-write"))
+"""They are kept for the closing faults, whose effect no later fault can repair."""
 _RETRY_S: Final = 0.3
 _POLL_S: Final = 0.03
 _MAY_PASS: Final = (0, 409, 429, 500, 503, 504)
@@ -193,7 +198,7 @@ class SampleLoad:
 def _moments(fault: Fault | None) -> Sequence[float]:
     if fault is None:
         return ()
-    return _WHILE_WRITES_FAIL if fault.name in ("fail", "lose-answer") else _OTHERWISE
+    return _MOMENTS.get(fault.name, _OTHER_MOMENTS)
 
 
 def _name(sample: _Sample, number: int) -> str:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Final, NamedTuple
@@ -21,8 +22,8 @@ from kvstore.testing import Cluster
 from kvstore.testing.kube.control_plane import ControlPlane
 from kvstore.testing.recording.records import Fault
 
-_FIRST_QUIET_S: Final = 2.0
-"""The faults begin once the program has not touched the first copies for so long."""
+_SHORT_QUIET_S: Final = 2.0
+"""Enough where little depends on it, as before the faults."""
 _POLL_S: Final = 0.05
 
 
@@ -32,11 +33,13 @@ class Goal(NamedTuple):
     Attributes:
         expected: None in a reference.
         work_s: the time that the work has taken in the references.
+        first: the state of the first reference, in the second.
         is_patient: a reference that waits as long as a run with faults would.
     """
 
     expected: Expected | None = None
     work_s: float = 0.0
+    first: State | None = None
     is_patient: bool = False
 
 
@@ -58,7 +61,7 @@ class Work:
     ) -> None:
         self._plan, self.goal, self._progress, self._has_failed = plan, goal, progress, has_failed
         self._convergence = Convergence(plan, cluster, plane)
-        self.change = self._convergence.reader.change
+        self.change = self._convergence.change
         self._samples: SampleLoad | None = None
         self._steps: asyncio.Task[None] | None = None
         self._are_faults_over = False
@@ -90,9 +93,7 @@ class Work:
             return self._has_failed()
 
         with contextlib.suppress(Restless):  # the end of a reference will say so
-            await self._convergence.at_rest(
-                lambda _: True, is_over, quiet_s=_FIRST_QUIET_S, limit_s=timeout_s
-            )
+            await self._convergence.at_rest(lambda _: _SHORT_QUIET_S, is_over, timeout_s)
 
     def accompany(
         self, current: Callable[[], Fault | None], is_closing: Callable[[], bool]
@@ -127,22 +128,25 @@ class Work:
         Args:
             is_over: returns whether the program has exited or failed.
         """
-        plan, (expected, work_s, is_patient) = self._plan, self.goal
+        plan, (expected, work_s, first, is_patient) = self._plan, self.goal
 
-        def is_final(state: State) -> bool:
+        def rest_s(state: State) -> float:
+            quiet_s = self._convergence.quiet_s
             if expected is not None:
-                return not expected.differences(state)
-            return not is_patient and not any(each.is_terminating for each in state.entries)
+                return math.inf if expected.differences(state) else quiet_s
+            if is_patient or any(each.is_terminating for each in state.entries):
+                return math.inf
+            # The first reference has shown that nothing follows. Many objects make that certain.
+            is_known = plan.kubernetes and first and Expected([first, state]).differ_only_by_chance
+            return _SHORT_QUIET_S if is_known else quiet_s
 
         if expected is None:
             self._progress.phase("waiting until nothing changes")
         else:
-            self._progress.phase("waiting for the references' state", plan.convergence_s)
-        quiet_s, limit_s = self._convergence.quiet_s, plan.convergence_s + plan.timeout_s + work_s
+            self._progress.phase("waiting for the references' state", plan.patience_s)
+        limit_s = plan.patience_s + plan.timeout_s + work_s
         try:
-            return await self._convergence.at_rest(
-                is_final, is_over, quiet_s=quiet_s, limit_s=limit_s
-            )
+            return await self._convergence.at_rest(rest_s, is_over, limit_s)
         except Restless as restless:
             if expected is None or restless.state is None:
                 raise Untested(str(restless)) from None
