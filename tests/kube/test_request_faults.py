@@ -318,6 +318,30 @@ def test_the_silence_of_chaos_lets_each_resource_lag_in_turn_in_all_copies(plane
     assert (fault.detail, fault.proof) == ("on configmaps, then secrets", "4 watches")
 
 
+def test_fail_write_fails_the_writes_to_one_resource_at_a_time_and_no_read(plane, maps):
+    api, paths = (
+        client(plane),
+        {"configmaps": maps, "secrets": maps.replace("configmaps", "secrets")},
+    )
+    plane._proxy._shared.written.clear()  # of earlier tests
+    for path in paths.values():
+        create(api, path, "written")
+    body, script = (
+        {"metadata": {"generateName": "a-"}},
+        script_of(kubernetes_kinds.fail_write, plane),
+    )
+    with next(script) as fault:
+        turns = fault.detail.removeprefix("on ").split(", then ")
+        assert sorted(turns) == list(paths)
+        for failing, other in (turns, turns[::-1]):
+            next(script)
+            assert status_of(api.request, "POST", paths[failing], body) == 500
+            assert api.answers(paths[failing])
+            api.request("POST", paths[other], body)
+    assert fault.hits == 2
+    api.request("POST", paths[turns[-1]], body)
+
+
 def test_a_program_has_settled_once_its_new_leader_has_the_watches_of_the_old(plane, maps):
     wait_until(lambda: not plane._proxy.watches(), WAIT_S, "earlier watches have ended")
     plane._proxy.follow(plane._proxy._shared.recorder, activity := Activity())
@@ -335,6 +359,8 @@ def test_a_program_has_settled_once_its_new_leader_has_the_watches_of_the_old(pl
     assert settling.awaited(*arguments) == "the program to watch again"
     with new._answer("GET", f"{maps}?watch=1", None, {}):
         wait_until(lambda: not settling.awaited(*arguments), WAIT_S, "it has settled")
+        settling.note_thaw()
+        assert settling.awaited(*arguments) == "the former leader to give up"
 
 
 PROTOBUF_DRY_RUN = "k8s\0\n\x13\n\x02v1\x12\rDeleteOptions\x12\x05*\x03All"
