@@ -54,7 +54,7 @@ class Difference:
 
 
 class Expected:
-    """What the references have in common. The first one decides which names there are.
+    """What the references have in common.
 
     Attributes:
         disagreements: the names of which two references have different numbers.

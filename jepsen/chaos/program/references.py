@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
 from jepsen.chaos.compare import findings
-from jepsen.chaos.compare.expected import Difference, Expected
+from jepsen.chaos.compare.expected import Expected
 from jepsen.chaos.compare.state import State
 from jepsen.chaos.program.outcome import Outcome
 from jepsen.chaos.program.plan import Plan
@@ -40,6 +40,7 @@ class Comparison:
         self._expected: Expected | None = None
         self._work_s = 0.0
         self._count = 0
+        self._is_patient = False
 
     def trial(self, plan: Plan, progress: Progress) -> Outcome:
         """Run a trial with faults, and fill in its differences."""
@@ -55,8 +56,8 @@ class Comparison:
         return outcome
 
     def _learn(self, progress: Progress) -> Expected:
-        _, first = self._reference(progress, Goal())
-        outcome, second = self._reference(progress, Goal(first=first))
+        _, first = self._reference(progress, Goal(is_patient=self._is_patient))
+        outcome, second = self._reference(progress, Goal(first=first, is_patient=self._is_patient))
         self._expected = expected = Expected([first, second])
         if disagreements := expected.disagreements:
             example = findings.words(disagreements[0], first.secrets | second.secrets)
@@ -89,24 +90,19 @@ class Comparison:
 
     def _compare(self, outcome: Outcome, state: State, progress: Progress) -> None:
         assert self._expected is not None
-        differences = self._expected.differences(state)
-        if outcome.still_ran and self._may_be_early(differences):
-            progress.say("All similar keys differ, so the references may have ended too early.")
-            _, patient = self._reference(progress, Goal(is_patient=True))
-            self._expected = Expected([patient, *self._expected.references])
-            differences = self._expected.differences(state)
-        states = (state, *self._expected.references)
-        outcome.secrets = frozenset().union(*(each.secrets for each in states))
-        # Only the isolated ones are certain without a patient reference.
-        isolated = [each for each in differences if each.is_isolated]
-        is_confirmed = not outcome.still_ran or self._count > 2
-        outcome.differences = differences if is_confirmed else isolated
-        outcome.notes += _compared(self._expected, state)
-
-    def _may_be_early(self, differences: Sequence[Difference]) -> bool:
-        """A program that takes its next step after half a minute was at rest in the references."""
-        is_patient = self._count > 2
-        return bool(differences) and not is_patient and not any(d.is_isolated for d in differences)
+        expected, differences = self._expected, self._expected.differences(state)
+        # A program that takes its next step after half a minute was at rest in the references.
+        # That would show in all similar entries, so an isolated difference is certain.
+        if differences and outcome.still_ran and not self._is_patient:
+            differences = [each for each in differences if each.is_isolated]
+            if not differences:
+                progress.say("All similar keys differ, so the references may have ended too early.")
+                self._is_patient = True
+                expected = self._learn(progress)
+                differences = expected.differences(state)
+        outcome.differences = differences
+        outcome.secrets = state.secrets.union(*(each.secrets for each in expected.references))
+        outcome.notes += _compared(expected, state)
 
 
 def _compared(expected: Expected, state: State) -> list[str]:

@@ -101,7 +101,7 @@ def test_a_service_that_takes_its_last_step_late_is_not_blamed(tmp_path, monkeyp
     options = ("--load=true", "--steps=delay@1", "--fault-seconds=6", "--patience=12")
     monkeypatch.chdir(tmp_path)
     code, output = run(tmp_path / "out", *options, script=script)
-    assert (code, "reference 3, without faults" in output) == (0, True), output
+    assert (code, "reference 4, without faults" in output) == (0, True), output
 
 
 @pytest.mark.parametrize(
