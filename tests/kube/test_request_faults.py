@@ -334,8 +334,11 @@ def test_fail_write_fails_the_writes_to_one_resource_at_a_time_and_no_read(plane
         turns = fault.detail.removeprefix("on ").split(", then ")
         assert sorted(turns) == list(paths)
         for failing, other in (turns, turns[::-1]):
-            next(script)
+            has_hit = next(script).until
+            assert not has_hit()
             assert status_of(api.request, "POST", paths[failing], body) == 500
+            assert has_hit()
+            next(script)
             assert api.answers(paths[failing])
             api.request("POST", paths[other], body)
     assert fault.hits == 2

@@ -54,7 +54,7 @@ class Difference:
 
 
 class Expected:
-    """What the references have in common.
+    """The part of the state that the references have in common.
 
     Attributes:
         disagreements: the names of which two references have different numbers.

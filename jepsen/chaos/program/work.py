@@ -28,7 +28,7 @@ _POLL_S: Final = 0.05
 
 
 class Goal(NamedTuple):
-    """What a trial of --compare waits for.
+    """The state for which a trial of --compare waits.
 
     Attributes:
         expected: None in a reference.

@@ -35,7 +35,7 @@ class Shared(Interception):
     Attributes:
         held: the number of each caller's requests that its gate has stopped.
         oldest: for a caller and the prefix of a resource, the oldest revision to watch from.
-        written: the resources that any caller has worked on, such as "jobs.batch/status".
+        written: counts all callers' work by resource and verb: ("jobs.batch/status", "patch").
     """
 
     activity: Activity = field(default_factory=Activity)
@@ -44,7 +44,7 @@ class Shared(Interception):
     gates: defaultdict[str, Gate] = field(default_factory=lambda: defaultdict(Gate))
     held: Counter[str] = field(default_factory=Counter)
     oldest: dict[tuple[str, bytes], int] = field(default_factory=dict)
-    written: set[str] = field(default_factory=set)
+    written: Counter[tuple[str, str]] = field(default_factory=Counter)
 
 
 class Exchange:
@@ -213,7 +213,8 @@ class Exchange:
             elif request.is_work:
                 shape = request.shape(facts.name or request.name)
                 shared.activity.on_write(self._caller, call, {shape: 0})
-                shared.written.add(f"{request.full_resource}/{request.subresource}".rstrip("/"))
+                resource = f"{request.full_resource}/{request.subresource}".rstrip("/")
+                shared.written[resource, request.verb] += 1
 
     def _allow_watch_from(self, revision: int) -> None:
         """Note the revision of a list, or of the bookmark that ends a streamed list."""

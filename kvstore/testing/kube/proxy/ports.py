@@ -79,8 +79,8 @@ class RequestProxy(Interceptor[Shared]):
         """Return those that are open."""
         return self._each(lambda _: True, lambda _: None)
 
-    def written(self) -> set[str]:
-        """Return the resources that any caller has worked on, such as "jobs.batch/status"."""
+    def written(self) -> Counter[tuple[str, str]]:
+        """Count all callers' work by resource and verb: ("jobs.batch/status", "patch")."""
         return self._call(self._shared.written.copy)
 
     def port(self, caller: str) -> int:
