@@ -234,7 +234,8 @@ def _add_program_options(group: argparse._ArgumentGroup) -> None:
         "--timeout",
         type=above_zero,
         metavar="SECONDS",
-        help="time for the first call, and for the exit or the check after healing (default 30)",
+        help="time for the first call, and after healing for the exit, the check, or the end of the"
+        " work of --compare (default 30)",
     )
     group.add_argument(
         "--shrink",

@@ -25,8 +25,7 @@ from kvstore.text.words import count, printable
 ADVICE: Final = {
     How.MISSING: "Repeat a write that has failed, and record that work is done only after it is.",
     How.LEFT_OVER: (
-        "Give what you create a name that a retry finds again. Remove a finalizer only after the"
-        " cleanup has succeeded."
+        "Give what you create a name that a retry finds again, and repeat a failed cleanup."
     ),
     How.DIFFERENT: (
         "Repeat work that has failed, and make it safe to do twice. If this may differ after"

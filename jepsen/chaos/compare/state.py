@@ -77,10 +77,16 @@ class Entry:
 
 @dataclass(frozen=True, slots=True, repr=False)
 class State:
-    """All that is compared. `secrets` are the values that no sentence may contain."""
+    """All that is compared.
+
+    Attributes:
+        secrets: the values that no sentence may contain.
+        unused: the patterns of --ignore that have matched nothing.
+    """
 
     entries: Sequence[Entry]
     secrets: frozenset[str] = field(default=frozenset(), compare=False)
+    unused: frozenset[str] = field(default=frozenset(), compare=False)
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -101,8 +107,8 @@ class Reader:
         ignored: the patterns of --ignore.
         background: the field managers that belong to the control plane, and not to the program.
         """
-        patterns = (".*".join(map(re.escape, each.split("*"))) for each in ignored)
-        self._ignored = re.compile("|".join(patterns) or "(?!)", re.DOTALL)
+        self._ignored = {each: _compiled(each) for each in ignored}
+        self._unused = set(self._ignored)
         self._background = background
         self._parsed: dict[tuple[bytes, int], _Parsed] = {}
         self._first_data: defaultdict[bytes, dict[str, str]] = defaultdict(dict)
@@ -122,7 +128,8 @@ class Reader:
         self._parsed = {each: known.get(each) or self._parse(p) for each, p in versions.items()}
         kept = _without_garbage(list(self._parsed.values()))
         secrets = (secret for each in self._parsed.values() for secret in each.secrets)
-        return State([each.entry for each in kept if each.entry], frozenset(secrets))
+        entries = [each.entry for each in kept if each.entry]
+        return State(entries, frozenset(secrets), frozenset(self._unused))
 
     def _parse(self, pair: KeyValue) -> _Parsed:
         stored = decode(pair.key, pair.value, secrets=True)
@@ -183,7 +190,9 @@ class Reader:
         return manager.get("manager") in self._background
 
     def _ignores(self, text: str) -> bool:
-        return bool(self._ignored.fullmatch(text))
+        matching = {name for name, pattern in self._ignored.items() if pattern.fullmatch(text)}
+        self._unused -= matching
+        return bool(matching)
 
     def _fields(self, value: Any) -> Fields:
         found = defaultdict(list)
@@ -211,6 +220,12 @@ def without_times(text: str) -> str:
         return TIME if abs(int(found[1]) - time.time()) < _DAY_S else found[0]
 
     return _UNIX_TIME.sub(of_today, _DATE.sub(TIME, text))
+
+
+def _compiled(pattern: str) -> re.Pattern[str]:
+    """Only * is special, since paths have brackets. A final slash makes a prefix, as on etcd."""
+    parts = (pattern + "*" * pattern.endswith("/")).split("*")
+    return re.compile(".*".join(map(re.escape, parts)), re.DOTALL)
 
 
 def _structure(value: bytes) -> Any:

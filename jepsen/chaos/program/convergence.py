@@ -19,6 +19,10 @@ QUIET_S: Final = 5.0
 KUBERNETES_QUIET_S: Final = 12.0
 """A state that has not changed for so long is at rest. Controllers often look again after 10 s."""
 _READ_EVERY_S: Final = 0.5
+_OF_KUBE_APISERVER: Final = tuple(
+    f"api-priority-and-fairness-config-{role}-v1" for role in ("producer", "consumer")
+)
+"""The field managers that it has beside its own name."""
 _PAGE: Final = 500
 
 
@@ -42,7 +46,7 @@ class Convergence:
         managers = (
             ("kubelet" if name == NODES else name for name in plane._components) if plane else ()
         )
-        self._reader = Reader(plan.ignored, set(managers))
+        self._reader = Reader(plan.ignored, {*managers, *_OF_KUBE_APISERVER})
         self._has_news = False
         self.quiet_s = min(KUBERNETES_QUIET_S if plane else QUIET_S, plan.patience_s)
 

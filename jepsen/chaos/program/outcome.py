@@ -13,6 +13,7 @@ from jepsen.chaos.program.copies import Copy
 from jepsen.chaos.program.plan import Plan
 from kvstore.testing.checks import futile, verdict
 from kvstore.testing.checks.verdict import Verdict
+from kvstore.testing.faults import failing_writes
 from kvstore.testing.faults.steps import Step
 from kvstore.testing.recording import records
 from kvstore.testing.recording.records import Validity
@@ -85,7 +86,7 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
         return replace(judged, validity=Validity.UNKNOWN), f"Unknown: {outcome.untested}."
     if judged.validity is Validity.INVALID:
         return judged, f"Invalid: {judged.reason}."
-    if why := _unproven(outcome, named, judged):
+    if why := _unproven(outcome, named, judged) or _closed_in_vain(plan, outcome):
         unknown = replace(judged, validity=Validity.UNKNOWN)
         return unknown, f"Unknown: the program passed, but {why}."
     hits = [fault.name for _, fault in outcome.hits]
@@ -99,7 +100,8 @@ def _with_differences(judged: Verdict, outcome: Outcome) -> Verdict:
     found = findings.found(outcome.differences, outcome.secrets, outcome.recording, judged.history)
     entries = outcome.state.entries if outcome.state else ()
     noun = "object" if any(each.kind for each in entries) else "key"
-    differ = count(len(outcome.differences), f"{noun} differs", f"{noun}s differ")
+    total = sum(abs(len(each.actual) - len(each.expected)) or 1 for each in outcome.differences)
+    differ = count(total, f"{noun} differs", f"{noun}s differ")
     reason = f"{differ} from the runs without faults"
     return replace(
         judged,
@@ -108,6 +110,16 @@ def _with_differences(judged: Verdict, outcome: Outcome) -> Verdict:
         found=[*found, *judged.found],
         errors=[*judged.errors, *(each.check for each in found)],
     )
+
+
+def _closed_in_vain(plan: Plan, outcome: Outcome) -> str:
+    """Say so if the last faults on a controller found no work. Earlier damage may be repaired."""
+    is_default = plan.compare and plan.kubernetes and not plan.named_faults and plan.steps is None
+    last = [fault for _, fault in outcome.steps[-1:] if fault.name == failing_writes.NAME]
+    if not is_default or any(fault.effect for fault in last):
+        return ""
+    advice = "; let --load keep changing objects for at least 30 s, and for all faults 3 minutes"
+    return f"it wrote nothing that {failing_writes.NAME} could hit{advice * bool(plan.load)}"
 
 
 def _unproven(outcome: Outcome, named: Sequence[str], judged: Verdict) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
@@ -17,6 +18,8 @@ from kvstore.text.words import count
 
 MIN_S: Final = 10.0
 """Faults last this long even after a shorter load, since the program has yet to act on it."""
+CLOSING_S: Final = 45.0
+"""On Kubernetes, time for a last fault that outlasts a Lease, and then for the closing ones."""
 MAX_LISTED: Final = 5
 _ALWAYS_RANDOM: Final = (".uid", ".name")
 """The ends of the fields that tell objects apart, which nobody expects to be compared."""
@@ -47,13 +50,20 @@ class Comparison:
         try:
             expected = self._expected or self._learn(progress)
             if self._fits_load:
-                plan = replace(plan, seconds=max(self._work_s, MIN_S), owed=())
+                plan = replace(plan, seconds=self._seconds(plan), owed=())
+            progress.say("the run with faults")
             outcome = self._run(plan, progress, Goal(expected, self._work_s))
             if outcome.state is not None:
                 self._compare(outcome, outcome.state, progress)
         except _Unusable as unusable:
             return unusable.outcome
         return outcome
+
+    def _seconds(self, plan: Plan) -> float:
+        """Return a time for the faults with which all of them come while --load runs."""
+        if plan.kubernetes and not plan.named_faults:
+            return max(self._work_s - CLOSING_S, 0.0)  # the closing faults find most
+        return max(self._work_s, MIN_S)
 
     def _learn(self, progress: Progress) -> Expected:
         _, first = self._reference(progress, Goal(is_patient=self._is_patient))
@@ -68,6 +78,7 @@ class Comparison:
             )
         elif not expected.has_fixed_part:
             why = "every value differs" if first.entries else "no key without a lease is left"
+            why += ", apart from those of --ignore," * bool(self._plan.ignored)
             outcome.untested = f"there is nothing to compare: {why} after two runs without faults"
         if outcome.untested:
             raise _Unusable(outcome)
@@ -116,4 +127,10 @@ def _compared(expected: Expected, state: State) -> list[str]:
     if random:
         more = f" and {len(random) - MAX_LISTED:,} more" * (len(random) > MAX_LISTED)
         told.append(f"Not compared, since it is random: {', '.join(random[:MAX_LISTED])}{more}.")
+    unused = set(state.unused).intersection(*(each.unused for each in expected.references))
+    told += (
+        f"--ignore {shlex.quote(pattern)} has matched nothing; write a whole name, with * for any"
+        " text, or a field with its first dot."
+        for pattern in sorted(unused)
+    )
     return [" ".join(told)]

@@ -81,10 +81,12 @@ class Work:
         return self._samples.notes if self._samples else []
 
     async def prepare(self, has_written: Callable[[], bool]) -> None:
-        """Create the first copies of the samples, and let the program work on them."""
-        if self._samples is None:
-            return
+        """Create the first copies of the samples, if any, and let the program begin its work."""
         timeout_s = self._plan.timeout_s
+        if self._samples is None:
+            if self._plan.kubernetes:  # after a short load, the faults on writes come at once
+                await self._until(has_written, timeout_s)
+            return
         self._progress.phase("creating the first objects")
         await self._await_load(asyncio.create_task(self._samples.prepare()), timeout_s)
         await self._until(has_written, timeout_s)
@@ -143,7 +145,7 @@ class Work:
         if expected is None:
             self._progress.phase("waiting until nothing changes")
         else:
-            self._progress.phase("waiting for the references' state", plan.patience_s)
+            self._progress.phase("waiting for the same state as without faults")
         limit_s = plan.patience_s + plan.timeout_s + work_s
         try:
             return await self._convergence.at_rest(rest_s, is_over, limit_s)

@@ -185,12 +185,14 @@ def test_a_random_password_may_be_replaced_only_if_a_reference_replaces_it_too(r
         (fail_a_condition, ".status.conditions[*].status"),
         (fail_a_condition, "Widget"),
         (leak_a_child, "ConfigMap default/*-extra"),
+        (leak_a_child, "/registry/configmaps/"),
         (leak_a_child, "/registry/configmaps/default/widget-900-extra"),
     ],
 )
 def test_what_is_ignored_may_differ_and_nothing_else(bug, pattern):
     bug(run := Run(1, 3))
     assert told(expected(1, pattern), run.state(pattern)) == []
+    assert run.state(pattern, "status.size").unused == {"status.size"}
     duplicate_a_child(run)
     assert len(told(expected(1, pattern), run.state(pattern))) == 1
 

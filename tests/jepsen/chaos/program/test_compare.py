@@ -5,6 +5,13 @@ import re
 import pytest
 
 from jepsen.chaos import arguments
+from jepsen.chaos.faults import FOR_CONTROLLERS
+from jepsen.chaos.program.outcome import Outcome, judge
+from jepsen.chaos.program.plan import Plan
+from kvstore.testing.faults.steps import Step
+from kvstore.testing.recording.calls import Call, Hit
+from kvstore.testing.recording.records import Fault
+from kvstore.testing.recording.run import Process, Reach, Recording
 from tests.jepsen.programs import chaos_here
 
 QUICK = ("--compare", "--seed=1", "--size=1", "--fault-seconds=1", "--pause-seconds=0.1")
@@ -121,3 +128,34 @@ def test_options_that_cannot_be_compared_are_refused(tmp_path, options, sentence
 def test_abbreviations_of_released_options_keep_their_meaning():
     _, options, _ = arguments.parse(["--co", "2", "--lo", "--pa=3", "--", "true"])
     assert (options.copies, options.loop, options.pause_seconds) == (2, True, 3)
+
+
+@pytest.mark.parametrize(("effect", "validity"), [(0, "unknown"), (1, "valid")])
+def test_a_controller_passes_only_if_the_last_fault_has_hit_a_write(tmp_path, effect, validity):
+    hit = Call(0, 1, "create", b"/api/v1/namespaces/default/secrets/a", hits=(Hit(0, "delay"),))
+    faults = [Fault("delay", [], 0, 1, effect=1), Fault("fail-write", [], 2, 3, effect=effect)]
+    recording = Recording(
+        processes=[Process("program", [hit])],
+        faults=faults,
+        reach={fault.name: Reach.CALLS for fault in faults},
+    )
+    outcome = Outcome(FOR_CONTROLLERS, recording, steps=[(Step(1, f.name), f) for f in faults])
+    numbers = ("copies", "patience_s", "seed", "seconds", "fault_s", "pause_s", "timeout_s", "size")
+    others = {
+        "command": (),
+        "check": "",
+        "loop": False,
+        "faults": (),
+        "steps": None,
+        "user": "",
+        "cluster": {},
+    }
+    plan = Plan(
+        **dict.fromkeys(numbers, 1) | others,
+        load="./load.sh",
+        compare=True,
+        kubernetes=True,
+        directory=tmp_path,
+    )
+    verdict, sentence = judge(plan, outcome)
+    assert (verdict.validity, "let --load keep changing" in sentence) == (validity, not effect)
