@@ -318,7 +318,7 @@ def test_the_silence_of_chaos_lets_each_resource_lag_in_turn_in_all_copies(plane
     assert (fault.detail, fault.proof) == ("on configmaps, then secrets", "4 watches")
 
 
-def test_fail_write_fails_the_writes_to_one_resource_at_a_time_and_no_read(plane, maps):
+def test_fail_write_fails_one_kind_of_write_at_a_time(plane, maps):
     api, paths = (
         client(plane),
         {"configmaps": maps, "secrets": maps.replace("configmaps", "secrets")},
@@ -331,7 +331,7 @@ def test_fail_write_fails_the_writes_to_one_resource_at_a_time_and_no_read(plane
         script_of(kubernetes_kinds.fail_write, plane),
     )
     with next(script) as fault:
-        turns = fault.detail.removeprefix("on ").split(", then ")
+        turns = fault.detail.removeprefix("on create ").split(", then create ")
         assert sorted(turns) == list(paths)
         for failing, other in (turns, turns[::-1]):
             has_hit = next(script).until
@@ -339,7 +339,7 @@ def test_fail_write_fails_the_writes_to_one_resource_at_a_time_and_no_read(plane
             assert status_of(api.request, "POST", paths[failing], body) == 500
             assert has_hit()
             next(script)
-            assert api.answers(paths[failing])
+            api.request("PATCH", f"{paths[failing]}/written", {}, MERGE)
             api.request("POST", paths[other], body)
     assert fault.hits == 2
     api.request("POST", paths[turns[-1]], body)

@@ -14,7 +14,7 @@ from kvstore.testing.checks.run import when
 from kvstore.testing.kube.programs import APISERVER
 from kvstore.testing.kube.proxy import requests
 from kvstore.testing.recording import causes
-from kvstore.testing.recording.calls import VERBS, WAITING, WRITE_VERBS, Action, Call
+from kvstore.testing.recording.calls import OK, VERBS, WAITING, WRITE_VERBS, Action, Call
 from kvstore.testing.recording.key_history import KeyHistory, Version
 from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.testing.recording.run import Change, Recording, Role
@@ -108,6 +108,8 @@ class _Explainer:
         self._recording, self._history = recording, history
         self._faults = [fault for fault in recording.faults if fault.effect]
         self._troubles = _troubles(recording)
+        calls = (c for each in recording.processes if each.role is Role.PROGRAM for c in each.calls)
+        self._accepted = [call for call in calls if call.method in WRITE_VERBS and call.code == OK]
         self._applied = {write.call for write in history.unanswered}
         self._inputs = _inputs(recording, history)
         self._inputs_by_name: dict[str, bytes | None] = {}
@@ -161,7 +163,12 @@ class _Explainer:
         related = [t for t in during if source and self._input_of(_name(t.call)) == source]
         suspects = (own if difference.how is not How.DIFFERENT else None) or related or own
         if suspects and not difference.is_replaced:
-            return self._blame(suspects[-1])
+            # Work that has stopped is explained by its last error. If it went on, a retry has
+            # skipped something, and the later errors have come too late to be the cause.
+            last = suspects[-1].call
+            later = (call for call in self._accepted if call.start > last.end)
+            went_on = suspects is related and any(self._input_of(_name(c)) == source for c in later)
+            return self._blame(suspects[0 if went_on and not is_last_write else -1])
         if is_last_write or not versions:
             return self._at_last_write(entry)
         change, verb = (deletion, "deleted") if deletion else (versions[0].change, "created")

@@ -29,7 +29,7 @@ LEFT_ALONE: Final = 3
 _MOMENTS: Final = {
     "lose-answer": (0.1, 0.4, 0.7, 1.0),
     "fail": (0.1, 0.4, 0.7, 1.0),
-    "fail-write": tuple(0.05 + 0.6 * step for step in range(24)),
+    "fail-write": tuple(0.05 + 0.6 * step for step in range(28)),
     "silence-watch": (0.2, 2.2, 4.2, 6.2),
 }
 """The seconds after a fault's start at which steps come. Each turn of a fault needs its own."""

@@ -153,7 +153,7 @@ def fail(scene: Scene) -> Script:
 
 @_on_requests(needs=Need.WRITE, length=0, closing=3)
 def fail_write(scene: Scene) -> Script:
-    """Answer all writes to one resource with 500, for up to eight written resources in turn."""
+    """Answer one kind of write at a time with 500, such as "create secrets"; up to eight kinds."""
     yield from failing_writes.in_turn(scene, _plane(scene))
 
 

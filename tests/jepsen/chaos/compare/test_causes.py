@@ -23,7 +23,7 @@ def pair(kind, name, revision=1, **fields):
     return KeyValue(key=key, value=json.dumps(whole).encode(), mod_revision=revision)
 
 
-def explain(expected, actual, order, deleted=""):
+def explain(expected, actual, order, deleted="", went_on=False):
     """Each Widget's child fails to be created in the second of its place in `order`."""
     changes = [Change.of(0, pair("Widget", n, r), deleted=False) for r, n in enumerate(NAMES, 1)]
     stores = [Call(0, 0, "Txn", revision=change.revision) for change in changes]
@@ -33,6 +33,8 @@ def explain(expected, actual, order, deleted=""):
     for second, name in enumerate(order, 1):
         time, path = second * NS_PER_S, f"/api/v1/namespaces/default/childs/{name}-child".encode()
         calls.append(Call(time, time, "create", path, code="500", hits=(Hit(time, "fail"),)))
+    if went_on:
+        calls.append(Call(9 * NS_PER_S, 9 * NS_PER_S, "create", calls[-1].key))
     faults = [Fault("fail", [], 0, 10 * NS_PER_S, effect=1)]
     faults.append(Fault("cut-copy", ["program"], 20 * NS_PER_S, 30 * NS_PER_S, effect=1))
     recording = Recording(
@@ -63,3 +65,9 @@ def test_a_leak_is_tied_to_the_deletion_that_the_program_has_missed():
         "The Child default/w-1-child is left over. The Widget default/w-1 was deleted at 21.0 s,"
         " after cut-copy program at 20.0 s."
     )
+
+
+def test_work_that_went_on_is_tied_to_its_first_error_and_other_work_to_its_last():
+    for went_on, second in ((True, 1), (False, 3)):
+        finding = explain([pair("Other", "w-1-other")], [], ["w-1"] * 3, went_on=went_on)
+        assert finding.time == second * NS_PER_S
