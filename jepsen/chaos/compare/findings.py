@@ -159,6 +159,7 @@ class _Explainer:
         is_last_write = is_duplicate or difference.is_replaced
         until = self._at_last_write(entry).time if is_last_write else self._recording.end
         during = [each for each in self._troubles if since <= each.call.start <= until]
+        during = [each for each in during if not self._was_throttled(each.call)]
         own = [each for each in during if _is_on(each.call, entry)]
         related = [t for t in during if source and self._input_of(_name(t.call)) == source]
         suspects = (own if difference.how is not How.DIFFERENT else None) or related or own
@@ -175,6 +176,13 @@ class _Explainer:
         fault = self._fault_before(change.time)
         title = (versions[0].change.value or "").strip("()")
         return _Cause(change.time, f"The {title} was {verb} {when(change.time, fault)}.", fault)
+
+    def _was_throttled(self, call: Call) -> bool:
+        """client-go repeats a request after 429, so its caller never sees that error."""
+        same = (
+            each for each in self._accepted if (each.method, each.key) == (call.method, call.key)
+        )
+        return call.code.startswith("429") and any(each.start > call.end for each in same)
 
     def _blame(self, trouble: _Trouble) -> _Cause:
         who, call, fault = trouble
