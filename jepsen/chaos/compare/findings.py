@@ -12,8 +12,7 @@ from jepsen.chaos.compare.state import Entry
 from kvstore.testing.checks.finding import Finding, Found, Level
 from kvstore.testing.checks.run import when
 from kvstore.testing.kube.programs import APISERVER
-from kvstore.testing.kube.proxy import requests
-from kvstore.testing.recording import causes
+from kvstore.testing.recording import causes, requests
 from kvstore.testing.recording.calls import OK, VERBS, WAITING, WRITE_VERBS, Action, Call
 from kvstore.testing.recording.key_history import KeyHistory, Version
 from kvstore.testing.recording.records import NS_PER_S, Fault

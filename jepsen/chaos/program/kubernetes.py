@@ -18,6 +18,7 @@ from kvstore.testing.faults.kubernetes_kinds import past_lease_s
 from kvstore.testing.kube import faults, leadership, manifests
 from kvstore.testing.kube.control_plane import ControlPlane, store_flags
 from kvstore.testing.kube.programs import APISERVER
+from kvstore.testing.recording.causes import is_outage
 from kvstore.testing.recording.recorder import Recorder
 
 SET_UP_S: Final = 1.5
@@ -66,7 +67,7 @@ class Deployment:
         outages = [
             (fault.start, now if fault is self._nemesis.current else fault.end)
             for fault in self._nemesis.injected
-            if leadership.is_outage(fault, self._plan.catalogue[fault.name]._reach, copy.name)
+            if is_outage(fault, self._plan.catalogue[fault.name]._reach, copy.name)
         ]
         calls = self._proxy.recorded(lambda recorder: recorder.calls_of(copy.name, began))
         return leadership.has_lost_lease(calls, outages, now, now if healing is None else healing)

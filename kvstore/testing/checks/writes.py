@@ -6,7 +6,7 @@ from collections.abc import Collection
 from functools import lru_cache
 from typing import Final
 
-from kvstore.testing.kube.proxy import requests
+from kvstore.testing.recording import requests
 from kvstore.testing.recording.calls import OK, WRITE_VERBS, Call
 
 _ELECTIONS: Final = ("leases", "leasecandidates")

@@ -16,7 +16,7 @@ from kvstore.testing.faults.cluster_kinds import draw_seed
 from kvstore.testing.faults.injection import FaultMissed
 from kvstore.testing.faults.kind import Scene, Script, Wait
 from kvstore.testing.kube import faults
-from kvstore.testing.kube.proxy.requests import target
+from kvstore.testing.recording.requests import target
 
 if TYPE_CHECKING:
     from kvstore.testing.kube.control_plane import ControlPlane

@@ -17,24 +17,14 @@ from itertools import pairwise
 from statistics import median_low
 from typing import Final
 
-from kvstore.testing.kube.programs import APISERVER
 from kvstore.testing.recording.calls import OK, OPEN, WRITE_VERBS, Call
-from kvstore.testing.recording.records import NS_PER_S, Fault
-from kvstore.testing.recording.run import Reach
+from kvstore.testing.recording.records import NS_PER_S
 
 Period = tuple[int, int]
 EXIT_NS: Final = NS_PER_S
 """Time from the decision to exit until the exit is seen."""
 _INTERVALS: Final = 5
 """The last ones between renewals that tell how often a process renews."""
-
-
-def is_outage(fault: Fault, reach: Reach, copy: str) -> bool:
-    """Return whether a fault can keep a copy from renewing without a failed request to show it."""
-    if reach is Reach.DATA:
-        return True  # kube-apiserver is down during the restore
-    named = copy in fault.targets or APISERVER in fault.targets
-    return named and reach in (Reach.PROCESSES, Reach.CONNECTIONS)
 
 
 def has_lost_lease(calls: Sequence[Call], outages: Sequence[Period], now: int, before: int) -> bool:

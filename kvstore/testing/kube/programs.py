@@ -6,7 +6,9 @@ import os
 import shutil
 from typing import Final
 
-APISERVER: Final = "kube-apiserver"
+from kvstore.testing.recording import run
+
+APISERVER: Final = run.APISERVER
 CONTROLLER_MANAGER: Final = "kube-controller-manager"
 SCHEDULER: Final = "kube-scheduler"
 KUBECTL: Final = "kubectl"

@@ -2,6 +2,7 @@
 
 records       faults and samples, which runs that test the server have too
 calls         one call, with its operations, watches and renewals
+requests      the verb and the resource in a request to kube-apiserver
 run           the `Recording`: processes, the store's events and the faults
 recorder      collects it, within a bound
 file          saves it

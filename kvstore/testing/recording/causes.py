@@ -12,7 +12,7 @@ from typing import Final
 
 from kvstore.testing.recording.calls import WAITING, Call, Hit
 from kvstore.testing.recording.records import NS_PER_S, Fault
-from kvstore.testing.recording.run import Process, Reach, Recording
+from kvstore.testing.recording.run import APISERVER, Process, Reach, Recording
 
 SLOW_NS: Final = NS_PER_S // 10
 """A call that takes longer while the members have a fault was held up by it."""
@@ -205,6 +205,14 @@ def _disturbance(call: Call) -> tuple[int, int] | None:
         return (call.end, call.end) if call.failed and not _last_hit(call, call.end) else None
     unusual = call.failed or call.end - call.start > SLOW_NS
     return (call.start, call.end) if unusual and not call.hits else None
+
+
+def is_outage(fault: Fault, reach: Reach, copy: str) -> bool:
+    """Return whether a fault can keep a copy from renewing a Lease, with no request to show it."""
+    if reach is Reach.DATA:
+        return True  # kube-apiserver is down during the restore
+    named = copy in fault.targets or APISERVER in fault.targets
+    return named and reach in (Reach.PROCESSES, Reach.CONNECTIONS)
 
 
 def name(fault: Fault) -> str:

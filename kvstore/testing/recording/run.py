@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
+from typing import Final
 
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.testing.recording.calls import Call
 from kvstore.testing.recording.records import Fault, Sample
 from kvstore.text.words import value_words
+
+APISERVER: Final = "kube-apiserver"
+"""Its name as a process, and as the target of a fault."""
 
 
 @dataclass(frozen=True, slots=True)

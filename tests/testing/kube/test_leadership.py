@@ -4,8 +4,9 @@ import pytest
 
 from jepsen.chaos.faults.apiserver import RestartApiserver
 from jepsen.chaos.faults.catalogue import ON_KUBERNETES
-from kvstore.testing.kube.leadership import has_lost_lease, is_outage
+from kvstore.testing.kube.leadership import has_lost_lease
 from kvstore.testing.recording.calls import Call, Hit
+from kvstore.testing.recording.causes import is_outage
 from kvstore.testing.recording.records import Fault
 
 S = 10**9

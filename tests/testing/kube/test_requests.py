@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kvstore.testing.calls.streams import Head
 from kvstore.testing.checks import selectors
 from kvstore.testing.kube.proxy import bodies, selection
-from kvstore.testing.kube.proxy.requests import parse
+from kvstore.testing.recording.requests import parse
 
 SPACE = "/api/v1/namespaces/shop"
 

@@ -18,8 +18,8 @@ from kvstore.testing.checks.patience import Deadlines, Setback
 from kvstore.testing.checks.run import Life, Run, when
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.checks.terms import Term
-from kvstore.testing.kube.leadership import is_outage
 from kvstore.testing.recording.calls import OPEN, Call
+from kvstore.testing.recording.causes import is_outage
 from kvstore.testing.recording.key_history import key_shape
 from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.text.words import duration, quoted

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from google.protobuf.message import DecodeError
 
 from kvstore.testing.calls.streams import End, Head, Part
-from kvstore.testing.kube.proxy.requests import as_number
+from kvstore.testing.recording.requests import as_number
 from kvstore.text.kube.messages import envelope, first_field
 from kvstore.text.kube.objects import MAGIC, decode
 

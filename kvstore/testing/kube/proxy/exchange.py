@@ -17,8 +17,9 @@ from kvstore.testing.calls.interceptor import Interception
 from kvstore.testing.calls.record import GAVE_UP, Record
 from kvstore.testing.calls.rules import HANG, RESET, Rule
 from kvstore.testing.calls.streams import End, Head, Part, Reset, Stream, is_last
-from kvstore.testing.kube.proxy import bodies, requests, watches
+from kvstore.testing.kube.proxy import bodies, watches
 from kvstore.testing.kube.proxy.watches import OpenWatch, status_words
+from kvstore.testing.recording import requests
 from kvstore.testing.recording.calls import OK, Action, Ending, Operation
 from kvstore.testing.recording.recorder import Recorder
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from kvstore.testing.kube.api import Object
-from kvstore.testing.kube.proxy.requests import target
+from kvstore.testing.recording.requests import target
 
 _VERSION: Final = re.compile(r"^v[0-9]+((alpha|beta)[0-9]+)?(\.|$)")
 

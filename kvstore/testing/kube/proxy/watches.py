@@ -16,8 +16,8 @@ from kvstore.testing.calls.record import Record
 from kvstore.testing.calls.streams import End, Head, Part, Stream, is_last
 from kvstore.testing.calls.watches import HELD_BYTES
 from kvstore.testing.kube.proxy.bodies import Event, Events
-from kvstore.testing.kube.proxy.requests import Request
 from kvstore.testing.recording.calls import OK, Ending, Watch
+from kvstore.testing.recording.requests import Request
 
 CUT: Final = "CUT"
 """The code of a watch that has ended without an error, but before its client wanted."""

@@ -13,7 +13,16 @@ from tests.jepsen.programs import EXAMPLES, FAULT_OF, SYMPTOMS, chaos_here, exam
 def test_every_example_is_tested():
     files = {path.stem for path in EXAMPLES.iterdir() if path.is_file()}
     names = (*FAULT_OF, "controller")  # tests/kube/test_one_command.py runs that one
-    assert files == {f"{name}_{twin}" for name in names for twin in ("bug", "fixed")}
+    twins = {f"{name}_{twin}" for name in names for twin in ("bug", "fixed")}
+    assert files == twins | {"hundred_deposits"}
+
+
+@pytest.mark.long
+def test_the_example_without_an_assertion_fails_the_comparison(tmp_path):
+    options = ("--compare", "--seed=1", "--size=1", "--steps=lose-answer@1,lose-answer@2")
+    code, output = chaos_here(tmp_path, *options, "--", "bash", EXAMPLES / "hundred_deposits.sh")
+    assert code == 1, output
+    assert 'error different: The key "balance" is "1' in output
 
 
 @pytest.mark.long
