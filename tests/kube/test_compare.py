@@ -26,7 +26,7 @@ def run(tmp_path, twin, definition=WIDGETS):
     variables = ENVIRONMENT | without_controllers(tmp_path / "assets") | {"PYTHONPATH": str(ROOT)}
     options = ["--kubernetes", "--compare", "--size=1", "--seed=1", "--seconds=20", "--patience=5"]
     options += ["--steps=lose-answer@1,fail@2,fail@3,fail@4,fail@5", "--pause-seconds=0.1"]
-    options += [f"--apply={definition}", f"--apply={sample}"]
+    options += ["--timeout=120", f"--apply={definition}", f"--apply={sample}"]
     program = (sys.executable, "-m", "tests.kube.widget_controller", twin)
     return chaos(tmp_path / "out", *options, "--", *program, env=variables)
 

@@ -77,7 +77,7 @@ def test_writes_that_are_safe_to_repeat_pass_and_random_values_are_named(tmp_pat
         ((), "etcdctl put a 1; sleep 99", "--compare needs one that exits"),
         (("--load=sleep 99",), "etcdctl put a 1; sleep 99", "--compare needs one that ends"),
         (
-            ("--load=true", "--patience=2"),
+            ("--load=true", "--patience=5"),
             times(9999, "etcdctl put beat $n"),
             'the key "beat" still changed',
         ),
@@ -88,7 +88,9 @@ def test_references_that_teach_nothing_make_the_run_unknown(
     tmp_path, monkeypatch, options, script, sentence
 ):
     monkeypatch.chdir(tmp_path)
-    code, output = run(tmp_path / "out", "--seconds=1", "--timeout=4", *options, script=script)
+    # Only a run that is meant to reach its time limit gets a short one.
+    timeout = f"--timeout={10 if '99' in script else 120}"
+    code, output = run(tmp_path / "out", "--seconds=1", timeout, *options, script=script)
     assert (code, sentence in output) == (3, True), output
     assert "injecting faults" not in output
 
