@@ -68,6 +68,11 @@ def twins(request, tmp_path_factory):
 
 def same(twins, line, stdin="", ids=("", "")):
     """Run a line on both, with each one's own id in place of {}. Return both outputs."""
+    if re.match(r"member (add|promote|remove|update)", line):
+        # etcd answers a change of members before its Raft knows it as applied, and drops another
+        # that comes in between. Any write through the log ends that time.
+        for twin in twins:
+            etcdctl(twin, "del no-such-key")
     ours = kvstore(twins[0], line.format(ids[0]), stdin.encode())
     theirs = etcdctl(twins[1], line.format(ids[1]), stdin)
     assert comparable(ours) == comparable(theirs), (line, ours.stderr, theirs.stderr)
