@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from jepsen.chaos.arguments import TIMEOUT_S
+from jepsen.chaos.compare.expected import How
 from jepsen.chaos.invocation import REPORT, Invocation, UsageError
 from jepsen.chaos.program import notes, shrink, trial
 from jepsen.chaos.program.copies import CannotStart
@@ -168,6 +169,8 @@ def _how(outcome: Outcome) -> tuple[bool, ...]:
 
 
 def _problem(verdict: Verdict) -> str:
+    if verdict.failed_check in set(How):
+        return "the state differs from the runs without faults"
     return verdict.failure or f"the checks found {verdict.failed_check}"
 
 

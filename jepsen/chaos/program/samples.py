@@ -108,7 +108,8 @@ class SampleLoad:
         except ApiError as error:
             raise LoadError(f"the load cannot read the objects of --apply: {error}") from None
         if not self._samples:
-            raise LoadError(f"there is no load; pass your own with --load. {self.notes[0][:-1]}")
+            advice = "the samples cannot be copied into a load, so pass your own with --load"
+            raise LoadError(f"{advice}. {self.notes[0].removesuffix('.')}")
 
     def _add(self, sample: _Sample) -> None:
         try:

@@ -70,7 +70,7 @@ class Work:
 
     @property
     def is_the_programs(self) -> bool:
-        """Whether there is no load, so that the work ends when the program exits."""
+        """Whether the work ends when the program exits, as it does without a load."""
         return self._samples is None and not self._plan.load
 
     def read_samples(self) -> list[str]:
