@@ -244,7 +244,7 @@ def _check_and_open(
         received = received_snapshot(snap_dir, recovered.snapshot.index)
         if received.exists():
             check_pages(str(received))
-            backend.replace(received)
+            backend.replace(received).close()
             reader = None  # it reads the old file
             check_versions(backend, str(received))
             applied = load_applied(backend)

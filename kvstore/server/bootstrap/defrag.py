@@ -11,7 +11,7 @@ def pack(backend: Backend) -> None:
     """Switch to a packed copy, and note freed space for ``--auto-defrag``. Raises StorageError."""
     before = backend.size()
     backend.pack()
-    backend.switch()()
+    backend.switch().close()
     if backend.size() < before and Alarms(backend).nospace:
         freed_space.note(backend)
         backend.commit()

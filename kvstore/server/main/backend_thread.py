@@ -21,9 +21,10 @@ from functools import partial
 from threading import Event, Lock
 from typing import TypeVar
 
+from kvstore.server.main.freeing import close_after_readers
 from kvstore.server.main.loans import RECALLED, Failure, Loans
 from kvstore.server.node.member import Member
-from kvstore.server.storage.backend.contract import Backend
+from kvstore.server.storage.backend.contract import Backend, OldFile
 from kvstore.server.storage.errors import CopyFailed
 from kvstore.server.storage.room import COMMITS_BYTES, SPARE_BYTES
 
@@ -77,6 +78,12 @@ class BackendThread:
     def shutdown(self) -> None:
         """Stop the thread."""
         self._thread.shutdown()
+
+    def close_later(self, file: OldFile) -> asyncio.Task[None]:
+        """Close the backend's old file after its last reader. Its space is a loan until then."""
+        closing = asyncio.ensure_future(close_after_readers(file))
+        self.loans.until_done(closing)
+        return closing
 
     # Commits.
 
@@ -182,6 +189,8 @@ class BackendThread:
                     if recalled.is_set():
                         raise CopyFailed(error.path, RECALLED) from error
                     raise
-                let_go = self._backend.switch()
+                old = self._backend.switch()
                 self._member.quota.measure()
-                await self.run(let_go)
+                closing = self.close_later(old)
+                if not old.in_use:  # else a backup or a snapshot may keep it for long
+                    await closing

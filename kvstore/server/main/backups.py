@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO
 
+from kvstore.server.main import freeing
 from kvstore.server.main.conversion import Conversion, failed
 from kvstore.server.main.loans import Failure
 from kvstore.server.rpc.snapshot import PIECE_BYTES, Image
@@ -107,28 +108,37 @@ class Backups:
         Raises:
             EtcdError: the image cannot be taken, for example because a value is damaged.
         """
+        file: BinaryIO | None = None
         async with AsyncExitStack() as held:
-            async with self._one:
-                started = time.perf_counter()
-                await held.enter_async_context(self._reading_commit(failed))
-                need = self._backend.size_in_use() * 5 // 4 + SPARE_BYTES
-                if self._backend.room() < need:
-                    image: Image = await self._pipe(held)
-                else:
-                    image = await self._file(held)
-                took = time.perf_counter() - started
-            self._observe(took)
-            log.info(
-                "sending database snapshot to client",
-                extra={"total-bytes": image.size, "took": f"{took:.3f}s"},
-            )
-            yield image
+            try:
+                async with self._one:
+                    started = time.perf_counter()
+                    await held.enter_async_context(self._reading_commit(failed))
+                    need = self._backend.size_in_use() * 5 // 4 + SPARE_BYTES
+                    if self._backend.room() < need:
+                        image: Image = await self._pipe(held)
+                    else:
+                        file = self._unnamed_file()
+                        image = await self._fill(file)
+                    took = time.perf_counter() - started
+                self._observe(took)
+                log.info(
+                    "sending database snapshot to client",
+                    extra={"total-bytes": image.size, "took": f"{took:.3f}s"},
+                )
+                yield image
+            finally:
+                # Not in `held`: a callback that is cancelled there leaves a reference cycle.
+                if file is not None:
+                    await freeing.in_thread(file.close)
 
-    async def _file(self, held: AsyncExitStack) -> FileImage:
+    def _unnamed_file(self) -> BinaryIO:
         try:
-            file = held.enter_context(tempfile.TemporaryFile(dir=self._directory))  # noqa: SIM115
+            return tempfile.TemporaryFile(dir=self._directory)
         except OSError as error:
             raise failed(f"cannot create a file in {self._directory}: {error}") from error
+
+    async def _fill(self, file: BinaryIO) -> FileImage:
         async with AsyncExitStack() as until_made:
             conversion = await self._convert(file.fileno(), until_made)
             size = await conversion.told("size")

@@ -44,6 +44,11 @@ class Loans:
             del self._open[ended]
             ended.set_result(None)
 
+    def until_done(self, freeing: asyncio.Future[None]) -> None:
+        """Borrow space that is already being freed. A recall only waits for that."""
+        self._open[freeing] = lambda: None
+        freeing.add_done_callback(self._open.pop)
+
     @asynccontextmanager
     async def until_recalled(self, failure: Failure) -> AsyncIterator[None]:
         """Borrow for work that can be cancelled. A recall cancels it and raises `failure`."""

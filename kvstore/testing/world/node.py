@@ -316,7 +316,7 @@ class Node:
             path = str(datadir.received_snapshot(self.snap_dir, recovered.snapshot.index))
             if path in self.files:
                 self.observer.count("snapshot installed at a start")
-                self.backend.replace(path)
+                self.backend.replace(path).close()
                 applied = load_applied(self.backend)
                 assert applied is not None
         self.files.clear()

@@ -200,7 +200,7 @@ def test_long_reads_go_on_while_the_file_is_replaced_by_a_packed_one(tmp_path: P
     next(reading)
     member.put(b"written meanwhile")
     member.backend.pack()
-    member.backend.switch()()
+    member.backend.switch().close()
     member.put(b"written after")
     assert (drain(hashing), drain(reading)) == expected
     assert len(member.keys()) == 2 * SLICE_KEYS + 3

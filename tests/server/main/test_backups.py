@@ -137,7 +137,7 @@ def test_an_image_is_of_one_point_in_time(tmp_path: Path) -> None:
             if commits == 2:
                 async with store.commits:
                     store.backend.pack()
-                    store.backend.switch()()
+                    store.backend.switch().close()
             await asyncio.sleep(0)
         image = await taking
         found = values(await content(image))

@@ -54,7 +54,7 @@ def test_packing_shrinks_the_file_and_changes_nothing_in_it(
     """MNT-18: pages are filled up, which LMDB's own compacting copy does not do."""
     before, size = content(backend), backend.size()
     backend.pack()
-    backend.switch()()
+    backend.switch().close()
     assert content(backend) == before
     assert backend.size() == os.path.getsize(tmp_path / "db")
     assert backend.size() < size / 4
@@ -65,7 +65,7 @@ def test_packing_shrinks_the_file_and_changes_nothing_in_it(
 def test_packed_file_is_found_after_a_restart(backend: LmdbBackend, tmp_path: Path) -> None:
     before = content(backend)
     backend.pack()
-    backend.switch()()
+    backend.switch().close()
     backend.put(META, b"later", b"1")
     backend.commit()
     backend.close()
@@ -92,7 +92,7 @@ def test_packing_goes_on_without_the_lock_file(backend: LmdbBackend, tmp_path: P
     before = content(backend)
     (tmp_path / "db-lock").unlink()
     backend.pack()
-    backend.switch()()
+    backend.switch().close()
     assert content(backend) == before
 
 
@@ -102,7 +102,7 @@ def test_pending_writes_stay_pending(backend: LmdbBackend, tmp_path: Path) -> No
     backend.put(REVISIONS, row(0), b"changed")
     backend.delete(REVISIONS, row(5))
     assert backend.get(REVISIONS, row(0)) == b"changed"
-    backend.switch()()
+    backend.switch().close()
     assert backend.get(REVISIONS, row(0)) == b"changed"
     assert backend.get(REVISIONS, row(5)) is None
     assert backend.pending_ops == 2
@@ -131,11 +131,11 @@ def test_scan_goes_on_across_a_switch(backend: LmdbBackend) -> None:
     scan = backend.scan(REVISIONS, b"", None)
     first = list(islice(scan, 10))
     backend.pack()
-    let_go = backend.switch()
+    old = backend.switch()
     for number in range(0, 4000, 5):
         backend.put(REVISIONS, row(number), b"new")
     backend.commit()
-    let_go()
+    old.close()
     rest: list[tuple[bytes, bytes]] = []
     reader = threading.Thread(target=lambda: rest.extend(scan))
     reader.start()
@@ -154,7 +154,7 @@ def test_old_file_is_let_go(backend: LmdbBackend, tmp_path: Path) -> None:
         pytest.skip("no /proc/self/maps on this system")
     for _ in range(3):
         backend.pack()
-        backend.switch()()
+        backend.switch().close()
         assert mapped() == []
 
 
@@ -192,7 +192,7 @@ def test_scenario_18810_no_space_is_an_error_and_the_old_file_serves_on(
     assert content(backend) == {**before, META: [(b"k", b"v")]}
     assert backend.size() >= size
     backend.pack()
-    backend.switch()()
+    backend.switch().close()
     assert backend.size() < size / 4
 
 

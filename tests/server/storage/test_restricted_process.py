@@ -26,7 +26,7 @@ capacity = backend.capacity
 send(backend, sys.argv[1] + ".received")
 backend.replace(sys.argv[1] + ".received")
 backend.pack()
-backend.switch()()
+backend.switch().close()
 assert (backend.get(LEASES, b"k"), backend.capacity) == (bytes(100_000), capacity)
 print(capacity)
 """

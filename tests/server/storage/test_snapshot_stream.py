@@ -83,7 +83,7 @@ def test_a_member_gets_the_state_of_one_commit_while_the_sender_goes_on(
         backend.delete(REVISIONS, b"large")
         backend.commit()
         backend.pack()
-        backend.switch()()
+        backend.switch().close()
     received = incoming.finish(source.digest())
     assert {table: list(received.scan(table, b"", None)) for table in TABLES} == before
     received.close()

@@ -52,7 +52,7 @@ def pack_backend(path: str) -> None:
             backend.commit()
             print(index, flush=True)
             backend.pack()
-            backend.switch()()
+            backend.switch().close()
 
 
 if __name__ == "__main__":

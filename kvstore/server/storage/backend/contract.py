@@ -103,6 +103,20 @@ class NewFile(Protocol):
         """Remove the file, finished or not."""
 
 
+class OldFile(Protocol):
+    """The file that a backend used before `replace` or `switch`. It no longer has a name."""
+
+    @property
+    def in_use(self) -> bool:
+        """Whether a scan, a commit or a pin that began in it is still open."""
+
+    def close(self) -> None:
+        """Free its pages and its disk space. This takes up to a second per gigabyte.
+
+        It may be called on another thread. If the file is in use, its last reader frees it instead.
+        """
+
+
 class Backend(Readable, Protocol):
     """Ordered tables of bytes. Unless stated otherwise, call methods only on the loop's thread."""
 
@@ -176,7 +190,7 @@ class Backend(Readable, Protocol):
     def new_file(self, path: str, size: int) -> NewFile:
         """Start a file of about `size` bytes at `path`. Raises `CopyFailed`."""
 
-    def replace(self, path: str | PathLike[str]) -> None:
+    def replace(self, path: str | PathLike[str]) -> OldFile:
         """Replace the backend's file by the one at `path`, which is moved.
 
         Pending writes are dropped. No commit may be in progress.
@@ -189,8 +203,8 @@ class Backend(Readable, Protocol):
         file then stays in use.
         """
 
-    def switch(self) -> Callable[[], None]:
-        """Switch to the packed copy. Return a function that closes the old file, a slow call."""
+    def switch(self) -> OldFile:
+        """Switch to the packed copy."""
 
     def open_reads(self) -> int:
         """Return the number of open reads, each of which keeps an old commit."""

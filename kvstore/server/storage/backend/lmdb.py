@@ -279,14 +279,10 @@ class LmdbBackend:
         except OSError as error:
             raise BackendFailed("sync the directory of", self._path, error) from error
 
-    def switch(self) -> Callable[[], None]:
+    def switch(self) -> OldLmdbFile:
         """Switch to the file that `pack` has created. Pending writes stay pending.
 
-        Scans in progress continue in the old file, which is closed after the last of them.
-
-        Returns:
-            A function that closes the old file. Call it on a worker thread, because it is slow for
-                a large file (20 ms for a gigabyte).
+        Scans in progress continue in the old file.
         """
         return self._reopen()
 
@@ -305,10 +301,10 @@ class LmdbBackend:
         try:
             yield descriptor
         finally:
+            os.close(descriptor)  # before the pin ends, so that this never frees an old file
             pin.abort()
-            os.close(descriptor)
 
-    def replace(self, path: str | os.PathLike[str]) -> None:
+    def replace(self, path: str | os.PathLike[str]) -> OldLmdbFile:
         """Replace this backend's file by another one, durably, and continue with its content.
 
         Pending writes are dropped. No commit may be in progress. The file at `path` is moved. Scans
@@ -317,27 +313,19 @@ class LmdbBackend:
         replace_durably(os.fspath(path), self._path)
         self._buffer = WriteBuffer()
         self._committed = False
-        self._reopen()()
+        return self._reopen()
 
-    def _reopen(self) -> Callable[[], None]:
-        """Open the file that now has the name. Return a function that closes the previous one."""
+    def _reopen(self) -> OldLmdbFile:
+        """Open the file that now has the name."""
         map_size = int(self._env.info()["map_size"])
         self._snapshot.abort()
         # The old file keeps its lock file, but without a name, because the two files must not share
         # a lock.
         with suppress(FileNotFoundError):
             os.unlink(self._path + "-lock")
-        old, tables = [self._env], self._tables
+        old = OldLmdbFile(self._env, self._tables)
         self._open(map_size, map_size)
-
-        def let_go() -> None:
-            env = old.pop()
-            tables.clear()
-            # The traceback of an earlier error may still refer to it, and so keep its disk space.
-            if not _open_reads(env):
-                env.close()
-
-        return let_go
+        return old
 
     def close(self) -> None:
         self._failure = BackendFailed("commit", self._path, "it is closed")
@@ -361,6 +349,25 @@ class LmdbBackend:
             self._failure = BackendFailed("commit", self._path, write_cause(self._path, error))
             raise self._failure from error
         self._committed = True
+
+
+class OldLmdbFile:
+    """See `backend.OldFile`. As long as this object holds the file, no reader frees it."""
+
+    def __init__(self, env: lmdb.Environment, tables: dict[str, Table]) -> None:
+        self._env: lmdb.Environment | None = env
+        self._tables = tables
+
+    @property
+    def in_use(self) -> bool:
+        return self._env is not None and _open_reads(self._env) > 0
+
+    def close(self) -> None:
+        # The traceback of an earlier error may still refer to it, and so keep its disk space.
+        if self._env is not None and not self.in_use:
+            self._env.close()
+        self._tables.clear()
+        self._env = None
 
 
 def _open(path: str, map_size: int, least: int) -> lmdb.Environment:

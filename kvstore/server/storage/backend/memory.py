@@ -127,7 +127,7 @@ class MemoryBackend:
             raise CopyFailed(path, "no space left on device")
         return MemoryFile(self.files, path)
 
-    def replace(self, path: str | PathLike[str]) -> None:
+    def replace(self, path: str | PathLike[str]) -> NoFile:
         """Continue with the content of one of the `files`, given its path.
 
         Pending writes are dropped. No commit may be in progress. The file at `path` is moved.
@@ -136,6 +136,7 @@ class MemoryBackend:
         self._tables, self._bytes = content._tables, content._bytes
         self._buffer = WriteBuffer()
         self._committed = False
+        return NoFile()
 
     def open_reads(self) -> int:
         return 0
@@ -151,10 +152,10 @@ class MemoryBackend:
         if self.free_bytes < MARGIN_BYTES:
             raise CopyFailed("db", "no space left on device")
 
-    def switch(self) -> Callable[[], None]:
+    def switch(self) -> NoFile:
         """Forget the peak; packing has changed nothing else. See `LmdbBackend.switch`."""
         self.peak_bytes = self.peak_bytes and 0
-        return lambda: None
+        return NoFile()
 
     def close(self) -> None:
         self._closed = True
@@ -184,6 +185,15 @@ class MemoryBackend:
         if self.peak_bytes is not None:
             self.peak_bytes = self.size()
         self._committed = True
+
+
+class NoFile:
+    """The `backend.OldFile` of a backend in memory."""
+
+    in_use = False
+
+    def close(self) -> None:
+        pass
 
 
 class MemoryFile:

@@ -1,0 +1,51 @@
+"""Frees large files and tables on worker threads, so that the event loop never waits for it.
+
+Whoever drops the last reference to a file without a name waits while the kernel frees its pages and
+blocks, for up to a second per gigabyte. Whoever drops the last reference to a large `dict` holds
+the GIL until all its items are freed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, MutableMapping, MutableSequence
+from typing import Any, Final
+
+from kvstore.server.storage.backend.contract import OldFile
+
+READERS_POLL_S: Final = 0.05
+"""How often to check whether the readers of an old file have ended, seconds."""
+
+Container = MutableMapping[Any, Any] | MutableSequence[Any]
+
+
+async def in_thread(free: Callable[[], None]) -> None:
+    """Call `free` on a worker thread.
+
+    A cancellation takes effect afterwards, so the caller's loan lasts until the space is free.
+    """
+    done = asyncio.get_running_loop().run_in_executor(None, free)
+    cancelled = False
+    while not done.done():
+        try:
+            await asyncio.wait([done])
+        except asyncio.CancelledError:
+            cancelled = True
+    done.result()
+    if cancelled:
+        raise asyncio.CancelledError
+
+
+async def close_after_readers(file: OldFile) -> None:
+    """Close a backend's old file once nothing reads it."""
+    while file.in_use:
+        await asyncio.sleep(READERS_POLL_S)
+    await in_thread(file.close)
+
+
+def empty(containers: Iterable[Container]) -> None:
+    """Free the items one by one, so that other threads get the GIL in between."""
+    for container in containers:
+        remove = container.popitem if isinstance(container, MutableMapping) else container.pop
+        for _ in range(len(container)):
+            remove()
