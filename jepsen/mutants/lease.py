@@ -221,10 +221,10 @@ def unknown_lease_accepted(patch: Patches) -> None:
 
 @mutant("a snapshot replaces the leases", "LSE-23", *STATES, *BROKEN)
 def leases_of_before_a_snapshot_stay(patch: Patches) -> None:
-    @patch.around(Lessor, "restore")
-    def restore(original: Any, self: Lessor, attachments: Any) -> Any:
+    @patch.around(Lessor, "install")
+    def install(original: Any, self: Lessor, stored: Any) -> Any:
         old = dict(self._leases)
-        found = original(self, attachments)
+        found = original(self, stored)
         for lease_id, lease in old.items():
             self._leases.setdefault(lease_id, lease)
         return found

@@ -86,13 +86,13 @@ class Sent:
         return self._source.digest()
 
 
-def receive(story: Story, announced: int = 0) -> asyncio.Task[None]:
+def receive(story: Story, announced: int = 0, follower: Node | None = None) -> asyncio.Task[None]:
     """Begin to send a follower what its leader has committed.
 
     Args:
         announced: entries by which the message is ahead of the snapshot.
     """
-    leader, follower = story.leader, story.followers[0]
+    leader, follower = story.leader, follower or story.followers[0]
     sent = Sent(leader)
     meta = sent.position._replace(index=sent.position.index + announced)
     term = leader.member.raft.term
@@ -151,3 +151,29 @@ def test_a_snapshot_that_needs_a_newer_version_is_refused(
     assert isinstance(task.exception(), WrongFormat) and text in str(task.exception())
     assert list(story.followers[0].files) == []
     assert not installed(story)
+
+
+def test_an_accepted_snapshot_is_installed_although_its_sender_has_gone(story: Story) -> None:
+    """A second one, which fails, does not take away what was prepared for the first."""
+    behind = cut_off(story)
+    story.leave_behind(behind)
+    behind.disk.stuck_until = story.simulation.loop.now + STUCK_S
+    first = receive(story, follower=behind)
+    story.until(lambda: behind.member.installing)
+    behind.enter(first.cancel)
+    second = receive(story, announced=1, follower=behind)
+    story.run(STUCK_S)
+    story.until(second.done)
+    assert isinstance(second.exception(), SnapshotRejected)
+    assert installed(story) == 1
+
+
+def test_an_installation_leaves_the_old_index_to_a_worker_thread(story: Story) -> None:
+    write(story, 20)
+    behind = cut_off(story)
+    old = behind.store.index
+    story.until(lambda: installed(story) > 0)
+    assert behind.store.index is not old
+    story.run(1.0)
+    assert (len(old.records), len(old.live)) == (0, 0)
+    assert behind.store.index.records

@@ -25,7 +25,7 @@ from kvstore.api.errors import EtcdError
 from kvstore.server.histogram import Histogram, exponential
 from kvstore.server.lease import wire
 from kvstore.server.lease.checkpoints import CheckpointSchedule
-from kvstore.server.storage.backend.contract import LEASES, Backend
+from kvstore.server.storage.backend.contract import LEASES, Backend, Readable
 
 MAX_TTL_S = 9_000_000_000
 """Maximum TTL that can be granted (LSE-02)."""
@@ -102,6 +102,34 @@ class Lease:
         return self.remaining_s or self.ttl_s
 
 
+@dataclass(frozen=True, slots=True)
+class StoredLeases:
+    """The replicated state of a `Lessor`."""
+
+    leases: dict[int, Lease]
+    lease_of: dict[bytes, int]
+    dangling: list[bytes]
+
+
+def load_leases(tables: Readable, attachments: Iterable[tuple[bytes, int]]) -> StoredLeases:
+    """Read the leases and attach their keys. Any thread may do this.
+
+    Args:
+        attachments: (key, lease id) of the latest version of each live key with a lease.
+    """
+    stored = StoredLeases({}, {}, [])
+    for key, value in tables.scan(LEASES, b"", None):
+        lease_id, ttl_s, remaining_s, grant = wire.decode_lease(key, value)
+        stored.leases[lease_id] = Lease(ttl_s, remaining_s, grant=grant)
+    for key, lease_id in attachments:
+        if lease_id in stored.leases:
+            stored.leases[lease_id].keys.add(key)
+            stored.lease_of[key] = lease_id
+        else:
+            stored.dangling.append(key)
+    return stored
+
+
 class Lessor:
     """All leases of the store; see the module docstring.
 
@@ -155,27 +183,21 @@ class Lessor:
     # Replicated state: changed by applied entries only, equal on all members.
 
     def restore(self, attachments: Iterable[tuple[bytes, int]]) -> None:
-        """Load the leases from the backend, at start or after installing a snapshot (LSE-23).
+        """Load the leases from the backend (see `load_leases`), and `install` them."""
+        self.install(load_leases(self._backend, attachments))
 
-        Args:
-            attachments: (key, lease id) of the latest version of each live key with a lease.
+    def install(self, stored: StoredLeases) -> StoredLeases:
+        """Replace all leases, at start or from a snapshot (LSE-23). Return the previous ones.
 
         Afterwards the member does not lead until `promote` is called.
         """
+        previous = StoredLeases(self._leases, self._lease_of, self.dangling)
+        self._leases, self._lease_of = stored.leases, stored.lease_of
+        self.dangling = stored.dangling
         self._primary = False
         self._heap = []
-        self._lease_of = {}
-        self._leases = {}
         self._checkpoints.clear({})
-        for key, value in self._backend.scan(LEASES, b"", None):
-            lease_id, ttl_s, remaining_s, grant = wire.decode_lease(key, value)
-            self._leases[lease_id] = Lease(ttl_s, remaining_s, grant=grant)
-        self.dangling = []
-        for key, lease_id in attachments:
-            if lease_id in self._leases:
-                self.attach(lease_id, key)
-            else:
-                self.dangling.append(key)
+        return previous
 
     def pick_id(self, random: RandomBits) -> int:
         """Return a positive 63-bit id that is not in use here (LSE-01).

@@ -1,9 +1,9 @@
 """Snapshots to and from other members, between the transport, the backend and Raft.
 
 Sending streams one commit straight out of the backend's file: nothing is copied, and commits go on.
-Receiving prepares everything on worker threads, including the store's index, because the
-installation blocks the event loop; it then only swaps in what is ready. The trade-off: during that
-time the old and the new index are both in memory.
+Receiving prepares everything on worker threads, including the store's index and the leases, because
+the installation blocks the event loop. That only swaps in what is ready, and threads free what it
+replaces. The trade-off: during that time the old and the new index are both in memory.
 """
 
 from __future__ import annotations
@@ -13,17 +13,20 @@ import gc
 import logging
 import time
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from threading import Event
 
 from kvstore.server.bootstrap.datadir import State, check_versions, received_snapshot
-from kvstore.server.lease.lessor import Lessor
+from kvstore.server.lease.lessor import Lessor, StoredLeases, load_leases
+from kvstore.server.main import freeing
 from kvstore.server.main.backend_thread import INSTALL_POLL_S, BackendThread
 from kvstore.server.main.background import Tasks
 from kvstore.server.main.measurements import Measurements
 from kvstore.server.main.outside import Transport
 from kvstore.server.mvcc.contents import Contents, load_steps
-from kvstore.server.mvcc.steps import Steps
+from kvstore.server.mvcc.index import KeyIndex
+from kvstore.server.mvcc.steps import SLICE_KEYS, Steps
 from kvstore.server.mvcc.store import Store
 from kvstore.server.node.driver import Driver
 from kvstore.server.node.member import load_applied
@@ -43,11 +46,18 @@ MANY_KEYS = 100_000
 process for 0.3 s per million keys."""
 
 
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """The part of a received snapshot that a member keeps in memory."""
+
+    contents: Contents
+    leases: StoredLeases
+
+
 class MemberSnapshots:
     """Sends, receives and installs snapshots (`node.ports.Snapshots`).
 
     Attributes:
-        contents: contents of the snapshot that Raft has accepted but that is not installed yet.
         chunk_bytes: size of the chunks in snapshots sent.
         on_damage: gets the error when this member's data cannot be read.
         on_installed: called when a snapshot has replaced the store's contents.
@@ -65,7 +75,6 @@ class MemberSnapshots:
         tasks: Tasks,
         measured: Measurements,
     ) -> None:
-        self.contents: Contents | None = None
         self.chunk_bytes = CHUNK_BYTES
         self.on_damage: Callable[[Exception], None] = lambda error: None
         self.on_installed: Callable[[], None] = lambda: None
@@ -76,6 +85,8 @@ class MemberSnapshots:
         self._tasks = tasks
         self._measured = measured
         self._receiving = asyncio.Lock()
+        self._accepted: Prepared | None = None
+        """The snapshot that Raft has accepted but that is not installed yet."""
 
     # Out.
 
@@ -133,62 +144,85 @@ class MemberSnapshots:
         path = received_snapshot(self._folder, meta.index)
         borrowing = self.thread.loans.until_recalled(partial(CopyFailed, str(path)))
         async with self._receiving, borrowing:
+            await self._installed()  # the last sender may have gone before that
             file = self._backend.new_file(str(path), chunks.size)
-            taken = False
             try:
-                contents = await self._store(meta, chunks, file)
+                prepared = await self._store(meta, chunks, file)
                 # Not during a defragmentation: the installation replaces the backend's file.
                 async with self.thread.lock:
-                    self.contents = contents
+                    self._accepted = prepared
                     self._driver.receive(message)
-                    taken = member.installing
-            finally:
-                if not taken:
-                    self.contents = None
-                    file.discard()
-            while member.installing:
-                await asyncio.sleep(INSTALL_POLL_S)
+            except (Exception, asyncio.CancelledError):
+                await self._discard(file)
+                raise
+            if self._accepted is not None and not member.installing:
+                self._free_later(prepared.contents.index, prepared.leases)
+                await self._discard(file)
+            await self._installed()
 
-    async def _store(self, meta: SnapshotMeta, chunks: Chunks, file: NewFile) -> Contents:
+    async def _installed(self) -> None:
+        while self.core.member.installing:
+            await asyncio.sleep(INSTALL_POLL_S)
+
+    async def _discard(self, file: NewFile) -> None:
+        self._accepted = None
+        await freeing.in_thread(file.discard)
+
+    async def _store(self, meta: SnapshotMeta, chunks: Chunks, file: NewFile) -> Prepared:
         in_thread = partial(asyncio.get_running_loop().run_in_executor, None)
         incoming = IncomingSnapshot(file)
         while chunk := await chunks.read():
             await in_thread(incoming.write, chunk)
         digest = await chunks.digest()
-        started = time.perf_counter()
-        commit = await in_thread(incoming.finish, digest)
-        self._measured.received_sync.observe(time.perf_counter() - started)
         given_up = Event()
+
+        def prepare() -> Prepared:
+            # One job for both, so that the event loop never holds the open file.
+            started = time.perf_counter()
+            commit = incoming.finish(digest)
+            self._measured.received_sync.observe(time.perf_counter() - started)
+            return _read_back(commit, meta, given_up.is_set)
+
         try:
-            return await in_thread(_read_back, commit, meta, given_up.is_set)
+            return await in_thread(prepare)
         finally:
             given_up.set()  # a thread cannot be cancelled
 
     def install(self, meta: SnapshotMeta) -> None:
         """Replace the store's contents with a received snapshot."""
-        core = self.core
+        core, prepared, self._accepted = self.core, self._accepted, None
+        assert prepared is not None
         # Wait for a running commit: it must not end up in the new backend.
         self.thread.wait()
-        self._backend.replace(received_snapshot(self._folder, meta.index))
-        core.store.restore(contents=self.contents)
-        self.contents = None
-        restore_leases(core.lessor, core.store)
+        self.thread.close_later(self._backend.replace(received_snapshot(self._folder, meta.index)))
+        self._free_later(core.store.index, core.lessor.install(prepared.leases))
+        core.store.restore(contents=prepared.contents)
+        _warn_of_dangling_keys(core.lessor)
         core.cluster.restore(self._backend)
         core.member.applier.alarms.restore(self._backend)
         core.member.applier.users.restore(self._backend)
         core.reader.installs += 1
         self.on_installed()
 
+    def _free_later(self, index: KeyIndex, leases: StoredLeases) -> None:
+        """Free an index and leases that nothing uses after this iteration of the event loop."""
+        parts = (index.live, index.dead, index.records, leases.leases, leases.lease_of)
+        self._tasks.spawn(asyncio.to_thread(freeing.empty, parts))
+
 
 def restore_leases(lessor: Lessor, store: Store) -> None:
     """Attach the keys of a freshly loaded store to their leases."""
     lessor.restore(store.take_attachments())
+    _warn_of_dangling_keys(lessor)
+
+
+def _warn_of_dangling_keys(lessor: Lessor) -> None:
     if lessor.dangling:
         log.warning("keys with an unknown lease", extra={"count": len(lessor.dangling)})
 
 
-def _read_back(commit: Commit, meta: SnapshotMeta, stop: Callable[[], bool]) -> Contents:
-    """Check every value as stored on disk, and build the store's index from them.
+def _read_back(commit: Commit, meta: SnapshotMeta, stop: Callable[[], bool]) -> Prepared:
+    """Check every value as stored on disk, and build the store's index and the leases from them.
 
     Args:
         commit: closed at the end.
@@ -206,10 +240,12 @@ def _read_back(commit: Commit, meta: SnapshotMeta, stop: Callable[[], bool]) -> 
             if table != REVISIONS:
                 for _ in commit.scan(table, b"", None):
                     pass
-        contents = _drain(load_steps(commit), stop)
+        contents = _drain(load_steps(commit, SLICE_KEYS), stop)
+        leases = load_leases(commit, contents.attachments.items())
+        freeing.empty([contents.attachments])
         if len(contents.index.records) >= MANY_KEYS:
             gc.freeze()
-        return contents
+        return Prepared(contents, leases)
     finally:
         commit.close()
         if collecting:

@@ -43,9 +43,13 @@ class Contents:
     """Live keys that have a lease, with its id."""
 
 
-def load_steps(tables: Readable) -> Steps[Contents]:
-    """Read all revisions in one scan, in slices. Raises `CorruptBackend`."""
-    return build_steps(tables, read_revisions(tables))
+def load_steps(tables: Readable, sorted_keys: int | None = None) -> Steps[Contents]:
+    """Read all revisions in one scan, in slices. Raises `CorruptBackend`.
+
+    Args:
+        sorted_keys: keys that one slice sorts. By default it sorts all, and holds the GIL for that.
+    """
+    return build_steps(tables, read_revisions(tables), sorted_keys)
 
 
 def read_revisions(tables: Readable) -> Iterator[list[Revision]]:
@@ -99,13 +103,14 @@ def read_revisions(tables: Readable) -> Iterator[list[Revision]]:
         yield found
 
 
-def build_steps(tables: Readable, revisions: Iterable[list[Revision]]) -> Steps[Contents]:
+def build_steps(
+    tables: Readable, revisions: Iterable[list[Revision]], sorted_keys: int | None = None
+) -> Steps[Contents]:
     """Build the state from the result of `read_revisions`, in slices."""
     index = KeyIndex()
     records = index.records
     find = records.get
     attachments: dict[bytes, int] = {}
-    deleted: set[bytes] = set()
     revision = 0
     for found in revisions:
         for key, revision, sub, create, version, lease in found:
@@ -120,12 +125,10 @@ def build_steps(tables: Readable, revisions: Iterable[list[Revision]]) -> Steps[
                 attachments[key] = lease
             elif attachments:
                 attachments.pop(key, None)
-            if not version:
-                deleted.add(key)
         yield
     compacted = load_meta(tables, META_SCHEDULED, NEVER)
     # Removal never goes above the compact revision, so nothing newer is missing (CMP-09).
     newest = max(revision >> 1, compacted)
-    index.finish_load(newest, {key for key in deleted if not records[key].version})
+    yield from index.sort_steps(newest, sorted_keys)
     finished = load_meta(tables, META_FINISHED, NEVER)
     return Contents(index, newest, compacted, finished, attachments)

@@ -17,10 +17,13 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator
 from heapq import merge
-from itertools import chain, islice
+from itertools import chain, compress, islice
+from operator import not_
 from typing import TypeAlias
 
 from sortedcontainers import SortedList
+
+from kvstore.server.mvcc.steps import Steps
 
 CHANGES_KEPT = 1 << 16
 """Number of created and deleted keys that are remembered, for counts at recent revisions."""
@@ -190,16 +193,19 @@ class KeyIndex:
         while changes and changes[0][0] <= revision:
             self._changes_from = changes.popleft()[0]
 
-    def finish_load(self, revision: int, dead: set[bytes]) -> None:
-        """Build the sorted lists.
+    def sort_steps(self, revision: int, slice_keys: int | None) -> Steps[None]:
+        """Build the sorted lists from loaded `records`.
 
         Args:
             revision: the store's newest.
-            dead: the keys whose newest revision is a tombstone.
+            slice_keys: keys in one step. None sorts all at once, which is faster.
         """
-        self.live = SortedList(self.records.keys() - dead if dead else self.records)
-        self.dead = SortedList(dead)
-        self._changes.clear()
+        keys, records = iter(self.records), iter(self.records.values())
+        while some := list(islice(keys, slice_keys)):
+            versions = [record.version for record in islice(records, len(some))]
+            self.live.update(compress(some, versions))
+            self.dead.update(compress(some, map(not_, versions)))
+            yield
         self._changes_from = revision
 
     def drop_oldest(self, key: bytes, record: KeyRecord, count: int) -> None:

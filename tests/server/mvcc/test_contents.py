@@ -5,6 +5,8 @@ from __future__ import annotations
 import hypothesis.strategies as st
 from hypothesis import given
 
+from kvstore.server.mvcc.contents import load_steps
+from kvstore.server.mvcc.steps import drain
 from kvstore.server.mvcc.store import Store
 from kvstore.server.storage.backend.memory import MemoryBackend
 from tests.server.mvcc.contents import Put, described, write
@@ -30,6 +32,7 @@ def test_a_store_finds_its_index_and_leases_again(
             pass
     again = Store(store.backend)
     assert described(again.index) == described(store.index)
+    assert described(drain(load_steps(store.backend, 2)).index) == described(store.index)
     assert again.revision == store.revision
     assert dict(again.take_attachments()) == {key: lease for key, lease in leases.items() if lease}
 
@@ -41,3 +44,10 @@ def test_versions_of_any_size_are_found_again() -> None:
         write(store, [(b"k", b"v", 0)])
         if version in (127, 128, 16_383, 16_384, 16_399):
             assert Store(store.backend).index.records[b"k"].version == version
+
+
+def test_loading_can_sort_the_keys_a_few_at_a_time() -> None:
+    """Sorting millions in one step would hold the GIL for seconds."""
+    store = Store(MemoryBackend())
+    write(store, [(b"%d" % (number * 7919 % 1000), b"", 0) for number in range(1000)])
+    assert len(list(load_steps(store.backend, 10))) > 100 > len(list(load_steps(store.backend)))
