@@ -73,8 +73,8 @@ def historical_reads_show_the_latest(patch: Patches) -> None:
 @mutant("a put keeps the creation revision", "PUT-02", "revisions of a key")
 def put_moves_the_creation_revision(patch: Patches) -> None:
     @patch.around(KeyIndex, "put")
-    def put(original: Any, self: KeyIndex, key: bytes, main: int, sub: int) -> Any:
-        create, version, previous, previous_sub = original(self, key, main, sub)
+    def put(original: Any, self: KeyIndex, key: bytes, main: int, *rest: int) -> Any:
+        create, version, previous, previous_sub = original(self, key, main, *rest)
         if version % 4 == 0:
             self.records[key].create = create = main
         return create, version, previous, previous_sub
@@ -90,8 +90,8 @@ def version_survives_a_deletion(patch: Patches) -> None:
         return found
 
     @patch.around(KeyIndex, "put")
-    def put(original: Any, self: KeyIndex, key: bytes, main: int, sub: int) -> Any:
-        create, version, previous, previous_sub = original(self, key, main, sub)
+    def put(original: Any, self: KeyIndex, key: bytes, main: int, *rest: int) -> Any:
+        create, version, previous, previous_sub = original(self, key, main, *rest)
         if version == 1 and key in _last:
             self.records[key].version = version = _last[key] + 1
         return create, version, previous, previous_sub

@@ -11,8 +11,9 @@ happen as on all members.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
-from itertools import islice
+from itertools import accumulate, islice
 from typing import Final
 
 from kvstore.api import errors
@@ -22,7 +23,7 @@ from kvstore.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
 from kvstore.server.apply.ports import Lessor
 from kvstore.server.mvcc.keyvalue import length_delimited, range_pieces, varint, without_value
 from kvstore.server.mvcc.range import Range, Room, interval, is_filtered, range_steps
-from kvstore.server.mvcc.steps import SLICE_KEYS, Slice, Steps, drain, join_steps
+from kvstore.server.mvcc.steps import SLICE_BYTES, SLICE_KEYS, Slice, Steps, drain, join_steps
 from kvstore.server.mvcc.store import Store, WriteTxn
 
 Answer = tuple[int, bytes]
@@ -118,6 +119,7 @@ def _is_plain(request: RangeRequest) -> bool:
         or request.sort_order
         or request.sort_target
         or request.count_only
+        or request.keys_only
         or is_filtered(request)
     )
 
@@ -134,7 +136,7 @@ def _latest(store: Store, request: RangeRequest) -> bytes | None:
     if len(keys) > SLICE_KEYS:
         return None
     count = len(keys)
-    parts = store.live_fields(keys, bare=request.keys_only)
+    parts = store.live_fields(keys)
     if parts is None:
         return None
     if limit and count == limit:
@@ -148,14 +150,17 @@ def _latest(store: Store, request: RangeRequest) -> bytes | None:
 
 def _encode_steps(found: Range) -> Steps[list[bytes]]:
     """Return `encode_range` in pieces. Takes the KeyValues out of `found`."""
-    key_values, pieces, first, work = found.key_values, [], 0, Slice()
-    for last, key_value in enumerate(key_values, 1):
-        if work.fills(1, len(key_value)):
-            pieces.append(b"".join(range_pieces(key_values[first:last])))
-            key_values[first:last] = [b""] * (last - first)  # frees them bit by bit
-            first = last
+    key_values, first = found.key_values, 0
+    pieces: list[bytes] = []
+    while first < len(key_values):
+        if pieces:
             yield
-    return [*pieces, encode_range(Range(key_values[first:], found.more, found.count, 0))]
+        some = key_values[first : first + SLICE_KEYS]
+        del some[bisect_left(list(accumulate(map(len, some))), SLICE_BYTES) + 1 :]
+        pieces.append(b"".join(range_pieces(some)))
+        key_values[first : first + len(some)] = [b""] * len(some)  # frees them bit by bit
+        first += len(some)
+    return [*pieces, encode_range(Range([], found.more, found.count, 0))]
 
 
 def encode_range(found: Range) -> bytes:

@@ -116,11 +116,12 @@ def build_steps(
         for key, revision, sub, create, version, lease in found:
             record = find(key)
             if record is None:
-                records[key] = KeyRecord(revision, sub, create, version)
+                records[key] = KeyRecord(revision, sub, create, version, lease)
             else:
                 record.append(revision, sub)
                 record.create = create
                 record.version = version
+                record.lease = lease
             if lease:
                 attachments[key] = lease
             elif attachments:

@@ -23,6 +23,7 @@ from typing import TypeAlias
 
 from sortedcontainers import SortedList
 
+from kvstore.server.mvcc.keyvalue import encode_without_value
 from kvstore.server.mvcc.steps import Steps
 
 CHANGES_KEPT = 1 << 16
@@ -37,18 +38,19 @@ class KeyRecord:
     `revisions` holds `main << 1 | tombstone`, and `subs` the sub-revisions. With one revision, or
     one and its tombstone, they are tuples. Those take a fifth of the time to make, and the garbage
     collector ignores them: a start or a large deletion makes millions. `subs` is None while all are
-    0, which saves 8 bytes per revision, and an object for most keys. `create` and `version` are
-    those of the newest revision, 0 if it is a tombstone.
+    0, which saves 8 bytes per revision, and an object for most keys. `create`, `version` and
+    `lease` are those of the newest revision, 0 if it is a tombstone.
     """
 
-    __slots__ = ("create", "revisions", "subs", "version")
+    __slots__ = ("create", "lease", "revisions", "subs", "version")
 
-    def __init__(self, revision: int, sub: int, create: int, version: int) -> None:
+    def __init__(self, revision: int, sub: int, create: int, version: int, lease: int) -> None:
         """Begin with the oldest revision: `main << 1 | tombstone` and its sub-revision."""
         self.revisions: Numbers = (revision,)
         self.subs: Numbers | None = (sub,) if sub else None
         self.create = create
         self.version = version
+        self.lease = lease
 
     def append(self, revision: int, sub: int) -> None:
         """Add the newest revision: `main << 1 | tombstone` and its sub-revision."""
@@ -140,14 +142,14 @@ class KeyIndex:
         self._changes: deque[tuple[int, int, bytes]] = deque()
         self._changes_from = 0
 
-    def put(self, key: bytes, main: int, sub: int) -> tuple[int, int, int, int]:
+    def put(self, key: bytes, main: int, sub: int, lease: int = 0) -> tuple[int, int, int, int]:
         """Record a put. Return (create revision, version, previous main, previous sub).
 
         The previous revision is (0, 0) if the put creates the key.
         """
         record = self.records.get(key)
         if record is None:
-            self.records[key] = KeyRecord(main << 1, sub, main, 1)
+            self.records[key] = KeyRecord(main << 1, sub, main, 1, lease)
         elif record.version:
             revisions, subs = record.revisions, record.subs
             previous = revisions[-1] >> 1
@@ -157,12 +159,14 @@ class KeyIndex:
             else:
                 record.append(main << 1, sub)
             record.version = version = record.version + 1
+            record.lease = lease
             return record.create, version, previous, previous_sub
         else:
             self.dead.remove(key)
             record.append(main << 1, sub)
             record.create = main
             record.version = 1
+            record.lease = lease
         self.live.add(key)
         self._note_change(main, 1, key)
         return main, 1, 0, 0
@@ -175,7 +179,7 @@ class KeyIndex:
         if previous[0] == main:
             previous = record.live_at(main - 1) or (0, 0)
         record.append(main << 1 | 1, sub)
-        record.create = record.version = 0
+        record.create = record.version = record.lease = 0
         self.live.remove(key)
         self.dead.add(key)
         self._note_change(main, -1, key)
@@ -262,6 +266,20 @@ class KeyIndex:
         return [
             (record.revisions[-1] >> 1, 0 if record.subs is None else record.subs[-1])
             for record in map(self.records.__getitem__, keys)
+        ]
+
+    def without_values(self, found: Iterable[tuple[bytes, int, int]]) -> list[bytes | None]:
+        """Return the KeyValue of each (key, main, sub), without its value (RNG-23).
+
+        It is None if the key has changed since: only the backend knows its old version and lease.
+        """
+        records = self.records
+        return [
+            encode_without_value(key, record.create, main, record.version, record.lease)
+            if (record := records[key]).revisions[-1] == main << 1
+            and (record.subs is None or record.subs[-1] == sub)
+            else None
+            for key, main, sub in found
         ]
 
     def live_slice(

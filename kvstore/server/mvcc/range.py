@@ -3,9 +3,9 @@
 Every range reads one revision, in slices. So a huge range neither blocks the event loop nor mixes
 revisions (RNG-29). `range_steps` returns the whole result, `range_parts` returns it piece by piece.
 
-Selection uses only the index, and values are read only for the keys returned. There are two
-exceptions: sorting by VALUE, and the version or creation revision of keys that changed since the
-read revision.
+Selection uses only the index, and only the values that are returned are read. There are two
+exceptions: sorting by VALUE, and the version, creation revision or lease of keys that changed since
+the read revision.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from heapq import merge
 from itertools import islice
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from kvstore.api import errors
 from kvstore.api.errors import EtcdError
@@ -177,14 +177,16 @@ def _fetch_parts(store: Store, at: int, found: list[Found], keys_only: bool) -> 
     size = read = start = 0
     number = 1
     while start < len(found):
-        for value in store.values_at([entry[1:] for entry in found[start : start + number]]):
-            key_values.append(without_value(value) if keys_only else value)
-            size += len(key_values[-1])
-            read += len(value)
+        values, looked_at = _read(store, found[start : start + number], keys_only)
+        read += looked_at
+        for value in values:
+            key_values.append(value)
+            size += len(value)
             start += 1
-            if size >= PART_BYTES or read >= SLICE_BYTES:
-                break  # a stream that waits for its client must not hold further values
-        else:
+            if size >= PART_BYTES:
+                break
+        del values  # a stream that waits for its client must not hold further values
+        if size < PART_BYTES and read < SLICE_BYTES:
             number = min(2 * number, PART_FETCH_KEYS)
             continue
         yield Part(key_values)
@@ -282,11 +284,8 @@ def _fetch(
     """Append the KeyValues of `found` to `out`."""
     size, start, number = 0, 0, 1
     while start < len(found):
-        values = store.values_at([entry[1:] for entry in found[start : start + number]])
+        values, read = _read(store, found[start : start + number], keys_only)
         start += number
-        read = sum(map(len, values))
-        if keys_only:
-            values = [without_value(value) for value in values]
         if room is not None and not room.take(sum(map(len, values))):
             raise EtcdError(errors.ANSWER_TOO_LARGE)
         out += values
@@ -296,6 +295,22 @@ def _fetch(
         if size >= SLICE_BYTES:
             size = 0
             yield
+
+
+def _read(store: Store, found: list[Found], keys_only: bool) -> tuple[list[bytes], int]:
+    """Return the KeyValues of `found`, and the number of bytes that had to be looked at."""
+    if not keys_only:
+        values = store.values_at([entry[1:] for entry in found])
+        return values, sum(map(len, values))
+    known, read = store.index.without_values(found), 0
+    if not all(known):
+        for position, (_, main, sub) in enumerate(found):
+            if known[position] is None:
+                stored = store.present_at(main, sub)
+                known[position] = without_value(stored)
+                read += len(stored)
+    values = cast(list[bytes], known)
+    return values, read + sum(map(len, values))
 
 
 def _sorted(

@@ -39,7 +39,6 @@ from kvstore.server.mvcc.keyvalue import (
     range_fields,
     range_pieces,
     revision_key,
-    without_value,
 )
 from kvstore.server.mvcc.range import FETCH_KEYS, Range, range_steps
 from kvstore.server.mvcc.scan import scan_slice
@@ -82,7 +81,7 @@ class Store:
         finished_compact_revision: progress of physical removal. `physical=true` waits until it
             reaches `compact_revision` (CMP-07).
         compaction_hashes: hashes of the last compactions (MNT-23).
-        fields, bare_fields: answers about live keys, with values and without; see `live_fields`.
+        fields: answers about live keys; see `live_fields`.
         written: the values written last.
         on_events: called with the changes of new revisions, and the first of these, after they are
             readable (WCH-25).
@@ -98,7 +97,6 @@ class Store:
         "_pass",
         "_pins",
         "backend",
-        "bare_fields",
         "begun",
         "compact_revision",
         "compaction_hashes",
@@ -140,7 +138,7 @@ class Store:
         if backend is not None:
             self.backend = backend
         found = drain(load_steps(self.backend)) if contents is None else contents
-        self.fields, self.bare_fields, self.written = Fields(), Fields(), Written()
+        self.fields, self.written = Fields(), Written()
         self.index = found.index
         self.revision = self.newest = max(found.revision, FIRST_REVISION)
         self.half_written = False
@@ -219,30 +217,26 @@ class Store:
             return [self.present_at(main, sub) for main, sub in revisions]  # names the missing one
         return cast(list[bytes], values)
 
-    def live_fields(self, keys: Sequence[bytes], *, bare: bool = False) -> list[bytes] | None:
+    def live_fields(self, keys: Sequence[bytes]) -> list[bytes] | None:
         """Return the fields `kvs` of a RangeResponse for live keys, as they are now.
 
         Returns None if more than a slice of values would have to be read. Some of them are kept, so
         a later call may succeed.
 
-        Args:
-            bare: without the values.
-
         A long range that is read for the first time has each field in two pieces.
         """
-        fields = self.bare_fields if bare else self.fields
+        fields = self.fields
         found = list(map(fields.kept.get, keys))
         if all(found):
             return cast(list[bytes], found)
         missing = [key for key, field in zip(keys, found, strict=True) if not field]
         values = self._newest_values(missing)
         complete = all(values)
-        if len(missing) == len(keys) and not bare and fields.is_first(keys):
+        if len(missing) == len(keys) and fields.is_first(keys):
             return range_pieces(cast(list[bytes], values)) if complete else None
         if not complete:
             missing = [key for key, value in zip(missing, values, strict=True) if value]
-        present = [value for value in values if value]
-        encoded = range_fields(list(map(without_value, present)) if bare else present)
+        encoded = range_fields([value for value in values if value])
         fields.keep(missing, encoded)
         if not complete:
             return None
@@ -280,10 +274,10 @@ class Store:
 
     def _forget(self, keys: Sequence[bytes]) -> None:
         """Drop what is kept about keys that change."""
-        for fields in (self.fields, self.bare_fields):
-            if fields.kept and not fields.kept.keys().isdisjoint(keys):
-                for key in keys:
-                    fields.forget(key)
+        fields = self.fields
+        if fields.kept and not fields.kept.keys().isdisjoint(keys):
+            for key in keys:
+                fields.forget(key)
 
     def range(self, request: RangeRequest) -> Range:
         """Answer a range in one go (see `range_steps` for big ones). Raises EtcdError."""
@@ -313,7 +307,7 @@ class Store:
         index, mod_field, size = self.index, mod_revision_field(main), 0
         events: list[Event] = []
         for key, value, lease in puts:
-            create, version, previous, previous_sub = index.put(key, main, len(events))
+            create, version, previous, previous_sub = index.put(key, main, len(events), lease)
             stored = encode_key_value(key, create, mod_field, version, value, lease)
             events.append((PUT, key, stored, previous, previous_sub))
             size += len(key) + len(value)
@@ -506,7 +500,7 @@ class WriteTxn:
         index_put, keys, revisions, values = store.index.put, [], [], []
         sub, size = len(events), 0
         for key, value, lease in puts:
-            create, version, previous, previous_sub = index_put(key, main, sub)
+            create, version, previous, previous_sub = index_put(key, main, sub, lease)
             stored = encode_key_value(key, create, mod_field, version, value, lease)
             events.append((PUT, key, stored, previous, previous_sub))
             keys.append(key)

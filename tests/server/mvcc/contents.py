@@ -17,6 +17,7 @@ def described(index: KeyIndex) -> dict[bytes, tuple[object, ...]]:
             key in index.live,
             record.create,
             record.version,
+            record.lease,
             [(stored, record.sub(at)) for at, stored in enumerate(record.revisions)],
         )
         for key, record in index.records.items()
