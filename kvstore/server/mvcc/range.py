@@ -239,13 +239,24 @@ def keys_at(
 
 
 def _count(store: Store, start: bytes, end: bytes | None, at: int) -> Steps[int]:
-    """Count the keys of [start, end) at a revision, without a scan if possible."""
+    """Count the keys of [start, end) at a revision, with the shortest scan or none."""
+    index = store.index
+    count = index.count_at(start, end, at)
+    if count is not None:
+        return count
+    earlier = store.counts.before(start, end, at)
+    if earlier is not None and index.count_all(earlier[0], start) < index.count_all(start, end):
+        count = earlier[1] - (yield from _scan_count(store, earlier[0], start, at))
+    else:
+        count = yield from _scan_count(store, start, end, at)
+    store.counts.keep(start, end, at, count)
+    return count
+
+
+def _scan_count(store: Store, start: bytes, end: bytes | None, at: int) -> Steps[int]:
     counted = 0
     cursor: bytes | None = start
     while cursor is not None:
-        rest = store.index.count_at(cursor, end, at)
-        if rest is not None:
-            return counted + rest
         found, cursor = keys_at(store, cursor, end, at, SLICE_KEYS)
         counted += len(found)
         if cursor is not None:

@@ -24,6 +24,7 @@ from kvstore.server.mvcc.compaction import (
 )
 from kvstore.server.mvcc.compaction_hashes import CompactionHashes
 from kvstore.server.mvcc.contents import Contents, load_steps
+from kvstore.server.mvcc.counts import Counts
 from kvstore.server.mvcc.fields import Fields, Written
 from kvstore.server.mvcc.hash import HashKV, hash_kv_steps
 from kvstore.server.mvcc.keyvalue import (
@@ -82,6 +83,7 @@ class Store:
             reaches `compact_revision` (CMP-07).
         compaction_hashes: hashes of the last compactions (MNT-23).
         fields: answers about live keys; see `live_fields`.
+        counts: numbers of keys at old revisions, for lists that are read in pages.
         written: the values written last.
         on_events: called with the changes of new revisions, and the first of these, after they are
             readable (WCH-25).
@@ -100,6 +102,7 @@ class Store:
         "begun",
         "compact_revision",
         "compaction_hashes",
+        "counts",
         "deletes",
         "fields",
         "finished_compact_revision",
@@ -139,6 +142,7 @@ class Store:
             self.backend = backend
         found = drain(load_steps(self.backend)) if contents is None else contents
         self.fields, self.written = Fields(), Written()
+        self.counts = Counts()
         self.index = found.index
         self.revision = self.newest = max(found.revision, FIRST_REVISION)
         self.half_written = False

@@ -1,0 +1,42 @@
+"""Counts of keys that took a scan, kept for the later pages of a list.
+
+Each page reports how many keys remain. At an old revision the index cannot tell, so every page
+would scan all later keys, and a whole list would take quadratic time. With the count of an earlier
+page, a page only scans the keys in between. The keys at a revision never change, so a count stays
+right.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+COUNTS_KEPT: Final = 256
+"""Number of counts that are kept: so many lists can be read in turn."""
+
+BOUNDS_BYTES: Final = 64 << 10
+"""Longest start and end of a kept count, together. This bounds the memory to 16 MiB."""
+
+
+class Counts:
+    """The latest counts of intervals at old revisions."""
+
+    def __init__(self) -> None:
+        self._kept: deque[tuple[int, bytes | None, bytes, int]] = deque(maxlen=COUNTS_KEPT)
+        """(revision, end, start, count)."""
+
+    def keep(self, start: bytes, end: bytes | None, revision: int, count: int) -> None:
+        """Note the number of keys in [start, end) at a revision."""
+        if len(start) + len(end or b"") <= BOUNDS_BYTES:
+            self._kept.append((revision, end, start, count))
+
+    def before(self, start: bytes, end: bytes | None, revision: int) -> tuple[bytes, int] | None:
+        """Return the latest start up to `start` that has a count with this end, and that count."""
+        return max(
+            (
+                (kept_start, count)
+                for kept_revision, kept_end, kept_start, count in self._kept
+                if kept_revision == revision and kept_end == end and kept_start <= start
+            ),
+            default=None,
+        )
