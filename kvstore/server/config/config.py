@@ -187,7 +187,7 @@ class Config:
     compaction_batch_limit: int = DEFAULT_COMPACTION_BATCH_LIMIT
     """Revisions examined in one step of a compaction; >= 1."""
     compaction_sleep_s: float = DEFAULT_COMPACTION_SLEEP_S
-    """``--compaction-sleep-interval``: pause between two steps, seconds; > 0."""
+    """``--compaction-sleep-interval``: pause between two batches, seconds; > 0."""
 
     auto_compaction: AutoCompaction | None = None
     """``--auto-compaction-mode`` and ``--auto-compaction-retention``; None: off."""

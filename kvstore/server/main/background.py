@@ -108,15 +108,27 @@ class Ticker:
 async def compact_forever(
     config: Config, core: Core, due: asyncio.Event, measured: Measurements
 ) -> None:
-    """Remove compacted revisions, in steps that leave time for everything else."""
+    """Remove compacted revisions, in steps that leave time for everything else.
+
+    As in etcd, it pauses after each batch of revisions. With large values, a batch is many steps.
+    """
+    store, batch = core.store, config.compaction_batch_limit
     due.set()  # the last stop may have interrupted a compaction (CMP-09)
     while True:
         await due.wait()
         due.clear()
-        await core.scheduler.turn(Work.BACKGROUND)
-        while _compact_step(core, config.compaction_batch_limit, measured):
-            await asyncio.sleep(config.compaction_sleep_s)
+        left = batch
+        while True:
             await core.scheduler.turn(Work.BACKGROUND)
+            before = store.scanned_revisions + store.removed_revisions
+            if not _compact_step(core, batch, measured):
+                break
+            done = store.scanned_revisions + store.removed_revisions - before
+            left -= done
+            is_waiting = not done  # for a reader, a half-applied entry or a commit
+            if is_waiting or left <= 0:
+                await asyncio.sleep(config.compaction_sleep_s)
+                left = batch
 
 
 def _compact_step(core: Core, batch: int, measured: Measurements) -> bool:

@@ -46,7 +46,7 @@ def save_meta(backend: Backend, name: bytes, revision: int) -> None:
 class CompactionPass:
     """One physical pass: removes the revisions that a compaction at `reach` drops, in slices."""
 
-    __slots__ = ("_backend", "_cursor", "_end", "_index", "reach", "removed")
+    __slots__ = ("_backend", "_cursor", "_end", "_index", "reach", "removed", "scanned")
 
     def __init__(self, backend: Backend, index: KeyIndex, finished: int, reach: int) -> None:
         self._backend = backend
@@ -54,15 +54,15 @@ class CompactionPass:
         self._cursor = revision_key(max(finished, 0), 0)
         self._end = revision_key(reach + 1, 0)
         self.reach = reach
-        self.removed = 0
-        """Number of revisions that the last `step` removed."""
+        self.scanned = self.removed = 0
+        """Numbers of revisions that the last `step` read and removed."""
 
     def step(self, limit: int) -> bool:
         """Scan up to `limit` revisions and remove up to `limit`. Return whether more remain."""
         # Collect before deleting: a table must not change during a scan.
         pairs, following = scan_slice(self._backend, REVISIONS, self._cursor, self._end, limit)
         scanned = [(stored, key_of(value)) for stored, value in pairs]
-        self.removed = 0
+        self.scanned, self.removed = len(scanned), 0
         budget = limit
         records = self._index.records
         for stored, key in scanned:

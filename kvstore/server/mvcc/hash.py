@@ -117,6 +117,7 @@ def _hash_slice(
 ) -> tuple[int, bytes | None]:
     """Continue a hash by one slice. A function, so that a waiting hash holds no values."""
     scanned, following = scan_slice(store.backend, REVISIONS, cursor, end)
+    store.scanned_revisions += len(scanned)
     pieces: list[bytes] = []
     for stored, value in scanned:
         if decode_revision_key(stored)[0] > compact or _kept(store, stored, value, keep_at):

@@ -92,6 +92,7 @@ class Store:
             inside transactions.
         put_bytes: total size of the keys and values put.
         removed_revisions: number of revisions that compactions removed since start.
+        scanned_revisions: number of revisions that compactions and hashes read since start.
     """
 
     __slots__ = (
@@ -115,6 +116,7 @@ class Store:
         "ranges",
         "removed_revisions",
         "revision",
+        "scanned_revisions",
         "slice_keys",
         "txns",
         "written",
@@ -126,7 +128,7 @@ class Store:
         self.begun: list[list[Event]] = []
         self.slice_keys = SLICE_KEYS
         self.puts = self.deletes = self.ranges = self.txns = 0
-        self.put_bytes = self.removed_revisions = 0
+        self.put_bytes = self.removed_revisions = self.scanned_revisions = 0
         self.restore(backend, contents)
 
     def restore(self, backend: Backend | None = None, contents: Contents | None = None) -> None:
@@ -388,6 +390,7 @@ class Store:
             )
         more = self._pass.step(limit)
         self.removed_revisions += self._pass.removed
+        self.scanned_revisions += self._pass.scanned
         if more:
             return True
         # Written to the same buffer after the last removal, so it never becomes durable earlier.
