@@ -1,8 +1,8 @@
 """Speed as real clients see it, beside etcd: ``python -m tests.bench.etcd_loads``.
 
 Most loads come from etcd's own `benchmark` program (``tools/benchmark`` in etcd's source), which
-the environment variable ETCD_BENCHMARK names. Each load runs on three fresh members, for one server
-and then for the other. A ratio is the median of the rounds' ratios.
+the environment variable ETCD_BENCHMARK names. Each load runs on fresh members, for one server and
+then for the other. A ratio is the median of the rounds' ratios.
 
 Trade-off: each load does a fixed amount of work, so both servers end with the same data, but the
 faster one is measured for a shorter time.
@@ -33,7 +33,7 @@ import grpc
 from kvstore.pb import rpc_pb2
 from tests.bench import profiles
 from tests.bench.frames import message, run_load
-from tests.bench.options import add_selection, positive
+from tests.bench.options import add_members, add_selection, positive
 from tests.bench.servers import BUILD, etcd_version, fresh_cluster, in_turn, machine, programs
 from tests.bench.workloads import KEYS, VALUE, BenchFailed, Meter, fill
 from tests.harness.client import AsyncClient, prefix_end, put_op
@@ -47,6 +47,8 @@ WATCHERS = 200
 WATCH_CHANNELS = 10
 WATCH_OUTSTANDING = 16
 TXN_OUTSTANDING = 64
+PAST_EVENTS = 8
+LATENCY_WATCHERS = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,8 +80,12 @@ class Load:
     needs_program: bool = True
 
 
-def parse_report(report: str, operations: int) -> Work:
-    """Read what etcd's program printed. Raises BenchFailed unless all `operations` succeeded."""
+def parse_report(report: str, operations: int | None) -> Work:
+    """Read what etcd's program printed. Raises BenchFailed unless all `operations` succeeded.
+
+    Args:
+        operations: None if the program decides how many there are; then there must be some.
+    """
     # The program exits with 0 even if every call failed.
     if "Error distribution:" in report:
         raise BenchFailed(f"calls failed:{report.partition('Error distribution:')[2]}")
@@ -87,12 +93,13 @@ def parse_report(report: str, operations: int) -> Work:
     measured = report.rpartition("Watch events received summary:")[2]
     seconds = [float(text) for text in re.findall(r"Total:\s+(\S+) secs", measured)]
     succeeded = sum(map(int, re.findall(r"^\s+\S+ \[(\d+)\]\t\|", measured, re.MULTILINE)))
-    if succeeded != operations:
-        raise BenchFailed(f"{succeeded:,} of {operations:,} operations were reported:\n{report}")
-    return Work(operations, max(seconds))
+    if not succeeded or operations not in (None, succeeded):
+        wanted = "some" if operations is None else f"{operations:,}"
+        raise BenchFailed(f"{succeeded:,} operations were reported, not {wanted}:\n{report}")
+    return Work(succeeded, max(seconds))
 
 
-def _run_program(cluster: Cluster, arguments: str, operations: int) -> Work:
+def _run_program(cluster: Cluster, arguments: str, operations: int | None) -> Work:
     endpoints = f"--endpoints={','.join(cluster.endpoints)}"
     command = [os.environ["ETCD_BENCHMARK"], endpoints, "--precise", *arguments.split()]
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S)
@@ -111,6 +118,24 @@ def _go_watchers(streams: int, each: int, cluster: Cluster, puts: int) -> Work:
         f" --watch-per-stream={each} --put-total={puts} --put-rate=100000"
     )
     return _run_program(cluster, arguments, puts * streams * each)
+
+
+def _gets_beside_late_watchers(cluster: Cluster, watchers: int) -> Work:
+    """Run `watch-get`, which reports one client's gets while watchers start in the past."""
+    arguments = f"--conns=2 --clients=4 watch-get --streams=4 --events={PAST_EVENTS}"
+    return _run_program(cluster, f"{arguments} --watchers={watchers}", None)
+
+
+def _late_watchers(cluster: Cluster, watchers: int) -> Work:
+    """Time `watch-get` as a whole: it ends when every watcher has all events."""
+    return Work(watchers, _gets_beside_late_watchers(cluster, watchers).seconds)
+
+
+def _watch_latency(cluster: Cluster, puts: int) -> Work:
+    """Run `watch-latency` without pauses: each put follows the events of the last."""
+    arguments = f"--conns={LATENCY_WATCHERS} --clients={LATENCY_WATCHERS} watch-latency"
+    arguments += f" --put-rate=100000 --total={puts}"
+    return _run_program(cluster, arguments, puts * LATENCY_WATCHERS)
 
 
 def _grpcio_watchers(streams: int, cluster: Cluster, puts: int) -> Work:
@@ -224,6 +249,9 @@ LOADS: dict[str, Load] = {
     "keep-alive-few": _go("keep-alive, a handful", 6_000, "--conns=4 --clients=4 lease-keepalive"),
     "watch": Load("watch, Go client", 800, partial(_go_watchers, 10, 50)),
     "watch-few": Load("few watchers", 4_000, partial(_go_watchers, 3, 4)),
+    "watch-get": Load("watchers that start in the past", 5_000, _late_watchers),
+    "watch-get-gets": Load("gets beside those watchers", 5_000, _gets_beside_late_watchers),
+    "watch-latency": Load("a put and its events, in turn", 1_000, _watch_latency),
     # etcd merges events only when a stream falls behind, so the number of streams matters.
     "watch-grpcio": Load(
         f"watch, grpcio, {WATCHERS} watchers on {WATCH_CHANNELS} streams",
@@ -247,9 +275,11 @@ LOADS: dict[str, Load] = {
 }
 
 
-def measure(load: Load, program: Sequence[str], scale: float, profile: Path | None) -> Sample:
+def measure(
+    load: Load, program: Sequence[str], members: int, scale: float, profile: Path | None
+) -> Sample:
     """Run a load on fresh members. With `profile`, record the leader's stacks in that file."""
-    with fresh_cluster(program) as cluster:
+    with fresh_cluster(program, members) as cluster:
         if load.prepare is not None:
             load.prepare(cluster)
         with profiles.recording(cluster, profile) if profile else contextlib.nullcontext():
@@ -286,6 +316,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(prog="etcd_loads", description=__doc__.splitlines()[0])
     add_selection(parser, list(LOADS))
+    add_members(parser)
     parser.add_argument("--rounds", type=positive(int), default=ROUNDS, help="default %(default)s")
     parser.add_argument(
         "--json", type=Path, default=BUILD / "bench-clients.json", help="default %(default)s"
@@ -310,7 +341,7 @@ def runnable(names: Sequence[str]) -> list[str]:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the loads and print the table. Return 1 if a server fails, 2 if nothing can run."""
     options = parse(arguments)
-    servers = programs(options.server)
+    servers, members = programs(options.server), options.members
     samples = {name: {server: [] for server in servers} for name in runnable(options.only)}
     if not samples:
         return 2
@@ -318,7 +349,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         for server in in_turn(list(servers), turn):
             profile = profiles.path(name) if options.profile and server == "kvstore" else None
             try:
-                sample = measure(LOADS[name], servers[server], options.scale, profile)
+                sample = measure(LOADS[name], servers[server], members, options.scale, profile)
             except (BenchFailed, TimeoutError, subprocess.TimeoutExpired, grpc.RpcError) as error:
                 print(f"{name} failed on {server}: {str(error) or 'timed out'}", file=sys.stderr)
                 return 1
@@ -330,7 +361,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         about["etcd"] = etcd_version(servers["etcd"])
     print(f"\n{about}\n\n{table(samples)}")
     options.json.parent.mkdir(parents=True, exist_ok=True)
-    result = {"machine": about, "scale": options.scale, "samples": samples}
+    result = {"machine": about, "members": members, "scale": options.scale, "samples": samples}
     options.json.write_text(json.dumps(result, indent=2, default=asdict) + "\n")
     return 0
 

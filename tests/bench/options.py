@@ -1,4 +1,4 @@
-"""Command-line options that `etcd_loads` and `bulk` share."""
+"""Command-line options that `etcd_loads`, `bulk` and `store_sizes` share."""
 
 from __future__ import annotations
 
@@ -49,3 +49,8 @@ def add_selection(parser: argparse.ArgumentParser, known: Sequence[str]) -> None
         default=False,
         help="sample kvstore's leader with py-spy, which lowers its figures",
     )
+
+
+def add_members(parser: argparse.ArgumentParser) -> None:
+    """Add --members."""
+    parser.add_argument("--members", type=positive(int), default=3, help="default %(default)s")

@@ -56,12 +56,14 @@ def in_turn(servers: Sequence[str], turn: int) -> Sequence[str]:
 
 
 @contextlib.contextmanager
-def fresh_cluster(program: Sequence[str]) -> Iterator[Cluster]:
-    """Start three empty members, and remove them and their data afterwards."""
+def fresh_cluster(
+    program: Sequence[str], members: int = 3, flags: Sequence[str] = ()
+) -> Iterator[Cluster]:
+    """Start empty members, and remove them and their data afterwards."""
     BUILD.mkdir(exist_ok=True)
     with (
         tempfile.TemporaryDirectory(dir=BUILD, prefix="cluster-") as folder,
-        Cluster(3, Path(folder), program) as cluster,
+        Cluster(members, Path(folder), program, flags) as cluster,
     ):
         cluster.start()
         yield cluster

@@ -147,7 +147,7 @@ def observe(cluster: Cluster, vitals: Vitals) -> Iterator[None]:
     time.sleep(SETTLE_S)
     spawn = multiprocessing.get_context("spawn")
     pipe, other_end = spawn.Pipe()
-    arguments = (cluster.endpoints, cluster.followers()[0], other_end)
+    arguments = (cluster.endpoints, (cluster.followers() or cluster.numbers)[0], other_end)
     process = spawn.Process(target=_bystander, args=arguments, daemon=True)
     process.start()
     other_end.close()
