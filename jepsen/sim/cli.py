@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import gc
 import logging
+import math
 import multiprocessing
 import os
 import sys
@@ -14,7 +15,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from dataclasses import dataclass, replace
-from itertools import islice
+from itertools import islice, takewhile
 
 from jepsen import document
 from jepsen.options import above_zero, output_file, whole
@@ -56,6 +57,12 @@ def parser() -> argparse.ArgumentParser:
         " promises. Exit code: 0 all kept, 1 not.",
     )
     made.add_argument("--seeds", type=whole(1), default=100, help="how many (default 100)")
+    made.add_argument(
+        "--budget",
+        type=above_zero,
+        default=math.inf,
+        help="processor seconds after which no further seed begins",
+    )
     made.add_argument("--start", type=whole(0), default=0, help="the first one (default 0)")
     made.add_argument(
         "--jobs", type=whole(1), default=os.cpu_count() or 1, help="processes (default: the cores)"
@@ -164,8 +171,6 @@ def _plans(options: argparse.Namespace) -> list[Plan]:
 def main(arguments: Sequence[str]) -> int:
     """Run the command; return its exit code."""
     options = parser().parse_args(arguments)
-    if options.mistakes and options.ledger:
-        parser().error("--ledger does not count runs with --mistakes")
     chosen = _plans(options)
     with quiet():
         if options.trace or options.hash:
@@ -177,8 +182,9 @@ def _run(chosen: Sequence[Plan], options: argparse.Namespace) -> int:
     started = time.monotonic()
     progress = _Progress(len(chosen), started)
     ran: list[Ran] = []
+    in_budget = takewhile(lambda _: sum(one.seconds for one in ran) < options.budget, chosen)
     try:
-        for one in run_all(chosen, options.jobs):
+        for one in run_all(in_budget, min(options.jobs, len(chosen))):
             ran.append(one)
             progress.show(ran)
             if one.failure:
@@ -258,15 +264,15 @@ def run_one(plan: Plan) -> Ran:
     return ran
 
 
-def run_all(chosen: Sequence[Plan], jobs: int) -> Iterator[Ran]:
+def run_all(chosen: Iterable[Plan], jobs: int) -> Iterator[Ran]:
     """Run plans in as many processes; results come as they are ready."""
-    if jobs <= 1 or len(chosen) == 1:
+    if jobs <= 1:
         yield from map(run_one, chosen)
         return
     # Not forked: a fresh interpreter per process, whatever threads this one has.
     context = multiprocessing.get_context("spawn")
     waiting = iter(chosen)
-    with ProcessPoolExecutor(min(jobs, len(chosen)), context, initializer=_quiet) as pool:
+    with ProcessPoolExecutor(jobs, context, initializer=_quiet) as pool:
         # Few at a time, so that an interrupted run ends soon.
         running: set[Future[Ran]] = {
             pool.submit(run_one, plan) for plan in islice(waiting, 2 * jobs)

@@ -17,7 +17,11 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from jepsen.sim.cli import Ran
 
-_KINDS: Final = {"faults": "Half a minute of faults", "days": "Days, mostly calm"}
+_KINDS: Final = {
+    "faults": "Half a minute of faults",
+    "days": "Days, mostly calm",
+    "mistakes": "An operator's mistakes",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +32,7 @@ class Line:
     commit: str
     """With ``-dirty`` if the sources had changes that were not committed."""
     kind: str
-    """``faults`` or ``days`` (`Plan.days`)."""
+    """``faults``, ``days`` (`Plan.days`) or ``mistakes`` (`Plan.mistakes`)."""
     first_seed: int
     seeds: int
     members: str
@@ -36,20 +40,23 @@ class Line:
     virtual_hours: float
     findings: int
     """Seeds that failed."""
+    processor_minutes: float = 0.0
+    """0 in the ledgers of earlier releases."""
 
 
 def summed(ran: Sequence[Ran]) -> Line:
     """Return the line for some runs of one command, at least one."""
-    sizes = {one.outcome.members for one in ran}
+    plan, sizes = ran[0].plan, {one.outcome.members for one in ran}
     return Line(
         datetime.now(UTC).date().isoformat(),
         _commit(),
-        "days" if ran[0].plan.days else "faults",
+        "mistakes" if plan.mistakes else "days" if plan.days else "faults",
         min(one.plan.seed for one in ran),
         len(ran),
         f"{min(sizes)}-{max(sizes)}",
         round(sum(one.outcome.virtual_s for one in ran) / 3600, 3),
         sum(bool(one.failure) for one in ran),
+        round(sum(one.seconds for one in ran) / 60, 1),
     )
 
 
@@ -88,6 +95,7 @@ def read(ledger: Path) -> list[Line]:
                 row["members"],
                 float(row["virtual_hours"]),
                 int(row["findings"]),
+                float(row.get("processor_minutes", 0)),
             )
             for row in csv.DictReader(file, delimiter="\t")
         ]
@@ -100,12 +108,15 @@ def table(lines: Iterable[Line]) -> str:
     rows = [
         f"{days:.1f} cluster-days so far.",
         "",
-        "| Runs | Seeds | Cluster-days | Seeds that failed |",
-        "|:--|--:|--:|--:|",
+        "| Runs | Seeds | Cluster-days | Seeds that failed | Processor minutes | Commits |",
+        "|:--|--:|--:|--:|--:|:--|",
     ]
     for kind, text in _KINDS.items():
         own = [line for line in lines if line.kind == kind]
         seeds, findings = sum(line.seeds for line in own), sum(line.findings for line in own)
         hours = sum(line.virtual_hours for line in own)
-        rows.append(f"| {text} | {seeds} | {hours / 24:.1f} | {findings} |")
+        minutes = sum(line.processor_minutes for line in own)
+        commits = ", ".join(dict.fromkeys(line.commit for line in own))
+        cells = (text, seeds, f"{hours / 24:.1f}", findings, f"{minutes:.0f}", commits)
+        rows.append(f"| {' | '.join(map(str, cells))} |")
     return "\n".join([*rows, ""])

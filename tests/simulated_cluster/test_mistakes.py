@@ -10,7 +10,7 @@ from collections import Counter
 
 import pytest
 
-from jepsen.sim import cli
+from jepsen.sim import cli, ledger
 from jepsen.sim.mistakes.refusals import REFUSALS
 from jepsen.sim.mistakes.run import EPISODES
 from jepsen.sim.plan import Plan
@@ -50,10 +50,11 @@ def test_a_seed_gives_the_same_trace_in_another_process(capsys) -> None:
     assert other.stdout == capsys.readouterr().out != ""
 
 
-def test_the_ledger_is_refused_for_runs_with_mistakes(tmp_path, capsys) -> None:
-    with pytest.raises(SystemExit):
-        cli.main(["--mistakes", "--ledger", str(tmp_path / "ledger.tsv")])
-    assert "--ledger does not count" in capsys.readouterr().err
+def test_the_ledger_counts_runs_with_mistakes_apart(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert cli.main(["--mistakes", "--seeds=1", "--members=1", "--ledger=ledger.tsv"]) == 0
+    [line] = ledger.read(tmp_path / "ledger.tsv")
+    assert (line.kind, line.seeds, line.findings) == ("mistakes", 1, 0)
 
 
 def test_replacing_adds_no_member_to_a_cluster_that_its_initial_cluster_contradicts() -> None:

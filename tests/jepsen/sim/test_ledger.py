@@ -41,8 +41,22 @@ def test_virtual_time_is_summed_by_kind() -> None:
     lines = [
         ledger.Line("2026-01-01", "abc", "faults", 0, 100, "1-7", 2.4, 1),
         ledger.Line("2026-01-02", "abc", "days", 0, 10, "3-5", 240.0, 0),
-        ledger.Line("2026-01-03", "abc", "days", 10, 2, "3-5", 48.0, 0),
+        ledger.Line("2026-01-03", "abc", "days", 10, 2, "3-5", 48.0, 0, 7.0),
     ]
     text = ledger.table(lines)
     assert text.startswith("12.1 cluster-days so far.")
-    assert "| Days, mostly calm | 12 | 12.0 | 0 |" in text
+    assert "| Days, mostly calm | 12 | 12.0 | 0 | 7 | abc |" in text
+
+
+def test_no_seed_begins_once_the_budget_is_spent(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert main([*RUN, "--seeds=50", "--budget=0.001", "--ledger=ledger.tsv"]) == 0
+    assert main([*RUN, "--seeds=2", "--budget=1000", "--ledger=ledger.tsv"]) == 0
+    assert [line.seeds for line in ledger.read(tmp_path / "ledger.tsv")] == [1, 2]
+
+
+def test_a_ledger_without_processor_time_still_takes_lines(tmp_path):
+    file = tmp_path / "ledger.tsv"
+    file.write_text("date\tcommit\tkind\tfirst_seed\tseeds\tmembers\tvirtual_hours\tfindings\n")
+    ledger.add(file, ledger.Line("2026-01-01", "abc", "faults", 0, 100, "1-7", 2.4, 1, 7.0))
+    assert ledger.read(file) == [ledger.Line("2026-01-01", "abc", "faults", 0, 100, "1-7", 2.4, 1)]
