@@ -5,9 +5,10 @@ import math
 import pytest
 
 from kvstore.pb.rpc_pb2 import LeaseLeasesRequest
-from tests.bench import bulk, etcd_loads
+from tests.bench import bulk, etcd_loads, store_sizes
 from tests.bench.bulk_scenarios import Outcome
 from tests.bench.etcd_loads import Sample, Work, parse_report
+from tests.bench.store_steps import STEPS, Shape, Store, key
 from tests.bench.vitals import ITERATIONS, Vitals, buckets, highest_grown, observe
 from tests.bench.workloads import BenchFailed
 from tests.harness.cluster import Cluster
@@ -38,6 +39,12 @@ def test_creating_watches_is_not_measured():
 def test_a_load_with_failed_or_missing_calls_has_no_rate(printed):
     with pytest.raises(BenchFailed):
         parse_report(printed, 10)
+
+
+def test_a_load_that_chooses_its_number_of_calls_must_make_some():
+    assert parse_report(report(2.0, 3, 4), None) == Work(7, 2.0)
+    with pytest.raises(BenchFailed):
+        parse_report(report(2.0), None)
 
 
 def test_a_ratio_is_the_median_of_the_rounds_ratios():
@@ -98,3 +105,25 @@ def test_an_election_a_lost_lease_and_a_stalled_member_are_observed(tmp_path):
     assert vitals.elections >= 1
     assert vitals.lease_lost
     assert vitals.probe_s > 0.5
+
+
+@pytest.mark.parametrize(
+    ("vitals", "broken"),
+    [(Vitals(probe_s=0.1), 0), (Vitals(probe_s=0.11), 1), (Vitals(elections=1), 1)],
+)
+def test_a_backup_that_stalls_a_get_or_causes_an_election_fails_the_run(vitals, broken):
+    [backup] = [step for step in STEPS if step.run == Store.back_up]
+    assert len(list(store_sizes.violations(backup, store_sizes.Cost(1, 1, vitals)))) == broken
+
+
+@pytest.mark.long
+def test_the_steps_on_a_large_store_run_and_notice_a_missing_key(tmp_path):
+    with Cluster(1, tmp_path) as cluster:
+        cluster.start()
+        store = Store(cluster, Shape("small", 1_200, 20, 200))
+        for step in STEPS:
+            step.run(store)
+        cluster.client(0).delete(key(7))
+        for listing in (store.list_in_pages, store.list_keys):
+            with pytest.raises(BenchFailed, match="keys and count"):
+                listing()
