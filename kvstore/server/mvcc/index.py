@@ -1,6 +1,6 @@
 """The in-memory index from user keys to revisions, rebuilt from table REVISIONS at start.
 
-It holds no values and never reads from a backend. The trade-off: the index costs about 250 bytes of
+It holds no values and never reads from a backend. The trade-off: the index costs about 270 bytes of
 memory per key, in addition to the key. In return, a look-up is one dict access, counting live keys
 takes two bisections, and a range with a limit only touches the keys it returns.
 

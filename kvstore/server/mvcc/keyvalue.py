@@ -112,7 +112,7 @@ def encode_key_value(
 
 
 def encode_without_value(key: bytes, create: int, main: int, version: int, lease: int) -> bytes:
-    """Return `encode_key_value` for an empty value, in two thirds of the time."""
+    """Return `encode_key_value` for an empty value. A keys-only range calls this for each key."""
     small, created = _VARINTS, varint(create)
     return b"".join(
         (
