@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 from kvstore.api.errors import Code, Status
 from kvstore.server.front.calls import Plan
 from kvstore.server.front.messages import unframed
+from kvstore.server.scheduling.scheduler import Work
 from kvstore.testing.world.loop import Loop
 
 if TYPE_CHECKING:
@@ -146,6 +147,8 @@ class Exchange(Answers):
         self._arrival = self._answer = loop.now
         self._request: list[Callable[[], None]] = []
         self._request_at = -1.0
+        self._unhandled: list[Callable[[], None]] = []
+        """Parts of the request that have reached the member and wait for its time."""
         self._response: list[Answer] = []
         self._response_at = -1.0
         self._requests: deque[bytes | None] = deque()
@@ -194,12 +197,25 @@ class Exchange(Answers):
             self._lost()
             return
         self._node.calls[self] = None
+        self._aio.deliver(partial(self._receive_packet, packet))
 
-        def work() -> None:
-            for part in packet:
-                part()
+    def _receive_packet(self, packet: list[Callable[[], None]]) -> None:
+        """Handle a packet if the member has time, else in a later turn, as `front.wire` does."""
+        is_put_off = bool(self._unhandled)
+        self._unhandled += packet
+        if is_put_off:
+            return
+        scheduler = self._node.parts.scheduler
+        if scheduler.has_time():
+            self._handle()
+        else:
+            scheduler.submit(Work.REQUESTS, self._handle)
 
-        self._aio.deliver(work)
+    def _handle(self) -> bool:
+        parts, self._unhandled = self._unhandled, []
+        for part in parts:
+            part()
+        return False
 
     def _lost(self) -> None:
         """The member has died, or its port is closed."""
