@@ -12,10 +12,12 @@ from kvstore.api.errors import (
     EtcdError,
     Status,
 )
+from kvstore.pb.rpc_pb2 import PutRequest
 from kvstore.server.node.member import Limits
 from kvstore.testing.world.node import ELECTION_S, REQUEST_TIMEOUT_S
 from kvstore.testing.world.outside import DIAL_S
-from kvstore.testing.world.surroundings import TICK_S
+from kvstore.testing.world.rpc import OK, Exchange
+from kvstore.testing.world.surroundings import TICK_S, Surroundings
 from tests.harness.story import Story
 
 
@@ -144,3 +146,21 @@ def test_a_fresh_cluster_is_at_revision_1(story: Story) -> None:
     answers = story.read(story.leader)
     story.until(lambda: bool(answers))
     assert [node.store.revision for node in story.nodes] == [1, 1, 1]
+
+
+def test_calls_that_gather_during_a_pause_are_served_within_the_budget() -> None:
+    """They all reach the member in one iteration, and the simulator fails one that is too long."""
+    story = Story(0, around=Surroundings(step_s=0.005), members=1)
+    loop, member, calls = story.simulation.loop, story.leader, 100
+    story.until(lambda: member.serves)
+    member.pause(1.0)
+    ends: list[Status] = []
+    path, put = "/etcdserverpb.KV/Put", PutRequest(key=b"k").SerializeToString()
+    for _ in range(calls):
+        call = Exchange(loop, member, path, "client", on_message=lambda _: None, on_end=ends.append)
+        call.send(put, last=True)
+    story.run(0.5)
+    # Work of the member's own becomes ready, so that the calls queue up behind it.
+    member.enter(lambda: member.aio.call_soon(lambda: None))
+    story.until(lambda: len(ends) == calls)
+    assert set(ends) == {OK}
