@@ -49,7 +49,7 @@ def summed(ran: Sequence[Ran]) -> Line:
     plan, sizes = ran[0].plan, {one.outcome.members for one in ran}
     return Line(
         datetime.now(UTC).date().isoformat(),
-        _commit(),
+        commit_of(Path(__file__).parents[2]),
         "mistakes" if plan.mistakes else "days" if plan.days else "faults",
         min(one.plan.seed for one in ran),
         len(ran),
@@ -60,16 +60,23 @@ def summed(ran: Sequence[Ran]) -> Line:
     )
 
 
-def _commit() -> str:
-    command = ("git", "describe", "--always", "--dirty", "--exclude=*")
-    folder = Path(__file__).parents[2]
-    if not (folder / ".git").exists():
+def commit_of(checkout: Path) -> str:
+    """Return the commit of a checkout, as `Line.commit` has it."""
+    if not (checkout / ".git").exists():
         return "unknown"  # installed, perhaps inside another project's repository
+
+    def git(*arguments: str) -> str:
+        return subprocess.check_output(
+            ("git", *arguments), cwd=checkout, stderr=subprocess.DEVNULL, text=True
+        ).strip()
+
     try:
-        done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
-    except OSError:
+        commit = git("rev-parse", "--short", "HEAD")
+        # Each run changes the results, and must not make the next one look modified.
+        changed = git("diff", "--name-only", "HEAD", "--", ":!jepsen/results")
+    except (OSError, subprocess.CalledProcessError):
         return "unknown"
-    return done.stdout.strip() or "unknown"
+    return f"{commit}-dirty" if changed else commit
 
 
 def add(ledger: Path, line: Line) -> None:

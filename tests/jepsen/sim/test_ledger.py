@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -60,3 +61,19 @@ def test_a_ledger_without_processor_time_still_takes_lines(tmp_path):
     file.write_text("date\tcommit\tkind\tfirst_seed\tseeds\tmembers\tvirtual_hours\tfindings\n")
     ledger.add(file, ledger.Line("2026-01-01", "abc", "faults", 0, 100, "1-7", 2.4, 1, 7.0))
     assert ledger.read(file) == [ledger.Line("2026-01-01", "abc", "faults", 0, 100, "1-7", 2.4, 1)]
+
+
+def test_changed_sources_make_a_commit_dirty_and_changed_results_do_not(tmp_path):
+    assert ledger.commit_of(tmp_path) == "unknown"
+    results, source = tmp_path / "jepsen/results/simulated.tsv", tmp_path / "jepsen/checks.py"
+    results.parent.mkdir(parents=True)
+    results.touch()
+    source.touch()
+    git = ("git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@localhost")
+    for arguments in ("init", "-q"), ("add", "."), ("commit", "-qm", "Begin", "--no-gpg-sign"):
+        subprocess.run((*git, *arguments), check=True)
+    commit = subprocess.check_output((*git, "rev-parse", "--short", "HEAD"), text=True).strip()
+    results.write_text("changed")
+    assert ledger.commit_of(tmp_path) == commit
+    source.write_text("changed")
+    assert ledger.commit_of(tmp_path) == f"{commit}-dirty"
