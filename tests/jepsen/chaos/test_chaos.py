@@ -78,6 +78,7 @@ def test_under_all_faults_and_all_workloads_every_promise_is_kept(tmp_path: Path
         (["sim", "--watchers=9"], "9 is not -1 to 4"),
         (["sim", "--jobs=0"], "0 is not at least 1"),
         (["sim", "--chaos=-5"], "-5 is not greater than 0"),
+        (["sim", "--budget=inf"], "inf is not a finite number"),
         (["mutants", "--topic=zzz"], "invalid choice: 'zzz'"),
         (["chaos", "--size=1", "--binary=/bin/ls"], "the cluster did not start: m0 ended with"),
         (["chaos", "--size=1", "--flags=--nonsense"], "the cluster did not start: m0 ended with"),
