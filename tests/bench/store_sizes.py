@@ -103,7 +103,6 @@ def run(shape: Shape, program: Sequence[str], members: int, *, profile: bool) ->
             recording = profiles.recording(cluster, profiles.path(step.run.__name__))
             with recording if profile and step.run != Store.restart else contextlib.nullcontext():
                 cost = measure(step, store)
-            print(f"{shape.title}: {step.title}: {cost}", file=sys.stderr, flush=True)
             yield cost
 
 
@@ -145,10 +144,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
     print(json.dumps({**about, "members": options.members, "scale": options.scale}))
     for name in options.only:
         shape = replace(SHAPES[name], keys=max(1, round(SHAPES[name].keys * options.scale)))
+        if options.scale != 1:
+            shape = replace(shape, title=f"{options.scale:g} times {shape.title}")
         costs = {}
         for server, program in servers.items():
             profile = options.profile and server == "kvstore"
-            costs[server] = list(run(shape, program, options.members, profile=profile))
+            costs[server] = []
+            measured = run(shape, program, options.members, profile=profile)
+            for step, cost in zip(STEPS, measured, strict=True):
+                costs[server].append(cost)
+                took = f"{cost.seconds:.3f} s, {cost.cpu_s:.3f} s of CPU"
+                print(f"{shape.title}, {server}: {step.title}: {took}", file=sys.stderr, flush=True)
         print(f"\n{table(shape.title, costs)}", flush=True)
         for step, cost in zip(STEPS, costs.get("kvstore", ()), strict=False):
             failures += [f"{shape.title}: {step.title}: {text}" for text in violations(step, cost)]

@@ -127,3 +127,9 @@ def test_the_steps_on_a_large_store_run_and_notice_a_missing_key(tmp_path):
         for listing in (store.list_in_pages, store.list_keys):
             with pytest.raises(BenchFailed, match="keys and count"):
                 listing()
+
+
+def test_a_wrong_path_of_etcd_is_named_before_anything_starts(tmp_path, monkeypatch):
+    monkeypatch.setenv("ETCD_BIN", str(tmp_path / "missing"))
+    with pytest.raises(SystemExit, match="missing, which is not a program"):
+        store_sizes.main([])
