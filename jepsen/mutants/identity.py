@@ -79,7 +79,8 @@ def claim_granted_when_proposed(patch: Patches) -> None:
         return claim.token if claim else original(self, member_id)
 
 
-@mutant("a candidate counts the claims in its log", "identity", *FORK,
+# The wrongly elected member seldom overwrites a committed entry. Mostly the cluster never settles.
+@mutant("a candidate counts the claims in its log", "identity", *FORK, "liveness",
         hunt=during("original-returns"))  # fmt: skip
 def candidate_counts_only_applied_claims(patch: Patches) -> None:
     without_rollback_guards(patch)
