@@ -111,16 +111,16 @@ def medians(rounds: list[list[Figure]]) -> dict[str, Figure]:
 
 def table(ours: dict[str, Figure], etcd: dict[str, Figure]) -> str:
     """A Markdown table of medians; the ratio is always ours/etcd."""
-    lines = [
-        "| | kvstore | etcd | kvstore/etcd |",
-        "|:--|--:|--:|--:|",
-    ]
+    compared = bool(ours and etcd)
+    head = ["kvstore", "etcd", "kvstore/etcd"] if compared else ["kvstore" if ours else "etcd"]
+    lines = [f"| | {' | '.join(head)} |", "|:--" + "|--:" * len(head) + "|"]
     for name in ours or etcd:
         cells = [number(side[name]) if name in side else "-" for side in (ours, etcd)]
         both = name in ours and name in etcd and etcd[name].value
         ratio = f"{ours[name].value / etcd[name].value:.2f}" if both else "-"
         note = " (less is better)" if (ours or etcd)[name].better == "lower" else ""
-        lines.append(f"| {name}{note} | {cells[0]} | {cells[1]} | {ratio} |")
+        shown = [*cells, ratio] if compared else [number((ours or etcd)[name])]
+        lines.append(f"| {name}{note} | {' | '.join(shown)} |")
     return "\n".join(lines)
 
 
