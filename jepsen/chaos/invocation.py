@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.api.version import own_version
+from kvstore.testing.environment import child_environment
 
 REPORT: Final = "report.html"
 
@@ -73,7 +74,12 @@ def _version(program: Sequence[str]) -> str:
     """Return the first lines that the program prints for ``--version``."""
     try:
         told = subprocess.run(
-            [*program, "--version"], capture_output=True, text=True, timeout=30, check=False
+            [*program, "--version"],
+            env=child_environment(),
+            capture_output=True,
+            text=True,
+            timeout=30,
+            check=False,
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         return f"unknown ({error})"

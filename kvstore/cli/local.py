@@ -30,7 +30,9 @@ from kvstore.cli.local_cluster.output import Printer
 from kvstore.cli.local_cluster.ports import DEFAULT_BASE_PORT, MAX_PORT, check_ports, client_ports
 from kvstore.cli.local_cluster.supervisor import StartFailed, Supervisor
 from kvstore.cli.parser import Parser
+from kvstore.server.flags.table import BY_ENV
 from kvstore.testing.certs import DEFAULT_HOSTS, MAX_YEARS, CertsError, Folder, make_certificates
+from kvstore.testing.environment import child_environment
 from kvstore.testing.kube.nodes import MAX_NODES
 from kvstore.testing.kube.programs import APISERVER, ControlPlaneError, require
 from kvstore.testing.security import ROOT
@@ -119,6 +121,9 @@ def _run(options: argparse.Namespace, printer: Printer) -> None:
         require(APISERVER)
     ports = client_ports(options.size, options.base_port)
     check_ports(ports)
+    withheld = os.environ.keys() - child_environment().keys()
+    if ignored := ", ".join(sorted(name for name in withheld if name in BY_ENV)):
+        printer.write(f"The members ignore {ignored}: they inherit only settings that tune.\n")
     with contextlib.ExitStack() as stack:
         data_dir = options.data_dir
         if options.ephemeral:

@@ -20,10 +20,11 @@ inside fixtures, and uses nothing newer than pytest 7.0.
 from __future__ import annotations
 
 import contextlib
+import os
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -128,8 +129,7 @@ def control_plane(
         ControlPlane(cluster, request_faults=True, **marker.kwargs) as plane,
     ):
         plane.start()
-        for name, value in plane.environment.items():
-            monkeypatch.setenv(name, value)
+        _set_variables(monkeypatch, plane.environment)
         # Python's clients read the variable when they are imported. They would otherwise use the
         # developer's own cluster.
         for name, module in list(sys.modules.items()):
@@ -180,7 +180,7 @@ def _serving(
 
 def _export(request: pytest.FixtureRequest, cluster: Cluster | None) -> None:
     """Point etcdctl's variables at the test's cluster, and away from the developer's own."""
-    from kvstore.testing.variables import OF_A_CLUSTER, variables_of, yielding_to_flags
+    from kvstore.testing.variables import variables_of, yielding_to_flags
 
     clusters = request.node.stash.setdefault(_CLUSTERS, [])
     if cluster is not None:
@@ -192,14 +192,19 @@ def _export(request: pytest.FixtureRequest, cluster: Cluster | None) -> None:
     # The test's own instance: with two, the order of undoing could leave a variable behind.
     patch: pytest.MonkeyPatch = request.getfixturevalue("monkeypatch")
     variables = variables_of(clusters)
-    for name in OF_A_CLUSTER:
-        if name in variables:
-            patch.setenv(name, variables[name])
-        else:
-            patch.delenv(name, raising=False)
+    _set_variables(patch, variables)
     popen = subprocess.Popen
     if isinstance(popen, type):  # or the test has replaced it with a mock
         patch.setattr(popen, "__init__", yielding_to_flags(popen.__init__, variables))
+
+
+def _set_variables(patch: pytest.MonkeyPatch, variables: Mapping[str, str]) -> None:
+    from kvstore.testing.environment import child_environment
+
+    for name in os.environ.keys() - child_environment(variables, under_test=True).keys():
+        patch.delenv(name)
+    for name, value in variables.items():
+        patch.setenv(name, value)
 
 
 @contextlib.contextmanager

@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import itertools
-import os
 import signal
 import socket
 import subprocess
@@ -22,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kvstore.system.libc import remove_lmdb_semaphores
+from kvstore.testing.environment import child_environment
 from kvstore.testing.process_group import ProcessGroup
 
 T = TypeVar("T")
@@ -138,7 +138,8 @@ class Member:
     """One member: its fixed address and files, and its process if there is one.
 
     Attributes:
-        environment: environment variables for its process, in addition to this one's.
+        environment: variables for its process. Of this one's ``ETCD_*``, it inherits only those
+            that tune.
         program: the command that starts it, if it is not the cluster's; see `Cluster`.
         joins: ``--initial-cluster`` if it joined a running cluster, else "".
         learner, removed: its state in the cluster; a removed member keeps its number.
@@ -192,7 +193,7 @@ class Member:
         """Start the process and return its pid at once. Raises RuntimeError if one is running."""
         if self.running:
             raise RuntimeError(f"{self.name} is running already")
-        self.process = ProcessGroup(command, self.log_path, {**os.environ, **self.environment})
+        self.process = ProcessGroup(command, self.log_path, child_environment(self.environment))
         self._paused = False
         return self.process.pid
 

@@ -15,14 +15,6 @@ from kvstore.testing.security import ROOT
 if TYPE_CHECKING:
     from kvstore.testing.cluster import Cluster
 
-OF_A_CLUSTER: Final = tuple(
-    f"ETCDCTL_{name}"
-    for name in (
-        *("ENDPOINTS", "DISCOVERY_SRV", "DISCOVERY_SRV_NAME", "USER", "PASSWORD"),
-        *("CACERT", "CERT", "KEY", "INSECURE_TRANSPORT"),
-    )
-)
-"""The variables that say which cluster to use, and as whom."""
 AMBIGUOUS: Final = "unix:///this-test-has-several-clusters/so-name-the-endpoints"
 TOO_EARLY: Final = "unix:///the-cluster-has-not-started/so-depend-on-its-fixture"
 """Endpoints that explain their own failure. Without any, clients would use the default port."""

@@ -25,7 +25,7 @@ from kvstore.cli.local_cluster.output import Printer
 from kvstore.cli.local_cluster.ports import check_ports, client_ports
 from kvstore.client import Client
 from kvstore.pb import rpc_pb2
-from kvstore.testing.processes import free_ports, wait_until
+from kvstore.testing.processes import wait_until
 from tests.cli.local_process import ROOT, local
 from tests.harness.http_client import ask
 from tests.harness.ports import free_base_port
@@ -179,15 +179,6 @@ def test_the_lines_shown_work_when_pasted_and_no_log_stands_between_them(tmp_pat
     assert lines[-4].startswith("Dashboard: http://127.0.0.1:")
     assert len(lines) == 11
     assert "\tinfo\t" in (tmp_path / "data" / "infra1.log").read_text()
-
-
-@pytest.mark.long
-def test_a_metrics_port_in_the_environment_goes_to_the_first_member(tmp_path, monkeypatch):
-    [port] = free_ports(1)
-    monkeypatch.setenv("ETCD_LISTEN_METRICS_URLS", f"http://127.0.0.1:{port}")
-    with local(tmp_path, "--ephemeral", "--no-ui") as cluster:
-        cluster.read_until("Ctrl-C stops")
-        assert ask(port, "/livez").status == 200
 
 
 def test_a_port_that_the_dashboard_cannot_have_is_named(

@@ -24,23 +24,20 @@ def wait_logged(member, text, count=1):
 
 
 @pytest.mark.parametrize("abstract", [False, True])
-def test_a_member_reports_ready_once_it_has_a_quorum(
-    tmp_path, tmp_path_factory, monkeypatch, request, abstract
-):
+def test_a_member_reports_ready_once_it_has_a_quorum(tmp_path, tmp_path_factory, request, abstract):
     if not abstract:
         request.getfixturevalue("real_starts")
     name = str(tmp_path_factory.mktemp("s") / "n")  # addresses have at most 108 bytes
-    monkeypatch.setenv("NOTIFY_SOCKET", f"@{name}" if abstract else name)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as init, Cluster(2, tmp_path) as cluster:
         init.bind(f"\0{name}" if abstract else name)
         first = cluster.members[0]
+        first.environment["NOTIFY_SOCKET"] = f"@{name}" if abstract else name
         cluster.launch(0)
         wait_logged(first, "raft state changed")
         assert not logged(first, READY)
         with pytest.raises(BlockingIOError):
             init.recv(100, socket.MSG_DONTWAIT)
 
-        monkeypatch.delenv("NOTIFY_SOCKET")
         cluster.launch(1)
         init.settimeout(START_S)
         assert init.recv(100) == b"READY=1"
@@ -48,9 +45,9 @@ def test_a_member_reports_ready_once_it_has_a_quorum(
         assert cluster.client(0).put(b"k", b"v").header.revision == 2
 
 
-def test_a_member_serves_although_the_notification_fails(tmp_path, monkeypatch):
-    monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "missing"))
+def test_a_member_serves_although_the_notification_fails(tmp_path):
     with Cluster(1, tmp_path) as cluster:
+        cluster.members[0].environment["NOTIFY_SOCKET"] = str(tmp_path / "missing")
         cluster.start()
         [line] = wait_logged(cluster.members[0], "failed to notify systemd")
         assert line["NOTIFY_SOCKET"].endswith("missing")

@@ -23,6 +23,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from kvstore.testing.environment import child_environment
 from kvstore.testing.process_group import ProcessGroup
 from kvstore.testing.processes import PROGRAM, START_S
 
@@ -62,6 +63,7 @@ class _ForkServer:
             self._process = subprocess.Popen(
                 [sys.executable, "-P", script, str(theirs.fileno())],
                 stdin=subprocess.DEVNULL,
+                env=child_environment(),
                 pass_fds=[theirs.fileno()],
                 process_group=0,
             )

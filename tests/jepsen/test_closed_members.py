@@ -29,7 +29,9 @@ def test_every_port_demands_the_certificate_that_the_variables_name(tmp_path):
         kubernetes=True, copies=1, size=2, cluster={"tls": False}, directory=tmp_path, **unused
     )
     with start_cluster(plan.size, tmp_path, [], call_faults=True, **plan.cluster) as cluster:
-        command, variables = plan.connect(cluster, "check", [f"{BIN}/kvstore", "put", "a", "b"], 0)
+        command, variables = plan.connect(
+            cluster, "check", [f"{BIN}/kvstore", "put", "a", "b"], 0, {}
+        )
         assert subprocess.check_output(command, env=variables, text=True) == "OK\n"
         place = cluster.members[0].place
         ports = {place.client_port, place.peer_port, place.advertised_port}

@@ -101,6 +101,7 @@ def imported_client(tmp_path, monkeypatch):
     """A client library that has read KUBECONFIG before the test."""
     for name, value in without_controllers(tmp_path / "assets").items():
         monkeypatch.setenv(name, value)
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
     module = types.ModuleType("kubernetes.config.kube_config")
     module.KUBE_CONFIG_DEFAULT_LOCATION = "~/.kube/config"
     monkeypatch.setitem(sys.modules, module.__name__, module)
@@ -109,6 +110,7 @@ def imported_client(tmp_path, monkeypatch):
 
 @pytest.mark.control_plane(nodes=1)
 def test_the_fixture_loses_answers_on_both_sides(imported_client, control_plane, monkeypatch):
+    assert "KUBERNETES_SERVICE_HOST" not in os.environ
     assert os.environ["KUBECONFIG"] == str(control_plane.kubeconfig)
     assert os.environ["KUBECONFIG"] == imported_client.KUBE_CONFIG_DEFAULT_LOCATION
     monkeypatch.setenv("PATH", os.path.dirname(require(KUBECTL)), prepend=os.pathsep)

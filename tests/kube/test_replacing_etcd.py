@@ -75,7 +75,8 @@ def start_as_systemd_would(cluster):
     ):
         init.bind(f"\0kvstore-{os.getpid()}")
         init.settimeout(START_S)
-        patch.setenv("NOTIFY_SOCKET", f"@kvstore-{os.getpid()}")
+        for member in cluster.members:
+            patch.setitem(member.environment, "NOTIFY_SOCKET", f"@kvstore-{os.getpid()}")
         cluster.start(wait=False)
         assert [init.recv(100) for _ in cluster.members] == [b"READY=1"] * 3
 

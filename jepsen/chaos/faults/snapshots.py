@@ -25,6 +25,7 @@ from jepsen.verdict import Finding
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, MemberEnded, NotInTime
+from kvstore.testing.environment import child_environment
 
 TIMEOUT_S: Final = 60.0
 HASHES_OF: Final = ("3.5.", "3.6.")
@@ -122,7 +123,12 @@ def restore(single: Cluster, snapshot: Path) -> None:
     ]
     try:
         done = subprocess.run(
-            command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+            command,
+            env=child_environment(),
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_S,
+            check=False,
         )
     except subprocess.TimeoutExpired as error:
         raise NotInTime(f"the restore took longer than {TIMEOUT_S:g} s") from error

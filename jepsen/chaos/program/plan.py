@@ -12,9 +12,9 @@ from typing import Any
 from jepsen.chaos.faults import FOR_CONTROLLERS, FOR_PROGRAMS, Fault
 from kvstore.testing import Cluster
 from kvstore.testing.calls.proxy import PROGRAM
+from kvstore.testing.environment import child_environment
 from kvstore.testing.faults.steps import Step
 from kvstore.testing.kube.manifests import Manifest
-from kvstore.testing.variables import OF_A_CLUSTER
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,9 +75,18 @@ class Plan:
         return [f"copy {n}" for n in range(1, self.copies + 1)] if self.copies > 1 else [PROGRAM]
 
     def connect(
-        self, cluster: Cluster, name: str, command: Sequence[str], number: int
+        self,
+        cluster: Cluster,
+        name: str,
+        command: Sequence[str],
+        number: int,
+        more: Mapping[str, str],
     ) -> tuple[Sequence[str], dict[str, str]]:
-        """Return a process's command with its placeholders filled in, and its environment."""
+        """Return a process's command with its placeholders filled in, and its environment.
+
+        Args:
+            more: variables in addition to etcdctl's.
+        """
         assert cluster.calls is not None
         # Its own ports tell whose call it is. A single program gets the advertised ones.
         endpoints = cluster.endpoints if name == PROGRAM else cluster.calls.endpoints(name)
@@ -89,11 +98,10 @@ class Plan:
         if cluster.tls is not None:
             files = {"CACERT": cluster.tls.cacert, "CERT": cluster.tls.cert, "KEY": cluster.tls.key}
             variables |= {key: os.path.abspath(path) for key, path in files.items() if path}
+        given = {f"ETCDCTL_{key}": value for key, value in variables.items() if value}
+        given |= {"KVSTORE_COPY": values["copy"], **more}
+        environment = child_environment(given, under_test=True)
+        environment.setdefault("PYTHONUNBUFFERED", "1")  # or output would reach the timeline late
         if re.search(r"\betcdctl\b.*--endpoints", " ".join(command)):
-            del variables["ENDPOINTS"]  # etcdctl refuses a flag together with its variable
-        return command, {
-            "PYTHONUNBUFFERED": "1",  # or output would reach the timeline late
-            **{key: value for key, value in os.environ.items() if key not in OF_A_CLUSTER},
-            **{f"ETCDCTL_{key}": value for key, value in variables.items() if value},
-            "KVSTORE_COPY": values["copy"],
-        }
+            del environment["ETCDCTL_ENDPOINTS"]  # etcdctl refuses a flag with its variable
+        return command, environment

@@ -65,9 +65,6 @@ class LocalCluster(Cluster):
         self._log_begins: dict[str, int] = {}
         for member in self.members:
             member.environment["PYTHONPATH"] = os.pathsep.join(sys.path)
-        for member in self.members[1:]:
-            # The Dockerfile sets it, and only one member can have the port.
-            member.environment["ETCD_LISTEN_METRICS_URLS"] = ""
 
     def start(self, *numbers: Target, wait: bool = True, timeout_s: float = START_S) -> None:
         """Start members, and let those without data join the others."""

@@ -17,6 +17,7 @@ from typing import Final
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.layout import HOST
 from kvstore.server.main.welcome import DASHBOARD_VARIABLE
+from kvstore.testing.environment import child_environment
 from kvstore.testing.security import ROOT
 
 LOG_FILE: Final = "dashboard.log"
@@ -43,8 +44,7 @@ class LocalDashboard:
         command += [f"--endpoints={','.join(cluster.client_urls)}"]
         command += [f"--inherit={self._socket.fileno()}"]
         command += [f"--data-dir={cluster.directory}"] if self._faults else []
-        # The user's variables may describe another cluster.
-        environment = {k: v for k, v in os.environ.items() if not k.startswith("ETCDCTL_")}
+        environment = {"PYTHONPATH": os.pathsep.join(sys.path)}
         for variable in cluster.folder.client_variables(ROOT) if cluster.folder else ():
             name, _, value = variable.partition("=")
             environment[f"ETCDCTL_{name}"] = value
@@ -55,7 +55,7 @@ class LocalDashboard:
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,
-                env=environment | {"PYTHONPATH": os.pathsep.join(sys.path)},
+                env=child_environment(environment),
                 pass_fds=[self._socket.fileno()],
                 process_group=0,
             )

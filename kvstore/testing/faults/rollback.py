@@ -13,6 +13,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from kvstore.testing.environment import child_environment
 from kvstore.testing.faults.injection import Injection
 from kvstore.testing.faults.members import kill_together, require_silence, start_again
 from kvstore.testing.processes import PROGRAM, Member, NotInTime
@@ -106,7 +107,12 @@ def _restore(
     ]
     try:
         done = subprocess.run(
-            command, capture_output=True, errors="replace", timeout=_RESTORE_S, check=False
+            command,
+            env=child_environment(),
+            capture_output=True,
+            errors="replace",
+            timeout=_RESTORE_S,
+            check=False,
         )
     except subprocess.TimeoutExpired:
         raise NotInTime(f"not within {_RESTORE_S:g} s: {snapshot} is restored") from None

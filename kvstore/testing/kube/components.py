@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import signal
 from collections import deque
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from kvstore.testing.environment import child_environment
 from kvstore.testing.kube.programs import ControlPlaneError
 from kvstore.testing.process_group import ProcessGroup
 
@@ -29,10 +29,13 @@ class Component:
         command: Sequence[str],
         log_path: Path,
         environment: Mapping[str, str] | None = None,
+        *,
+        _under_test: bool = False,
     ) -> None:
         self.name, self.command, self.log_path = name, list(command), log_path
         self.process: ProcessGroup | None = None
         self._environment = dict(environment or {})
+        self._under_test = _under_test
 
     @property
     def running(self) -> bool:
@@ -42,7 +45,7 @@ class Component:
         """Start it, unless it runs. Raises ControlPlaneError."""
         try:
             if not self.running:
-                variables = os.environ | self._environment
+                variables = child_environment(self._environment, under_test=self._under_test)
                 self.process = ProcessGroup(self.command, self.log_path, variables)
         except OSError as error:
             raise ControlPlaneError(f"cannot run {self.command[0]}: {error}") from None

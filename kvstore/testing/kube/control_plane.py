@@ -16,6 +16,7 @@ from typing import Final, Self
 from kvstore.client import Tls
 from kvstore.testing.calls.proxy import PROGRAM
 from kvstore.testing.cluster import Cluster
+from kvstore.testing.environment import child_environment
 from kvstore.testing.kube import egress, faults, manifests
 from kvstore.testing.kube import nodes as simulated
 from kvstore.testing.kube.api import HOST, Api, ApiError
@@ -130,10 +131,15 @@ class ControlPlane:
             self._components[NODES] = self._component(NODES, program, variables)
 
     def _component(
-        self, name: str, command: Sequence[str], variables: Mapping[str, str] | None = None
+        self,
+        name: str,
+        command: Sequence[str],
+        variables: Mapping[str, str],
+        *,
+        under_test: bool = False,
     ) -> Component:
         log = self._directory.with_name(f"{name.replace(' ', '-')}.log")
-        return Component(name, command, log, variables)
+        return Component(name, command, log, variables, _under_test=under_test)
 
     def _flags(self, name: str) -> list[str]:
         if name == APISERVER:
@@ -239,7 +245,7 @@ class ControlPlane:
         name = f"copy {(number := len(self._copies) + 1)}"
         variables = self.environment_of(name) | {"KVSTORE_COPY": str(number)}
         words = [os.fspath(word) for word in command]
-        copy = self._component(name, words, variables | {"PYTHONUNBUFFERED": "1"})
+        copy = self._component(name, words, variables | {"PYTHONUNBUFFERED": "1"}, under_test=True)
         copy.start()
         self._copies[name] = copy
         return copy
@@ -265,7 +271,7 @@ class ControlPlane:
             capture_output=True,
             text=True,
             timeout=KUBECTL_S,
-            env=os.environ | self.environment | direct,
+            env=child_environment(self.environment | direct),
             check=False,
         )
         if done.returncode:

@@ -17,6 +17,7 @@ from unittest import mock
 
 from kvstore.testing.checks import calm
 from kvstore.testing.checks.verdict import CALM_S, Verdict, judge
+from kvstore.testing.environment import child_environment
 from kvstore.testing.faults import steps
 from kvstore.testing.faults.catalogue import KINDS, known
 from kvstore.testing.faults.steps import Step
@@ -36,7 +37,6 @@ from kvstore.testing.simulation.process import Process
 from kvstore.testing.simulation.sandbox import Sandbox
 from kvstore.testing.simulation.watchdog import Watchdog, stacks
 from kvstore.testing.simulation.world import World
-from kvstore.testing.variables import OF_A_CLUSTER
 
 COLLECT_S: Final = 60.0
 """Virtual time between two garbage collections. At any other moment, one would change the run."""
@@ -144,12 +144,10 @@ class Test:
 
     @contextlib.contextmanager
     def _variables(self) -> Iterator[None]:
-        with mock.patch.dict(os.environ):
-            for name in OF_A_CLUSTER:
-                os.environ.pop(name, None)
-            os.environ["ETCDCTL_ENDPOINTS"] = ",".join(ENDPOINTS)
-            if self.users:
-                os.environ["ETCDCTL_USER"] = f"{ROOT}:{self.users[ROOT].password}"
+        given = {"ETCDCTL_ENDPOINTS": ",".join(ENDPOINTS)}
+        if self.users:
+            given["ETCDCTL_USER"] = f"{ROOT}:{self.users[ROOT].password}"
+        with mock.patch.dict(os.environ, child_environment(given, under_test=True), clear=True):
             yield
 
 
