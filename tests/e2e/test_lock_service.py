@@ -20,7 +20,6 @@ from kvstore.testing.processes import wait_until
 from tests.harness.client import Client, put_op
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.locks import WAIT_SECONDS, Locks, line, status_of, wait_for_line
-from tests.harness.prometheus import scrape
 
 UNKNOWN = grpc.StatusCode.UNKNOWN
 LONG_TTL = 600
@@ -282,9 +281,6 @@ def test_a_waiter_on_a_paused_member_is_not_granted_what_it_lost(
     held = hold(client, members[0], b"paused")
     call = members[away].lock(b"paused", lease)
     wait_for_line(client, b"paused", 2)
-    # Until the call watches the holder's key, it might look only in the moment when it is first.
-    endpoint, watchers = cluster.members[away].endpoint, "etcd_debugging_mvcc_watcher_total"
-    wait_until(lambda: scrape(endpoint).sum(watchers), WAIT_SECONDS, "the call waits")
     cluster.pause(away)
     try:
         members[0].unlock(held.key).result()

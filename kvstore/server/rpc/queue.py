@@ -135,7 +135,7 @@ class WaitQueues:
         Raises:
             EtcdError: STOPPED, NO_SPACE.
         """
-        core, places, waited = self._core, self._places, False
+        core, places = self._core, self._places
         start, end = interval_of(place.name)
         await core.scheduler.turn()
         while True:
@@ -146,14 +146,19 @@ class WaitQueues:
             if not places.holds(place):
                 return None
             if older is not None:
-                waited = True
                 await self._change(place, older)
             elif await places.confirm(place):
-                break
-        if not waited:
-            return place.header
+                return await self._grant(place)
+
+    async def _grant(self, place: Place) -> bytes | None:
+        """Confirm a turn by a linearizable read, and return the header field of that read.
+
+        A call that never had to wait needs this too. On a lagging member, even its first look can
+        come after older keys have left, and after its own lease has ended on the other members.
+        """
+        core = self._core
         await core.read_index_at_last()
-        return core.header(core.store.revision) if places.holds(place) else None
+        return core.header(core.store.revision) if self._places.holds(place) else None
 
     async def _change(self, place: Place, older: bytes) -> None:
         """Return once either key has been deleted, or may have been."""
