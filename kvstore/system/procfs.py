@@ -5,12 +5,14 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+import struct
 import sys
 from collections.abc import Container, Iterable
 from typing import NamedTuple
 
 # Positions in /proc/PID/stat after the command's closing parenthesis.
 _PARENT, _START_TICKS, _VIRTUAL_BYTES, _RESIDENT_PAGES = 1, 19, 20, 21
+_IPV4_IN_IPV6 = bytes(10) + b"\xff\xff"
 
 
 class Usage(NamedTuple):
@@ -20,6 +22,15 @@ class Usage(NamedTuple):
     virtual_bytes: int
     resident_bytes: int
     started_s: float
+
+
+class TcpSocket(NamedTuple):
+    """An open socket with IPv4 addresses, and the id of the user who made it."""
+
+    local: tuple[str, int]
+    remote: tuple[str, int]
+    user: int
+    inode: int
 
 
 def mounted() -> bool:
@@ -89,12 +100,9 @@ def socket_owners(pids: Iterable[int]) -> dict[tuple[str, int], int]:
     """
     roots = set(pids)
     children = _children(without=roots)
-    owners: dict[str, int] = {}
-    for root in roots:
-        for pid in _family(root, children):
-            for name in _list(f"{pid}/fd"):
-                with contextlib.suppress(OSError):
-                    owners[os.readlink(f"/proc/{pid}/fd/{name}")] = root
+    owners = {
+        name: root for root in roots for pid in _family(root, children) for name in _open_files(pid)
+    }
     found = {}
     for line in _read("net/tcp").splitlines()[1:]:
         fields = line.split()
@@ -102,6 +110,40 @@ def socket_owners(pids: Iterable[int]) -> dict[tuple[str, int], int]:
             host, _, port = fields[1].partition(":")
             found[socket.inet_ntoa(bytes.fromhex(host)[::-1]), int(port, 16)] = owner
     return found
+
+
+def tcp_sockets(port: int) -> list[TcpSocket]:
+    """Return the sockets with a local port. gRPC and Java reach IPv4 through IPv6 sockets."""
+    found, suffix = [], f":{port:04X}"
+    for table in ("net/tcp", "net/tcp6"):
+        for line in _read(table).splitlines()[1:]:
+            _, local, remote, *_, user, _, inode = line.split()[:10]
+            is_open = inode != "0"  # a closed one lingers, and is listed as root's
+            if is_open and local.endswith(suffix):
+                near, far = _ipv4_address(local), _ipv4_address(remote)
+                if near and far:
+                    found.append(TcpSocket(near, far, int(user), int(inode)))
+    return found
+
+
+def holds(pid: int, sock: TcpSocket) -> bool:
+    """Return whether a process has a socket open."""
+    return f"socket:[{sock.inode}]" in _open_files(pid)
+
+
+def _ipv4_address(text: str) -> tuple[str, int] | None:
+    host, _, port = text.partition(":")
+    words = (struct.pack("=I", int(host[at : at + 8], 16)) for at in range(0, len(host), 8))
+    packed = b"".join(words).removeprefix(_IPV4_IN_IPV6)
+    return (socket.inet_ntoa(packed), int(port, 16)) if len(packed) == 4 else None
+
+
+def _open_files(pid: int) -> list[str]:
+    names = []
+    for descriptor in _list(f"{pid}/fd"):
+        with contextlib.suppress(OSError):
+            names.append(os.readlink(f"/proc/{pid}/fd/{descriptor}"))
+    return names
 
 
 def descendants(pid: int) -> list[int]:

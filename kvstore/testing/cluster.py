@@ -32,6 +32,7 @@ from kvstore.client import AsyncClient, Client, open_channel
 from kvstore.pb import rpc_pb2
 from kvstore.testing import membership, probes
 from kvstore.testing.admin import Admin, send_by_grpc
+from kvstore.testing.calls.own_user import OwnUser
 from kvstore.testing.clients import Clients
 from kvstore.testing.faults.calls import (
     compact_watch,
@@ -84,6 +85,7 @@ class Cluster:
         tls: bool | Literal["mutual"] = False,
         peer_tls: bool = False,
         users: Mapping[str, str | User] | None = None,
+        _own_user: OwnUser | None = None,
     ) -> None:
         """Args:
         size: number of members, 1 to 9.
@@ -117,7 +119,7 @@ class Cluster:
         self.root_password = parsed[ROOT].password if parsed else ""
         self._admin = Admin(self, parsed, partial(send_by_grpc, self))
         self._layout = layout = self._new_layout(
-            directory, links, client_links, network, tls, call_faults, peer_tls
+            directory, links, client_links, network, tls, call_faults, peer_tls, _own_user
         )
         self._clients_made = Clients(self, layout.scheme, parsed)
         self.tls = layout.certificates.client if layout.certificates else None

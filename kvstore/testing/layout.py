@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from kvstore.testing.calls.own_user import OwnUser
 from kvstore.testing.calls.proxy import CallProxy
 from kvstore.testing.links import CLIENTS, Links
 from kvstore.testing.listener import Probe
@@ -43,6 +44,7 @@ class Layout:
         tls: bool | str,
         call_faults: bool = False,
         peer_tls: bool = False,
+        own_user: OwnUser | None = None,
     ) -> None:
         if call_faults and network == "namespaces":
             raise ValueError("call_faults: faults on calls need network='proxies'")
@@ -57,13 +59,14 @@ class Layout:
         self._peer_tls = peer_tls
         self._tls_flags: dict[str, list[str]] = {}
         self.scheme = "https" if tls else "http"
+        self._advertised_scheme = own_user.scheme if own_user else self.scheme
         self.certificates = self._certificates(mutual=tls == "mutual") if tls else None
         self.links: Links | Namespaces | None = None
         if network == "namespaces":
             self.links = Namespaces()
         elif links or client_links:
             self.links = Links()
-        self.calls = CallProxy(self.certificates) if call_faults else None
+        self.calls = CallProxy(self.certificates, own_user) if call_faults else None
 
     def member(self, number: int, flags: Sequence[str]) -> Member:
         """Return a new member that will run with `flags`."""
@@ -84,7 +87,7 @@ class Layout:
             f"--name={member.name}",
             f"--data-dir={member.data_dir}",
             f"--listen-client-urls={self.scheme}://{member.own_endpoint}",
-            f"--advertise-client-urls={self.scheme}://{member.endpoint}",
+            f"--advertise-client-urls={self._advertised_scheme}://{member.endpoint}",
             f"--listen-peer-urls={member.peer_url.partition(':')[0]}://{host}:{peer_port}",
             f"--initial-advertise-peer-urls={member.peer_url}",
             f"--initial-cluster={initial}",

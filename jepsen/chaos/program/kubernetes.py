@@ -31,6 +31,8 @@ _POLL_S: Final = 0.02
 def control_plane(plan: Plan, cluster: Cluster, progress: Progress) -> Iterator[ControlPlane]:
     """Run Kubernetes with the objects of --apply. Raises ControlPlaneError."""
     assert cluster.calls is not None
+    if cluster.calls.own_user and not cluster.calls.own_user.recognisable:
+        progress.say("On this system, other local users can read and change the run's Secrets.")
     progress.phase("starting Kubernetes")
     store = store_flags(cluster.calls.endpoints(APISERVER), cluster.tls)
     with ControlPlane(cluster, nodes=plan.nodes, request_faults=True, _store=store) as plane:

@@ -11,6 +11,7 @@ from typing import Any
 
 from jepsen.chaos.faults import FOR_CONTROLLERS, FOR_PROGRAMS, Fault
 from kvstore.testing import Cluster
+from kvstore.testing.calls.own_user import OwnUser
 from kvstore.testing.calls.proxy import PROGRAM
 from kvstore.testing.environment import child_environment
 from kvstore.testing.faults.steps import Step
@@ -28,7 +29,7 @@ class Plan:
         owed: the faults that come once even if `seconds` are over.
         steps: the only ones to run; None for all that fit into `seconds`.
         may_take_s: with `strict`, how long after healing the program may still exit by itself.
-        cluster: arguments for `Cluster`. With `kubernetes`, all its ports demand a certificate.
+        cluster: the arguments for `Cluster` that the user has chosen.
     """
 
     command: Sequence[str]
@@ -60,9 +61,18 @@ class Plan:
     cluster: dict[str, Any]
     directory: Path
 
-    def __post_init__(self) -> None:
-        if self.kubernetes:  # the members hold its Secrets, and any local process can dial them
-            object.__setattr__(self, "cluster", self.cluster | {"tls": "mutual", "peer_tls": True})
+    @property
+    def scheme(self) -> str:
+        """That of the URLs which the program gets."""
+        return "https" if self.cluster.get("tls") else "http"
+
+    def cluster_options(self) -> dict[str, Any]:
+        """Return all arguments for `Cluster`."""
+        name, _, password = self.user.partition(":")
+        options = self.cluster | {"call_faults": True, "users": {name: password} if name else None}
+        if self.kubernetes:  # the members hold its Secrets, and any local user can dial them
+            options |= {"tls": "mutual", "peer_tls": True, "_own_user": OwnUser(self.scheme)}
+        return options
 
     @property
     def catalogue(self) -> Mapping[str, type[Fault]]:
@@ -90,11 +100,12 @@ class Plan:
         assert cluster.calls is not None
         # Its own ports tell whose call it is. A single program gets the advertised ones.
         endpoints = cluster.endpoints if name == PROGRAM else cluster.calls.endpoints(name)
-        urls = [f"{'https' if cluster.tls else 'http'}://{endpoint}" for endpoint in endpoints]
+        urls = [f"{self.scheme}://{endpoint}" for endpoint in endpoints]
         values = {"endpoints": ",".join(endpoints), "urls": ",".join(urls), "copy": str(number)}
         for placeholder, value in values.items():
             command = [word.replace(f"{{{placeholder}}}", value) for word in command]
-        variables = {"ENDPOINTS": values["urls" if cluster.tls else "endpoints"], "USER": self.user}
+        listed = values["urls" if self.scheme == "https" else "endpoints"]
+        variables = {"ENDPOINTS": listed, "USER": self.user}
         if cluster.tls is not None:
             files = {"CACERT": cluster.tls.cacert, "CERT": cluster.tls.cert, "KEY": cluster.tls.key}
             variables |= {key: os.path.abspath(path) for key, path in files.items() if path}

@@ -17,6 +17,7 @@ from kvstore.testing.calls.streams import Socket, StartCall
 Accepted = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 FIRST_BYTES: Final = 4
 """They tell HTTP/2 from HTTP/1.1."""
+_TLS_HANDSHAKE: Final = b"\x16"
 
 
 class Connections:
@@ -63,6 +64,22 @@ async def _accept(sock: socket.socket, context: ssl.SSLContext | None) -> Accept
         lambda: asyncio.StreamReaderProtocol(reader), sock, ssl=context
     )
     return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
+
+
+async def begins_with_tls(sock: socket.socket) -> bool:
+    """Wait for a client's first byte, and leave it unread. Closes the socket if it raises."""
+    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    with contextlib.ExitStack() as on_error:
+        on_error.callback(sock.close)
+        sock.setblocking(False)
+        loop.add_reader(sock, readable.set)
+        try:
+            await readable.wait()
+        finally:
+            loop.remove_reader(sock)
+        first = sock.recv(1, socket.MSG_PEEK)
+        on_error.pop_all()
+    return first == _TLS_HANDSHAKE
 
 
 def is_http2(first: bytes) -> bool:

@@ -18,6 +18,7 @@ from kvstore.testing.calls.connections import Accepted, Connections
 from kvstore.testing.calls.control import Control
 from kvstore.testing.calls.gate import Gate
 from kvstore.testing.calls.interceptor import T
+from kvstore.testing.calls.own_user import OwnUser
 from kvstore.testing.calls.streams import Head, Stream
 from kvstore.testing.calls.tls import Contexts
 from kvstore.testing.listener import Listener
@@ -39,9 +40,11 @@ class _Member:
 class CallProxy(Control):
     """One port for each member. All public methods may be called from any other thread."""
 
-    def __init__(self, certificates: Certificates | None) -> None:
+    def __init__(self, certificates: Certificates | None, own_user: OwnUser | None = None) -> None:
+        """The clients of `own_user` need no certificate, even though the members demand one."""
         raise_open_files(OPEN_MAX)  # each connection takes two
-        self._tls = Contexts(certificates) if certificates is not None else None
+        self._tls = certificates and Contexts(certificates, optional=own_user is not None)
+        self.own_user = own_user
         super().__init__()
         self._members: list[_Member] = []
         self._ports: list[int] = []
@@ -121,6 +124,9 @@ class CallProxy(Control):
     async def _serve(self, sock: socket.socket, member: _Member, caller: str) -> None:
         with contextlib.suppress(OSError):
             context = self._tls.for_accepting(member.name) if self._tls is not None else None
+            may_be_plain = self.own_user is not None and self.own_user.scheme == "http"
+            if may_be_plain and not await connections.begins_with_tls(sock):
+                context = None
             await self._connections.serve(sock, context, partial(self._relay, member, caller))
 
     async def _relay(self, member: _Member, caller: str, client: Accepted) -> None:
@@ -132,7 +138,13 @@ class CallProxy(Control):
 
         session = writer.get_extra_info("ssl_object")
         context = self._tls.for_dialing(session) if self._tls and session else None
+        has_certificate = bool(session and session.getpeercert())
+        source, target = writer.get_extra_info("peername"), writer.get_extra_info("sockname")
         first = await reader.readexactly(connections.FIRST_BYTES)
+        if self._tls and self.own_user and not has_certificate:
+            if source is None or not await self.own_user.has_dialed(source, target):
+                return
+            context = self._tls.for_dialing_unnamed(http2=connections.is_http2(first))
         gate = self._gates[caller]
         await gate.passable()
         far = gate.around(await asyncio.open_connection(*member.address, ssl=context))

@@ -20,7 +20,9 @@ from kvstore.tls.certificates import CALLS
 class Contexts:
     """Makes each context once. Its methods raise OSError."""
 
-    def __init__(self, certificates: Certificates) -> None:
+    def __init__(self, certificates: Certificates, *, optional: bool = False) -> None:
+        """With `optional`, the handshake also succeeds for a client without a certificate."""
+        self._verify_mode = ssl.CERT_OPTIONAL if optional else ssl.CERT_REQUIRED
         self._certificates = certificates
         self._accepting: dict[str, ssl.SSLContext] = {}
         self._dialing: dict[tuple[str | None, str | None], ssl.SSLContext] = {}
@@ -33,13 +35,19 @@ class Contexts:
             context.set_alpn_protocols(["h2", "http/1.1"])
             if self._certificates.client.cert:
                 context.load_verify_locations(self._certificates.client.cacert)
-                context.verify_mode = ssl.CERT_REQUIRED
+                context.verify_mode = self._verify_mode
             self._accepting[member] = context
         return self._accepting[member]
 
     def for_dialing(self, session: Any) -> ssl.SSLContext:
         """Return the context that dials in place of the client of a TLS session."""
-        name, protocol = _common_name(session.getpeercert()), session.selected_alpn_protocol()
+        return self._dial_as(_common_name(session.getpeercert()), session.selected_alpn_protocol())
+
+    def for_dialing_unnamed(self, *, http2: bool) -> ssl.SSLContext:
+        """Return a context whose certificate opens a member's port, but stands for no user."""
+        return self._dial_as("", "h2" if http2 else None)
+
+    def _dial_as(self, name: str | None, protocol: str | None) -> ssl.SSLContext:
         if (name, protocol) not in self._dialing:
             context = client_context(None)
             if protocol is not None:

@@ -1,0 +1,47 @@
+"""Tells the clients of the user who runs a proxy from those of other local users."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from typing import Final
+
+from kvstore.system import procfs
+from kvstore.testing.owners import Address
+
+_ROOT: Final = 0
+_READINGS: Final = 5
+"""The kernel's table is read in pieces, and a line may be missed while others come and go."""
+
+
+class OwnUser:
+    """The user who runs this process, and needs no certificate.
+
+    Attributes:
+        scheme: of the URLs that this user's clients get. With "http", they need no TLS either.
+        recognisable: whether the system tells whose socket has dialed. If not, everybody counts
+            as this user, because clients without a certificate have to work there too.
+    """
+
+    def __init__(self, scheme: str) -> None:
+        self.scheme = scheme
+        # Decided once: a later failure to read the table must not let everybody in.
+        with socket.create_server(("127.0.0.1", 0)) as probe:
+            self.recognisable = any(
+                procfs.tcp_sockets(probe.getsockname()[1]) for _ in range(_READINGS)
+            )
+
+    async def has_dialed(self, client: Address, port: Address) -> bool:
+        """Return whether a connection comes from this user, root, or a process that we started."""
+        return not self.recognisable or await asyncio.to_thread(_is_ours, client, port)
+
+
+def _is_ours(client: Address, port: Address) -> bool:
+    for _ in range(_READINGS):
+        for found in procfs.tcp_sockets(client[1]):
+            if (found.local, found.remote) == (client, port):
+                return found.user in (os.geteuid(), _ROOT) or any(
+                    procfs.holds(pid, found) for pid in procfs.descendants(os.getpid())
+                )
+    return False
