@@ -8,7 +8,6 @@ from jepsen.sim.mistakes import advice, upkeep
 from jepsen.sim.mistakes.episodes import ACT_S, grow_to
 from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.site import Site, initial_cluster, set_flags
-from kvstore.server.members.founding import SEEN_S
 from kvstore.testing.world.loop import Violation
 
 
@@ -75,6 +74,5 @@ async def cloned_majority(site: Site) -> None:
         if clone.serves:
             raise Violation(f"the clone {clone.name} serves beside its original")
         clone.kill()
-    await asyncio.sleep(SEEN_S)  # until their claims no longer wait for an original to stop
     site.hosts.links.heal()
     await site.settle()

@@ -49,8 +49,13 @@ class Claims:
         self.decide()
 
     def granted(self, member_id: int) -> int:
-        """Return the token to which this member has granted an id, or 0."""
-        return self._granted.get(member_id, 0)
+        """Return the token to which this member has granted an id, or 0.
+
+        A grant counts only while it could be given again. Among an odd number of voters, a copy
+        and the members that lag could otherwise form a second quorum.
+        """
+        token = self._granted.get(member_id, 0)
+        return token if token and self._may_grant(member_id) else 0
 
     def in_force(self, member_id: int) -> Claim | None:
         """Return the claim to an id by which this member goes.
@@ -77,7 +82,9 @@ class Claims:
             if info is None or info.claim == claim or now > noted.at + SEEN_S:
                 del self._waiting[member_id]
             elif member_id in self._connected:
-                continue
+                # The id is in use. A claimant that still runs asks again, and one that has
+                # stopped must not get the id at the holder's next restart.
+                del self._waiting[member_id]
             elif self._may_grant(member_id):
                 self._granted[member_id] = claim.token
             elif core.member.is_leader and core.cluster.level >= CLAIMS_LEVEL:

@@ -1,0 +1,96 @@
+"""A copy of a member whose claim was never committed keeps no right to the member's id."""
+
+import asyncio
+
+import pytest
+
+from jepsen.sim import cli
+from jepsen.sim.mistakes import upkeep
+from jepsen.sim.mistakes.run import EPISODES, Mistakes
+from jepsen.sim.mistakes.site import PATIENCE_S
+from jepsen.sim.plan import Plan
+from kvstore.pb import rpc_pb2
+from kvstore.server.peer.processes import HEAD_START_S
+from kvstore.server.sockets import PEER_TIMEOUT_S
+from tests.harness.sampling import rest_long
+
+NOTICED_S = 2 * (PEER_TIMEOUT_S + HEAD_START_S)
+"""Ample virtual time for a member to give up on an original and turn to its copy."""
+
+
+@pytest.fixture(params=rest_long(range(2)))
+def run(request, monkeypatch):
+    def run(episode, members):
+        others, later = frozenset(EPISODES), frozenset({2, 3})
+        monkeypatch.setitem(EPISODES, "own", episode)
+        plan = Plan(request.param, members=members, without=others, skip=later, mistakes=True)
+        with cli.quiet():
+            assert Mistakes(plan).run().counts["episode: own"]
+
+    return run
+
+
+def id_of(host):
+    return host.parts.member.raft.id
+
+
+def leader_last(site):
+    return sorted(site.members, key=lambda host: host.parts.member.is_leader)
+
+
+async def show_a_copy(site, original, witness):
+    """Let only one member meet a copy of another. Return the copy."""
+    await asyncio.sleep(1.0)  # until the original's database has its start
+    copy = site.new_host(original.command.name)
+    copy.mount(site.copy(original.directory))
+    site.isolate([witness, copy])
+    copy.start()
+    await asyncio.sleep(NOTICED_S)
+    return copy
+
+
+def test_an_original_that_has_returned_keeps_its_id_when_it_restarts(run):
+    async def episode(site):
+        witness, original, leader = leader_last(site)
+        copy = await show_a_copy(site, original, witness)
+        copy.kill()
+        site.hosts.links.heal()
+        connected = witness.parts.transport.stats.connected
+        await site.until(lambda: len(connected) == 2 and witness.leader, PATIENCE_S)
+        move = rpc_pb2.MoveLeaderRequest(targetID=id_of(witness))
+        await site.ask(leader, "Maintenance/MoveLeader", move)
+        assert witness.parts.member.is_leader
+        await asyncio.sleep(0.2)
+
+        original.kill()
+        await asyncio.sleep(NOTICED_S)
+
+        await site.settle()
+
+    run(episode, members=3)
+
+
+@pytest.mark.parametrize("copy_stops", [True])
+def test_an_id_that_was_granted_among_four_voters_makes_no_quorum_among_three(run, copy_stops):
+    async def episode(site):
+        witness, original, fourth, leader = leader_last(site)
+        copy = await show_a_copy(site, original, witness)
+        if copy_stops:
+            copy.kill()
+        site.hosts.links.heal()
+        site.hosts.cut(witness, original)
+        for other in (original, fourth, leader):
+            site.hosts.cut(copy, other)
+        site.members.remove(fourth)
+        await upkeep.remove_id(site, id_of(fourth))
+        fourth.kill()
+        await site.settle()
+        site.isolate([witness, copy])
+        await site.settle([original, leader])
+
+        copy.start()
+        await asyncio.sleep(NOTICED_S)
+
+        assert not await site.read(witness)
+
+    run(episode, members=4)
