@@ -9,6 +9,7 @@ from typing import Any, Final
 from jepsen.mutants.registry import Patches, Sim, mutant
 from jepsen.mutants.second_guards import without_rollback_guards
 from kvstore.server.bootstrap import flags, identity_file, self_join
+from kvstore.server.bootstrap.join import Remote
 from kvstore.server.main import identities, process
 from kvstore.server.main.claims import Claims
 from kvstore.server.main.identities import Identities
@@ -199,6 +200,16 @@ def join_ignored_with_data(patch: Patches) -> None:
 @mutant("the only voter listens before it serves", "identity", ALONE, hunt=ONCE_ALONE)
 def only_voter_serves_at_once(patch: Patches) -> None:
     patch.set(process.Server, "_hear_objections", lambda self, since: asyncio.sleep(0))
+
+
+@mutant("a newcomer stops no cluster of one", "identity", "liveness", hunt=ONCE_ALONE)
+def any_caller_stops_a_lone_member(patch: Patches) -> None:
+    patch.set(Remote, "expects_data_of", lambda self, member_id: True)
+
+
+@mutant("an empty member yields to its restored cluster", "identity", ALONE, hunt=ONCE_ALONE)
+def no_caller_stops_a_lone_member(patch: Patches) -> None:
+    patch.set(Remote, "expects_data_of", lambda self, member_id: False)
 
 
 @mutant("a copy that overtakes its original is recognised", "identity", ALONE, APART,

@@ -98,6 +98,18 @@ class Host:
         wait_until(reads, WAIT_S, f"{self.name} serves")
         return self
 
+    def outlasts(self, *newcomers: Host) -> Host:
+        """Serve as an empty cluster of one beside others that list this member, and start again."""
+        self.flags = [f"--initial-cluster={self.name}={self.peer_url}"]
+        self.start().serves()
+        for host in newcomers:
+            host.start()
+        self.logs("cluster ID mismatch")
+        for host in newcomers[1:]:  # several have a quorum
+            host.answers()
+        self.stop()  # a refusal would change the exit code
+        return self.start().logs("cluster ID mismatch").serves()
+
     def refusal(self) -> str:
         """Wait until the process has failed, and return its last line."""
         assert self.member.wait_exit(WAIT_S) == 1, self.log()

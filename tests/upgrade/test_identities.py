@@ -90,3 +90,15 @@ def test_founders_of_two_releases_with_identities_use_tags_only_after_the_upgrad
     for host in members:
         assert host.logs('"cluster-level":5').client.value("k") == "v"
         assert "different branches" not in host.log()
+
+
+@pytest.mark.parametrize("name", [WITHOUT_IDENTITIES, "0.6.0"])
+def test_an_earlier_release_stops_an_empty_lone_member_only_if_it_was_theirs(hosts, unpacked, name):
+    lone, *others = hosts.founders(3)
+    for host in others:
+        unpacked(name).give_to(host.member)
+    lone.outlasts(*others).wipe()
+
+    lone.start(*others[0].flags).serves().unmount()
+
+    assert "another cluster" in lone.start().refusal()

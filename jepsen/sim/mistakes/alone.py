@@ -7,7 +7,7 @@ import asyncio
 from jepsen.sim.mistakes import upkeep
 from jepsen.sim.mistakes.episodes import ACT_S, begin_anew, grow_to
 from jepsen.sim.mistakes.host import Host
-from jepsen.sim.mistakes.site import Site, set_flags
+from jepsen.sim.mistakes.site import Site, initial_cluster, set_flags
 from jepsen.sim.mistakes.truth import History
 from kvstore.server.sockets import PEER_TIMEOUT_S
 from kvstore.testing.world.loop import Violation
@@ -24,11 +24,26 @@ async def _expect_refusal(site: Site, host: Host) -> None:
     host.kill()
 
 
+async def _found_beside_newcomers(site: Site, host: Host) -> None:
+    """Found a cluster of one, which others list in ``--initial-cluster`` without ``member add``.
+
+    They start first, so that they call before any client has written. Two of them have a quorum.
+    """
+    newcomers = [site.new_host() for _ in range(site.random.randint(0, 3))]
+    for each in newcomers:
+        set_flags(each, initial_cluster=initial_cluster([host, *newcomers]))
+        each.start()
+    await asyncio.sleep(site.random.uniform(0.0, ACT_S))
+    await upkeep.found(site)
+    for each in newcomers:
+        each.kill()
+
+
 async def first_member_alone(site: Site) -> None:
     """The founder of a grown cluster starts on an empty disk, or on a copy from before it grew."""
     begin_anew(site, 1)
-    await upkeep.found(site)
     [host] = site.members
+    await _found_beside_newcomers(site, host)
     host.kill()
     copy, right = site.copy(host.directory), host.directory
     copy.history = History("a copy that has gone its own way", right.history.committed)
@@ -49,6 +64,19 @@ async def first_member_alone(site: Site) -> None:
         host.kill()
         site.hosts.links.heal()
     await _expect_refusal(site, wrong)
+    host.mount(right)
+    await site.settle()
+    if way == "empty":
+        await _alone_after_a_restore(site, host)
+
+
+async def _alone_after_a_restore(site: Site, host: Host) -> None:
+    """A restore changes the cluster id. The founder then runs its old command on an empty disk."""
+    await upkeep.restore(site)
+    right = host.mount(site.truth.new_directory())
+    set_flags(host, initial_cluster=initial_cluster([host]))
+    await _expect_refusal(site, host)
+    set_flags(host, initial_cluster=initial_cluster(site.members))
     host.mount(right)
     await site.settle()
 

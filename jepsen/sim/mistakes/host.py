@@ -13,7 +13,7 @@ from typing import Final, cast
 
 from jepsen.sim.mistakes import refusals
 from jepsen.sim.mistakes.network import Hosts
-from jepsen.sim.mistakes.start import Start
+from jepsen.sim.mistakes.start import Start, fetch_members
 from jepsen.sim.mistakes.truth import (
     EMPTY,
     Directory,
@@ -189,6 +189,7 @@ class Host:
         self.parts = Parts(self.config, state, self.outside)
         self.server = Server(self.parts)
         self.server.ports = [SimPort(self.calls)]
+        self.parts.identities._fetch = partial(fetch_members, self)  # type: ignore[method-assign, union-attr]
         self._observe(self.parts)
         self.up = True
         self.parts.tasks.spawn(self._serve())

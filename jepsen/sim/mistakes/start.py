@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from random import Random
 from types import SimpleNamespace
@@ -22,6 +22,7 @@ from kvstore.server.bootstrap import (
     first_start,
     flags,
     identity_file,
+    join,
     peer_pages,
     self_join,
 )
@@ -174,6 +175,16 @@ def _close(backend: LmdbBackend) -> None:
 def _get(url: str, path: str, tls: object, timeout_s: float) -> Any:
     host = _start().host
     return _start().wait(lambda: host.hosts.page(host, url, path, timeout_s))
+
+
+async def fetch_members(host: Host, peer_urls: Sequence[str]) -> join.Remote | None:
+    """Do what `join.fetch` does, for a running member. Its simulated threads cannot block."""
+    for url in peer_urls:
+        with suppress(OSError):
+            page = await host.hosts.page(host, url, "/members", join.BOOTSTRAP_TIMEOUT_S)
+            with patch.object(peer_pages, "get", return_value=page):
+                return join.fetch([url], join.BOOTSTRAP_TIMEOUT_S)
+    return None
 
 
 def _step(durable: Callable[..., T]) -> Callable[..., T]:

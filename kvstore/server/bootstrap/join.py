@@ -68,6 +68,11 @@ class Remote:
         voters = {info.id for info in self.members.values() if not info.is_learner}
         return 2 * (1 + len(self.connected & voters - {member_id})) > len(voters)
 
+    def expects_data_of(self, member_id: int) -> bool:
+        """Return whether a member has run in that cluster, or should have been restored with it."""
+        info = self.members.get(member_id)
+        return info is not None and bool(info.client_urls or info.claim or self.seed)
+
 
 class JoinError(Exception):
     """This member cannot join or bootstrap; the text says why."""

@@ -9,7 +9,8 @@ from kvstore.cli.main import main
 from kvstore.server.bootstrap import identity_file
 from kvstore.testing import wait_until
 from tests.harness.hosts import READY, VOTES, WAIT_S, start_all
-from tests.harness.snapshots import ETCDUTL, OURS
+from tests.harness.sampling import rest_long
+from tests.harness.snapshots import ETCD, ETCDUTL, OURS
 
 OTHER_HISTORY = "was founded again on an empty disk, restored or forced"
 
@@ -88,26 +89,62 @@ def test_a_lone_founder_stops_if_a_cluster_with_another_id_calls_it(hosts):
     assert len(m3.listed()) == 3
 
 
+@pytest.mark.parametrize("count", rest_long([1, 2]))
+def test_newcomers_that_nobody_has_added_do_not_stop_an_empty_lone_member(hosts, count):
+    lone, *newcomers = hosts.founders(1 + count)
+    assert lone.outlasts(*newcomers).client.put("k", "v")
+
+
 @pytest.mark.long
-def test_an_empty_member_that_wrong_flags_elsewhere_have_stopped_starts_again(hosts):
-    m1, m2, _ = hosts.founders(3)
+def test_etcd_as_a_newcomer_does_not_stop_an_empty_lone_member(hosts):
+    lone, *newcomers = hosts.founders(3)
+    lone.start(f"--initial-cluster=m1={lone.peer_url}").serves()
+    for host in newcomers:
+        host.member.program = ETCD
+    start_all(*newcomers)
+    assert lone.client.put("k", "v")
+
+
+def alone_while_its_cluster_is_down(hosts):
+    """Return a member that serves on an empty disk, and the other member of its real cluster."""
+    m1, m2 = hosts.cluster(2)
+    m2.answers().stop(), m1.unmount()
     m1.flags = [f"--initial-cluster=m1={m1.peer_url}"]
-    m1.start().serves()
+    return m1.start().serves(), m2
+
+
+@pytest.mark.long
+def test_an_empty_member_that_an_obsolete_cluster_has_stopped_starts_again(hosts):
+    m1, m2 = alone_while_its_cluster_is_down(hosts)
     m2.start()
-    assert "wrong --initial-cluster, stop its members" in m1.refusal()
+    assert "is obsolete, stop its members" in m1.refusal()
     m2.kill()
     assert m1.start().serves().client.put("k", "v")
 
 
 @pytest.mark.long
-def test_calls_from_another_cluster_do_not_stop_a_member_with_data(hosts):
-    m1, m2, _ = hosts.founders(3)
-    m1.flags = [f"--initial-cluster=m1={m1.peer_url}"]
-    m1.start().serves().client.put("own", "1")
+def test_a_lone_founder_stops_if_the_others_were_restored_without_it(hosts, tmp_path):
+    [source] = hosts.cluster(1)
+    source.client.put("real", "1")
+    snapshot = save(source, tmp_path / "snapshot.db")
+    m1, *others = hosts.founders(3)
+    for host in others:
+        restore(host, snapshot)
+    start_all(*others)
+    assert "another cluster" in m1.start(f"--initial-cluster=m1={m1.peer_url}").refusal()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("write", "read"), [("put own 1", "get own"), ("user add own:secret", "user list")]
+)
+def test_calls_from_another_cluster_do_not_stop_a_member_with_data(hosts, write, read):
+    m1, m2 = alone_while_its_cluster_is_down(hosts)
+    m1.etcdctl(*write.split())
     m2.start()
-    assert m1.logs("cluster ID mismatch").client.value("own") == "1"
-    m1.kill()
-    assert m1.start().logs("cluster ID mismatch").serves().client.value("own") == "1"
+    m1.logs("cluster ID mismatch").stop()
+    m1.start().logs("cluster ID mismatch").serves()
+    assert "own" in m1.etcdctl(*read.split()).split()
 
 
 @pytest.mark.long
