@@ -133,3 +133,21 @@ def test_a_member_serves_until_clients_are_back_on_the_one_restarted_before_it(
     second.terminate(lambda: None)
     story.until(lambda: not second.serves)
     assert loop.now >= connected + RECONNECT_S
+
+
+def test_a_leader_hands_over_before_it_waits_for_clients_to_reconnect(story: Story) -> None:
+    """MNT-30."""
+    loop, leader, (restarted, other) = story.simulation.loop, story.leader, story.followers
+    connected, ended = leader.parts.transport.stats.connected, []
+    restarted.terminate(lambda: ended.append(loop.now))
+    story.until(lambda: bool(ended))
+    restarted.start()
+    story.until(lambda: restarted.id in connected and restarted.serves)
+    clients_are_back = connected[restarted.id] + RECONNECT_S
+
+    leader.terminate(lambda: None)
+
+    story.until(lambda: other.parts.member.is_leader)
+    assert loop.now < clients_are_back
+    story.until(lambda: not leader.serves)
+    assert loop.now >= clients_are_back
