@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from typing import Final
 
-VERSION: Final = "3.6.8"
+VERSION: Final = "3.6.14"
 """The etcd release announced by Status and ``/version``. The cluster version follows from the
-cluster level (`formats.LEVELS`)."""
+cluster level (`formats.LEVELS`). It is the first release with all our rules for logins and
+permissions, which changed in each one from 3.6.9 on."""
 STORAGE_VERSION: Final = "3.6.0"
 """The storage version announced: `VERSION` with patch 0."""
 

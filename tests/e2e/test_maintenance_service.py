@@ -60,7 +60,7 @@ def test_status_tells_versions_and_sizes(settled: Cluster) -> None:
     leader = settled.leader()
     for i in range(3):
         status = settled.client(i).status()
-        assert status.version == "3.6.8"
+        assert status.version == "3.6.14"
         assert status.storageVersion == "3.6.0"
         assert status.HasField("downgradeInfo")
         assert (status.downgradeInfo.enabled, status.downgradeInfo.targetVersion) == (False, "")
