@@ -84,6 +84,11 @@ class Server:
         """The version as numbers, to compare etcd versions."""
         return tuple(int(part) for part in re.findall(r"\d+", self.version)[:3])
 
+    def graduated_flag(self, name: str, value: object) -> str:
+        """Spell a flag that was experimental before etcd 3.6. 3.7 refuses the old name."""
+        is_experimental = self.kind == ETCD and self.numbers < (3, 6)
+        return f"--{'experimental-' if is_experimental else ''}{name}={value}"
+
     def __str__(self) -> str:
         return f"{self.kind} {self.version}"
 
@@ -116,8 +121,7 @@ class Ground:
         if ours:  # etcd 3.4 and 3.5 always keep 5000 entries
             chosen.append("--snapshot-catchup-entries=10")
         if compaction_batch:
-            prefix = "" if ours else "experimental-"
-            chosen.append(f"--{prefix}compaction-batch-limit={compaction_batch}")
+            chosen.append(self.server.graduated_flag("compaction-batch-limit", compaction_batch))
         return Processes(
             size,
             self._directory / f"cluster{next(self._numbers)}",

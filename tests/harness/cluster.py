@@ -16,6 +16,7 @@ from pathlib import Path
 import grpc
 import pytest
 
+from jepsen.hunts.base import Server
 from kvstore import testing
 from kvstore.testing.processes import PROGRAM, START_S, wait_until
 from tests.harness.client import Client
@@ -31,6 +32,10 @@ def reference_under_test() -> bool:
     return os.environ.get("E2E_PROGRAM") == "etcd"
 
 
+def _reference() -> str:
+    return os.environ.get("ETCD_BIN") or distro_binary("etcd")
+
+
 class Cluster(testing.Cluster):
     """Members without links between them; the program under test, unless another is given."""
 
@@ -42,7 +47,7 @@ class Cluster(testing.Cluster):
         flags: Sequence[str] = (),
         token: str = "e2e",
     ) -> None:
-        chosen = program or ((distro_binary("etcd"),) if reference_under_test() else PROGRAM)
+        chosen = program or ((_reference(),) if reference_under_test() else PROGRAM)
         flags = (f"--initial-cluster-token={token}", *flags)
         super().__init__(size, directory, program=chosen, flags=flags, links=False)
         self._clients: dict[int, Client] = {}
@@ -158,9 +163,9 @@ class Cluster(testing.Cluster):
 
 
 def progress_flag(interval: str) -> str:
-    """The flag for periodic watch progress; etcd 3.5, the reference, has it as experimental."""
-    prefix = "experimental-" if reference_under_test() else ""
-    return f"--{prefix}watch-progress-notify-interval={interval}"
+    """The flag for periodic watch progress, as the program under test spells it."""
+    server = Server.of(_reference()) if reference_under_test() else Server()
+    return server.graduated_flag("watch-progress-notify-interval", interval)
 
 
 OURS_ONLY = pytest.mark.skipif(

@@ -8,7 +8,7 @@ from typing import Any
 import grpc
 import pytest
 
-from jepsen.hunts.base import Ground, Hunt, Outcome, Result, Server, Tries, hunt
+from jepsen.hunts.base import ETCD, KVSTORE, Ground, Hunt, Outcome, Result, Server, Tries, hunt
 from jepsen.hunts.book import Book
 from jepsen.hunts.cli import HUNTS, main, read, remember, table
 from kvstore.pb import rpc_pb2
@@ -39,6 +39,23 @@ def test_bugs_of_etcd_3_4_are_found_and_told_in_words(name: str, tmp_path: Path)
     result = hunt(HUNTS[name], server, tmp_path)
     assert result.outcome is Outcome.FOUND
     assert {"18089": "lost event", "15220": "event after progress"}[name] in result.text
+
+
+@pytest.mark.parametrize(
+    ("kind", "version", "flag"),
+    [
+        (ETCD, "3.5.30", "--experimental-compaction-batch-limit=7"),
+        (ETCD, "3.6.0", "--compaction-batch-limit=7"),
+        (ETCD, "3.7.1", "--compaction-batch-limit=7"),
+        (KVSTORE, "0.6.0", "--compaction-batch-limit=7"),
+    ],
+)
+def test_a_server_gets_the_flag_names_of_its_release(
+    kind: str, version: str, flag: str, tmp_path: Path
+) -> None:
+    ground = Ground(Server(kind=kind, version=version), tmp_path)
+    with ground.cluster(1, compaction_batch=7) as cluster:
+        assert flag in cluster.command(0)
 
 
 def test_results_are_kept_beside_those_of_other_servers(tmp_path: Path) -> None:
