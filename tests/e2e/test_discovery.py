@@ -190,3 +190,16 @@ def test_a_certificate_that_is_not_there_is_named(service: Cluster, tmp_path: Pa
         cluster.launch(0)
         assert cluster.members[0].wait_exit(PATIENCE_S) == 1
         assert f"open {tmp_path}/nowhere.pem: No such file" in cluster.members[0].log_tail()
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("real_starts")
+def test_a_failed_tls_handshake_leaves_only_json_in_the_log(
+    service: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("GRPC_VERBOSITY", raising=False)
+    with members(service, tmp_path / "new", 1, "--discovery-insecure-transport=false") as cluster:
+        cluster.launch(0)
+        log = cluster.members[0].log_path
+        wait_until(lambda: "retry connecting" in log.read_text(), PATIENCE_S, "the member retries")
+        assert [line for line in log.read_text().splitlines() if not line.startswith("{")] == []

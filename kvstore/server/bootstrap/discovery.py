@@ -13,11 +13,14 @@ This runs once, before a member has data. It blocks, because there is nothing el
 from __future__ import annotations
 
 import logging
+import os
 import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
+
+os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # its lines would not be in the log's format
 
 import grpc
 
