@@ -20,6 +20,7 @@ from typing import Literal
 from jepsen import history
 from jepsen.chaos.client import Connection, Failed
 from jepsen.chaos.faults import ALL_FAULTS, FAULTS, Fault
+from jepsen.chaos.faults.base import runs_kvstore
 from jepsen.chaos.judging import judge
 from jepsen.chaos.last_look import compare_hashes, faults_found, scan_logs
 from jepsen.chaos.nemesis import Nemesis, NotStarted, start_cluster
@@ -108,6 +109,8 @@ class _Run:
         self.workloads = [
             WORKLOADS[name](self.recorder, Random(f"{plan.seed}/{name}")) for name in plan.workloads
         ]
+        for workload in self.workloads:
+            workload.is_kvstore = runs_kvstore(cluster)
         self.nemesis = Nemesis(cluster, self.recorder, progress, self._follow_members)
         self.connections: list[Connection] = []
         """Connections to the current voters."""

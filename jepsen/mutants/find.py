@@ -14,11 +14,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from jepsen.checkers import queues
 from jepsen.mutants.registry import Chaos, Mutant, Power, Sim
 
 SIM_BUDGET_S: Final = 240.0
 """Processor seconds: enough for 80 seeds of the dearest kind on a slow machine."""
 INVARIANTS: Final[tuple[tuple[str, str], ...]] = (
+    ("one holder at a time", f"{queues.TWO_HOLDERS}|{queues.NOT_RISING}"),
+    ("a lost place is not granted", queues.LEASE_ENDED),
+    ("a reported holder is current", queues.STALE_HOLDER),
+    ("leaders are observed in order", queues.OUT_OF_ORDER),
     ("histories stay apart", r"crosses histories"),
     ("one process for an id", r"speak for one member at once"),
     ("a new holder of an id loses nothing", r"takes over a member id"),

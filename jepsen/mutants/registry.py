@@ -18,7 +18,7 @@ from kvstore.testing.world.surroundings import Surroundings
 
 TOPICS: Final = ("elections", "log", "members", "reads", "node", "peer", "storage", "mvcc", "txn",
                  "watch", "lease", "server", "front", "users", "scheduling",
-                 "identity", "rollbacks")  # fmt: skip
+                 "identity", "rollbacks", "queues")  # fmt: skip
 """Modules of this package that contain mutants, in the order of the table."""
 
 _ABSENT: Final = object()
@@ -138,6 +138,8 @@ class Sim:
     """Episodes of `jepsen.sim.mistakes`. With any, only `members` and `seeds` count besides."""
     seeds: int = 300
     """Maximum number of seeds."""
+    contenders: int = 0
+    """Clients of the Lock service, and as many of the Election service."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,6 +27,8 @@ CHECKS: Final = {
     "kube": "guarded writes and list-and-watch caches worked as Kubernetes needs them",
     "burst": "each put in a burst of large values was applied exactly once",
     "expiry": "leases that nobody renewed expired on time",
+    "lock-service": "Lock was granted only to the oldest live waiter, at rising revisions",
+    "election": "only the oldest live candidate led, and Observe reported leaders in order",
 }
 """Checker -> what holds if its verdict is valid."""
 

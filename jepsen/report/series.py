@@ -33,11 +33,11 @@ def length_s(records: Iterable[Op | Sample]) -> float:
 
 
 def intervals(ops: Iterable[Op], length: float, count: int) -> list[Interval]:
-    """Split a run of `length` seconds into `count` equal intervals. Watches are left out: their
+    """Split a run of `length` seconds into `count` equal intervals. Streams are left out: their
     duration is not a latency."""
     made = [Interval() for _ in range(count)]
     for op in ops:
-        if op.f == "watch":
+        if op.f in ("watch", "observe"):
             continue
         at = made[min(count - 1, int(op.end / NS_PER_S / length * count))]
         if op.outcome is Outcome.OK:

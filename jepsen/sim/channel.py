@@ -37,6 +37,11 @@ DEADLINES: Final = 0.1
 _TIMED_OUT: Final = Status(Code.DEADLINE_EXCEEDED, "Deadline Exceeded")
 _HAS_LEADER: Final = {"hasleader": "true"}
 _CODES: Final = {code.value[0]: code for code in grpc.StatusCode}
+_STREAM_JUDGES: Final[dict[str, type[Watch | KeepAlive]]] = {
+    "Watch": Watch,
+    "LeaseKeepAlive": KeepAlive,
+}
+"""Other streams are left to the checker of their workload."""
 
 
 def _error(status: Status) -> grpc.aio.AioRpcError:
@@ -145,12 +150,24 @@ class Channel:
         """Return a function that opens a stream of one method."""
         return partial(Call, self, path, request_serializer, response_deserializer)
 
+    def unary_stream(
+        self, path: str, request_serializer: Any, response_deserializer: Any
+    ) -> Callable[[Any], Call]:
+        """Return a function that opens a stream of responses to one request."""
+
+        def call(request: Any) -> Call:
+            opened = Call(self, path, request_serializer, response_deserializer)
+            opened.send_only(request)
+            return opened
+
+        return call
+
     async def close(self) -> None:
         """Do nothing: there is no connection without a call."""
 
 
 class Call:
-    """A bidirectional call, as grpc.aio has it. The server waits while nobody reads."""
+    """A streaming call, as grpc.aio has it. The server waits while nobody reads."""
 
     def __init__(
         self, channel: Channel, path: str, serialize: Any, parse: Any, timeout: float | None = None
@@ -162,7 +179,8 @@ class Call:
         self._name = path.rpartition("/")[2]
         self._serialize = serialize
         self._parse = parse
-        self._judged = (Watch if self._name == "Watch" else KeepAlive)(client, node, world.checks)
+        judge = _STREAM_JUDGES.get(self._name)
+        self._judged = judge(client, node, world.checks) if judge else None
         self._messages: deque[Any] = deque()
         self._status: Status | None = None
         self._reader: asyncio.Future[None] | None = None
@@ -186,11 +204,16 @@ class Call:
         """Raises asyncio.InvalidStateError when the call has ended."""
         if self._exchange.ended:
             raise asyncio.InvalidStateError
-        self._judged.sent(request)
+        if self._judged:
+            self._judged.sent(request)
         rights = self._world.checks.rights
         if rights is not None and self._name == "Watch" and request.HasField("create_request"):
             self._claim = rights.ask(self._client, self._node, request.create_request)
         self._exchange.send(self._serialize(request))
+
+    def send_only(self, request: Any) -> None:
+        """Send the only request of a call."""
+        self._exchange.send(self._serialize(request), last=True)
 
     async def read(self) -> Any:
         """Return the next message, or EOF. Raises grpc.RpcError."""
@@ -228,7 +251,8 @@ class Call:
                 self._exchange.cancel()
                 self._end(Status(Code.PERMISSION_DENIED, refusal))
                 return
-            self._judged.took(response)
+            if self._judged:
+                self._judged.took(response)
         except Violation as violation:  # the client's code might swallow it
             self._world.loop.fail(violation)
         self._messages.append(response)

@@ -77,6 +77,12 @@ def parser() -> argparse.ArgumentParser:
         default=-1,
         help="0 to 2 clients of many keys; -1: drawn",
     )
+    made.add_argument(
+        "--contenders",
+        type=whole(-1, 8),
+        default=-1,
+        help="0 to 8 clients each of the Lock and Election services; -1: drawn unless --clients",
+    )
     made.add_argument("--watchers", type=whole(-1, 4), default=-1, help="0 to 4; -1: 4")
     made.add_argument(
         "--workload",
@@ -154,6 +160,7 @@ def _plans(options: argparse.Namespace) -> list[Plan]:
         clients=options.clients,
         transactors=options.transactors,
         watchers=options.watchers,
+        contenders=options.contenders,
         workload=options.workload,
         chaos_s=options.chaos,
         days=options.days,

@@ -27,6 +27,9 @@ SHARED: Final = ("register", "register", "append", "set", "bank", "watch", "leas
 more than ``burst``."""
 TIMELESS: Final = ("register", "append", "set", "bank")
 """Those of them without time-outs of a few seconds."""
+CONTENDED: Final = ("lock-service", "election")
+"""Workloads that run beside the drawn one. They have clients of their own, since a queue needs
+more than the one to three of the others."""
 NS: Final = 1_000_000_000
 
 
@@ -146,10 +149,11 @@ class Watcher(Client):
 class Shared:
     """One of the workloads that also run on real processes, and the clients that carry it out."""
 
-    def __init__(self, world: World) -> None:
-        random = world.plan.stream("shared workload")
+    def __init__(self, world: World, name: str = "") -> None:
+        """Args: name: of the workload. By default it is the plan's, or is drawn."""
+        random = world.plan.stream(name or "shared workload")
         names = TIMELESS if world.plan.days else SHARED
-        self.name = world.plan.workload or random.choice(names)
+        self.name = name or world.plan.workload or random.choice(names)
         self.ready = self.ended = False
         self._world = world
         self._random = random

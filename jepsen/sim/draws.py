@@ -27,6 +27,8 @@ HTTP2 = 0.2
 """Share of the runs whose clients speak HTTP/2."""
 USERS = 0.25
 """Share of the runs in which clients need users and permissions."""
+CONTENDERS = 0.25
+"""Share of the runs with clients of the Lock and Election services."""
 STEPS_S = (0.0003, 0.001, 0.002, 0.005)
 """Processor times of a step: from one that seldom uses up a budget to one that always does."""
 MANY_LEASES = 200
@@ -53,6 +55,17 @@ def draw_surroundings(plan: Plan) -> Surroundings:
         http2=plan.stream("http2").random() < HTTP2,
         users=plan.stream("users").random() < USERS,
     )
+
+
+def draw_contenders(plan: Plan) -> int:
+    """Return how many clients each of the Lock and Election services gets."""
+    if plan.contenders >= 0:
+        return plan.contenders
+    # In a run of days, an election takes longer than their leases last.
+    if plan.days or plan.clients >= 0:
+        return 0
+    random = plan.stream("contenders")
+    return random.randint(2, 4) if random.random() < CONTENDERS else 0
 
 
 def _draw_ordinary(plan: Plan) -> Surroundings:

@@ -54,6 +54,9 @@ class Plan:
     mistakes: bool = False
     """Whether it is a run of `jepsen.sim.mistakes`. Only `members`, `without` and `skip` count
     there, and the last two name episodes."""
+    contenders: int = -1
+    """Clients of the Lock service, and as many of the Election service; -1: drawn if `clients` is
+    drawn, except in a run of days."""
 
     @property
     def on_files(self) -> bool:
@@ -76,6 +79,8 @@ class Plan:
             words.append(f"--transactors {self.transactors}")
         if self.watchers >= 0:
             words.append(f"--watchers {self.watchers}")
+        if self.contenders >= 0:
+            words.append(f"--contenders {self.contenders}")
         if self.workload:
             words.append(f"--workload {self.workload}")
         if self.chaos_s != CHAOS_S:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
+from jepsen.sim.draws import draw_contenders
 from jepsen.sim.faults import KINDS
 from jepsen.sim.plan import DAY_S, Plan
 
@@ -66,6 +67,9 @@ def _smaller(plan: Plan, failed: Failed) -> Iterator[Plan]:
         yield replace(plan, changes=False)
     for watchers in range(plan.watchers if plan.watchers >= 0 else 4):
         yield replace(plan, watchers=watchers)
+    if contenders := draw_contenders(plan):
+        yield replace(plan, contenders=0)
+        plan = replace(plan, contenders=contenders)  # or else they would go with the other clients
     for clients in (0, 1, 2, 4):
         if plan.clients < 0 or clients < plan.clients:
             yield replace(plan, clients=clients)

@@ -6,13 +6,16 @@ from jepsen.workloads.burst import Burst
 from jepsen.workloads.expiry import Expiry
 from jepsen.workloads.kube import Kube
 from jepsen.workloads.leases import Lease, Lock
+from jepsen.workloads.queues import Election, LockService
 from jepsen.workloads.register import Register
 from jepsen.workloads.sets import Bank, Set
 from jepsen.workloads.watch import Watch
 
 WORKLOADS: dict[str, type[Workload]] = {
     kind.name: kind
-    for kind in (Register, Append, Set, Bank, Watch, Lease, Lock, Kube, Burst, Expiry)
-}
+    for kind in (
+        Register, Append, Set, Bank, Watch, Lease, Lock, Kube, Burst, Expiry, LockService, Election,
+    )
+}  # fmt: skip
 
 __all__ = ["WORKLOADS", "Workload"]

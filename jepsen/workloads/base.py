@@ -29,6 +29,8 @@ class Workload(ABC):
     def __init__(self, recorder: Recorder, random: Random) -> None:
         self.recorder = recorder
         self.random = random
+        self.is_kvstore = True
+        """Whether the server must also keep the rules in which kvstore is stricter than etcd."""
         self._tasks: list[asyncio.Task[None]] = []
         """What goes on beside the clients' steps."""
 

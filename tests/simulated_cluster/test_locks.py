@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from jepsen.sim.calls import unary
-from kvstore.api.errors import Status
+from kvstore.api.errors import ELECTION_NOT_LEADER, LOCK_SESSION_EXPIRED, Status
 from kvstore.pb import election_pb2, lock_pb2
 from kvstore.server.rpc import places
 from kvstore.server.scheduling.scheduler import BUDGET_S
@@ -166,6 +166,7 @@ class Asked:
         self, story: Story, node: Node, lease: int, value: bytes | None = None, timeout_s: float = 0
     ) -> None:
         self.status: Status | None = None
+        self.response = b""
         if value is None:
             path, request = LOCK, lock_pb2.LockRequest(name=NAME, lease=lease).SerializeToString()
         else:
@@ -175,8 +176,8 @@ class Asked:
         loop = story.simulation.loop
         self._exchange = unary(loop, node, path, "client", request, self._done, timeout_s=timeout_s)
 
-    def _done(self, status: Status, _: bytes) -> None:
-        self.status = status
+    def _done(self, status: Status, response: bytes) -> None:
+        self.status, self.response = status, response
 
     def cancel(self) -> None:
         self._exchange.cancel()
@@ -198,6 +199,43 @@ def keys(story: Story) -> list[bytes]:
 def waits(story: Story, *leases: int) -> None:
     """Wait for a line of these leases."""
     story.until(lambda: keys(story) == [b"l/%x" % lease for lease in leases])
+
+
+def test_a_grant_on_a_lagging_member_has_a_higher_revision_than_the_one_before(story):
+    """CON-06: the member learns of the call's key and of the holder's release at once."""
+    lagging = story.followers[0]
+    granted(story, story.leader, 1)
+    grant(story, 3)
+    second = Asked(story, story.leader, 2)
+    waits(story, 1, 2)
+    story.simulation.network.cut(story.leader.id, lagging.id)
+    third = Asked(story, lagging, 3)
+    waits(story, 1, 2, 3)
+    revoke(story, 1)
+    story.until(lambda: second.status == OK)
+    revoke(story, 2)
+    story.simulation.network.heal()
+    story.until(lambda: third.status == OK)
+    earlier, later = (lock_pb2.LockResponse.FromString(call.response) for call in (second, third))
+    assert later.header.revision > earlier.header.revision
+
+
+@pytest.mark.parametrize(
+    ("value", "refusal"), [(None, LOCK_SESSION_EXPIRED), (b"v", ELECTION_NOT_LEADER)]
+)
+def test_a_member_grants_nothing_that_it_cannot_confirm(story, value, refusal):
+    """CON-05: its own store has the call first in line, while another client holds the lock."""
+    lagging = story.followers[0]
+    call = Asked(story, lagging, 1, value)
+    story.until(lambda: lagging.store.get(b"l/1") is not None)
+    story.isolate(lagging)
+    revoke(story, 1)
+    granted(story, story.leader, 2)
+    story.run(2 * REQUEST_TIMEOUT_S)
+    assert call.status is None
+    story.simulation.network.heal()
+    story.until(lambda: call.status is not None)
+    assert call.status == refusal
 
 
 def test_of_many_locks_taken_at_once_a_turn_of_the_event_loop_takes_a_few(story: Story) -> None:

@@ -29,6 +29,7 @@ MUST_OCCUR = {
     "member started", "disk lost", "removed member stopped (applied)",
     "removed member stopped (told)",
     "learner added: etcdserver: too many learner members in cluster",
+    "lock-service succeeded", "election succeeded", "mutex: session is expired",
     "entry paused half applied", "read beside a half applied entry",
     "commit or look in a half applied entry", *(f"deferred: {work.name.lower()}" for work in Work),
 }  # fmt: skip

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 import tempfile
@@ -13,11 +14,12 @@ import pytest
 from jepsen import history
 from jepsen.chaos.cli import parser, summary
 from jepsen.chaos.faults import FAULTS
-from jepsen.chaos.runner import HISTORY
+from jepsen.chaos.runner import HISTORY, Plan, run
 from jepsen.commands import end
 from jepsen.history import Op, Outcome
 from jepsen.workloads import WORKLOADS
 from kvstore.testing.recording.records import Fault, Sample, Validity
+from tests.harness.etcdctl import distro_binary
 from tests.jepsen.chaos import mix
 from tests.jepsen.programs import jepsen_here
 
@@ -52,6 +54,23 @@ def test_under_all_faults_and_all_workloads_every_promise_is_kept(tmp_path: Path
     read = list(history.read(tmp_path / "run" / HISTORY))
     assert Counter(map(type, read)) == Counter(map(type, result.records))
     assert {type(record) for record in read} == {Op, Fault, Sample}
+
+
+@pytest.mark.long
+def test_the_lock_and_election_services_of_etcd_are_not_blamed(tmp_path):
+    plan = Plan(
+        seed=1,
+        workloads=("lock-service", "election"),
+        faults=("pause", "kill-leader", "slow-links"),
+        in_order=True,
+        fault_s=2.0,
+        pause_s=2.0,
+        program=(os.environ.get("ETCD_BIN") or distro_binary("etcd"),),
+        directory=tmp_path,
+    )
+    result = run(plan)
+    valid = {verdict.checker for verdict in result.verdicts if verdict.validity is Validity.VALID}
+    assert valid >= set(plan.workloads), summary(result)
 
 
 @pytest.mark.long

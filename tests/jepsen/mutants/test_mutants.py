@@ -42,6 +42,7 @@ QUICK = (
     "compaction-drops-a-live-value",
     "event-lost-when-a-stream-is-full",
     "leases-expire-early",
+    "lock-is-granted-at-the-first-look",
 )
 """A slice through the topics; each is found within a few seeds."""
 

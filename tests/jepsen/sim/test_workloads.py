@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jepsen.sim.checks import Checks
-from jepsen.sim.clients import SHARED
+from jepsen.sim.clients import CONTENDED, SHARED
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Outcome, run
 from kvstore.server.main.corruption import CorruptionChecker
@@ -34,6 +34,14 @@ def simulate(seed: int, workload: str, clients: int) -> Outcome:
 def test_every_workload_gets_through_a_simulated_run(workload: str) -> None:
     """JEP-11: under faults, and up to its last look."""
     assert simulate(3, workload, clients=2).counts[f"{workload} succeeded"] > 5
+
+
+def test_the_lock_and_election_services_are_judged_in_a_simulated_run():
+    plan = Plan(3, members=3, clients=0, transactors=0, watchers=0, contenders=3, chaos_s=6.0)
+    counts = run(plan).counts
+    for workload in CONTENDED:
+        assert counts[f"{workload} succeeded"] > 20
+        assert f"history not judged: {workload}" not in counts
 
 
 @pytest.mark.long

@@ -1,0 +1,261 @@
+"""Check the Lock and Election services against the queue of keys that they keep (CON-04..14).
+
+The oldest key of a queue holds the lock, or leads. Each answer that names a holder is compared with
+listings of the queue, which the clients take with Range. A lease joins a queue only once, so a key
+that has left never returns.
+
+Workloads ``lock-service`` and ``election``. An entry is ``[key, create revision, mod revision,
+value]``. An operation's key is that of its contender, or else the name of the queue.
+
+    f                        value                     result
+    list                     revision, 0 for now       the entries, oldest first
+    lock                                               whether it was granted
+    campaign                 [value, strict]           the key's create revision; 0 if refused
+    proclaim                 the new value             whether it was accepted
+    leader                                             an entry; None if there is no leader
+    observe                                            [time, entry] for each response
+    unlock, resign, revoke
+
+An answer may be delayed, so it need not be true when it arrives, only at some moment of its call.
+etcd elects a candidate whose key is gone. That is a finding only if the campaign is ``strict``.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import accumulate, pairwise
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from jepsen.history import Op, Outcome
+from jepsen.verdict import Finding, Findings, Verdict
+from kvstore.testing.recording.records import Validity
+from kvstore.text.words import count
+
+LOCK_SERVICE: Final = "lock-service"
+ELECTION: Final = "election"
+
+TWO_HOLDERS: Final = "two holders"
+NOT_RISING: Final = "revision did not rise"
+LEASE_ENDED: Final = "granted after its lease ended"
+STALE_HOLDER: Final = "stale holder"
+WRONG_HOLDER: Final = "wrong holder"
+OUT_OF_ORDER: Final = "leaders out of order"
+NOT_RELEASED: Final = "key was not released"
+
+_REVISION: Final = attrgetter("revision")
+_START: Final = attrgetter("op.start")
+_END: Final = attrgetter("op.end")
+
+
+class Entry(NamedTuple):
+    """One key of a queue."""
+
+    key: str
+    create_revision: int
+    mod_revision: int
+    value: str
+
+
+@dataclass(frozen=True, slots=True)
+class _Listing:
+    """The queue at one revision."""
+
+    op: Op
+    revision: int
+    entries: dict[str, Entry]
+    """By key, oldest first."""
+
+    def holder_before(self, create_revision: int) -> Entry | None:
+        """Return the holder if it was created before this revision."""
+        holder = next(iter(self.entries.values()), None)
+        return holder if holder and holder.create_revision < create_revision else None
+
+
+@dataclass(frozen=True, slots=True)
+class _Answer:
+    """A response that names a holder. Revisions that are not known are 0."""
+
+    op: Op
+    key: str
+    create_revision: int
+    arrived: int
+    revision: int = 0
+    """A revision at which the key is said to hold."""
+    entry: Entry | None = None
+
+    def finding(self, kind: str, text: str, evidence: Op) -> Finding:
+        at = f" at revision {self.revision}" if self.revision else ""
+        said = f"{self.op.f.capitalize()} treated {self.key} as the holder{at}"
+        return Finding(kind, f"{said}, but {text}", [evidence, self.op])
+
+
+class _Listings:
+    """All listings of a queue, by revision and by time."""
+
+    def __init__(self, ops: Iterable[Op]) -> None:
+        listings = [
+            _Listing(op, op.value or op.revision, {row[0]: Entry(*row) for row in op.result})
+            for op in ops
+            if op.f == "list"
+        ]
+        self.created = {e.key: e.create_revision for x in listings for e in x.entries.values()}
+        self._by_revision = sorted(listings, key=_REVISION)
+        current = [listing for listing in listings if not listing.op.value]
+        self._by_start = sorted(current, key=_START)
+        self._by_end = sorted(current, key=_END)
+        self._newest = list(accumulate(self._by_end, lambda a, b: max(a, b, key=_REVISION)))
+
+    def since(self, revision: int) -> Iterator[_Listing]:
+        """Yield the listings of this revision and of later ones, in order."""
+        listings = self._by_revision
+        for position in range(bisect_left(listings, revision, key=_REVISION), len(listings)):
+            yield listings[position]
+
+    def before(self, time: int) -> _Listing | None:
+        """Return the newest state that a client knew before this time."""
+        position = bisect_left(self._by_end, time, key=_END)
+        return self._newest[position - 1] if position else None
+
+    def after(self, time: int) -> _Listing | None:
+        """Return the first listing of the current state that began after this time."""
+        position = bisect_right(self._by_start, time, key=_START)
+        return self._by_start[position] if position < len(self._by_start) else None
+
+
+def check_queue(workload: str, ops: Iterable[Op]) -> Verdict:
+    """Check the workload `LOCK_SERVICE` or `ELECTION`."""
+    # What a stream delivered before it broke counts too.
+    judged = [
+        op
+        for op in ops
+        if op.workload == workload and (op.outcome is Outcome.OK or op.f == "observe")
+    ]
+    listings = _Listings(judged)
+    answers = [answer for op in judged for answer in _answers(op, listings)]
+    findings, tolerated = Findings(), 0
+    for answer in answers:
+        findings += _not_early(answer, listings)
+        findings += _not_stale(answer, listings)
+        findings += _matches_its_key(answer, listings)
+        lost = list(_had_its_turn(answer, listings))
+        if answer.op.f == "campaign" and not answer.op.value[1]:
+            tolerated += len(lost)
+        else:
+            findings += lost
+    findings += _revisions_rise(answers)
+    for op in judged:
+        findings += _observed_in_order(op)
+        findings += _absence_is_true(op, listings)
+
+    compared = {answer.op.f for answer in answers if answer.key in listings.created}
+    needed = {"lock"} if workload == LOCK_SERVICE else {"campaign", "observe"}
+    if not findings and not needed <= compared:
+        note = f"no answer to {' or '.join(sorted(needed - compared))} could be checked"
+        return Verdict(workload, Validity.UNKNOWN, len(judged), note=note)
+    note = f"{count(tolerated, 'candidate')} won without a key, as etcd allows" if tolerated else ""
+    return findings.verdict(workload, len(judged), note)
+
+
+def _answers(op: Op, listings: _Listings) -> Iterator[_Answer]:
+    if not op.result:
+        return
+    if op.f in ("lock", "proclaim"):
+        yield _Answer(op, op.key, listings.created.get(op.key, 0), op.end, op.revision)
+    elif op.f == "campaign":  # its header has the revision of the candidacy (CON-09)
+        yield _Answer(op, op.key, op.result, op.end)
+    elif op.f in ("leader", "observe"):
+        for arrived, row in op.result if op.f == "observe" else [(op.end, op.result)]:
+            entry = Entry(*row)
+            yield _Answer(op, entry.key, entry.create_revision, arrived, op.revision, entry)
+
+
+def _not_early(answer: _Answer, listings: _Listings) -> Iterator[Finding]:
+    """No older key is left at the answer's revision, or once the answer has arrived."""
+    at_revision = next(listings.since(answer.revision), None) if answer.revision else None
+    for listing in (at_revision, listings.after(answer.arrived)):
+        if listing and (holder := listing.holder_before(answer.create_revision)):
+            text = f"{holder.key} still held at revision {listing.revision}"
+            yield answer.finding(TWO_HOLDERS, text, listing.op)
+            return
+
+
+def _had_its_turn(answer: _Answer, listings: _Listings) -> Iterator[Finding]:
+    """The key did not leave the queue while an older key still held."""
+    if not answer.create_revision:
+        return
+    for listing in listings.since(answer.create_revision):
+        holder = listing.holder_before(answer.create_revision)
+        if holder is None:
+            return
+        if answer.key not in listing.entries:
+            text = f"it was gone at revision {listing.revision}, where {holder.key} still held"
+            yield answer.finding(LEASE_ENDED, text, listing.op)
+            return
+
+
+def _not_stale(answer: _Answer, listings: _Listings) -> Iterator[Finding]:
+    """The key was neither gone nor written again before the call began."""
+    known = listings.before(answer.op.start)
+    if known is None or not 0 < answer.create_revision <= known.revision:
+        return
+    listed = known.entries.get(answer.key)
+    if listed is None:
+        yield answer.finding(STALE_HOLDER, "it was gone before the call began", known.op)
+    elif answer.entry and answer.entry.mod_revision < listed.mod_revision:
+        text = f"its value was {listed.value!r} before the call began, not {answer.entry.value!r}"
+        yield answer.finding(STALE_HOLDER, text, known.op)
+
+
+def _matches_its_key(answer: _Answer, listings: _Listings) -> Iterator[Finding]:
+    """The key exists at the answer's revision, and is as the answer describes it."""
+    listing = next(listings.since(answer.revision or answer.create_revision), None)
+    if listing is None:
+        return
+    listed, exact = listing.entries.get(answer.key), listing.revision == answer.revision
+    if listed is None:
+        if exact:
+            yield answer.finding(LEASE_ENDED, "it did not exist then", listing.op)
+        return
+    other_contents = exact and answer.entry not in (None, listed)
+    if other_contents or listed.create_revision != answer.create_revision:
+        text = f"described it wrongly: it was {list(listed)} at revision {listing.revision}"
+        yield answer.finding(WRONG_HOLDER, text, listing.op)
+
+
+def _revisions_rise(answers: Sequence[_Answer]) -> Iterator[Finding]:
+    """Each holder of a lock gets a higher revision than the one before it (CON-06)."""
+    grants = [answer for answer in answers if answer.op.f == "lock" and answer.create_revision]
+    for earlier, later in pairwise(sorted(grants, key=attrgetter("create_revision"))):
+        if later.revision <= earlier.revision:
+            text = f"the holder before it had revision {earlier.revision}"
+            yield later.finding(NOT_RISING, text, earlier.op)
+
+
+def _observed_in_order(op: Op) -> Iterator[Finding]:
+    """A stream may skip a leader or a value, but never repeats one or goes back (CON-13)."""
+    if op.f != "observe":
+        return
+    order = attrgetter("create_revision", "mod_revision")
+    for earlier, later in pairwise(Entry(*row) for _, row in op.result):
+        if order(later) <= order(earlier):
+            text = f"Observe reported {list(later)} after {list(earlier)}"
+            yield Finding(OUT_OF_ORDER, text, [op])
+
+
+def _absence_is_true(op: Op, listings: _Listings) -> Iterator[Finding]:
+    """A key that was released or reported lost is gone, and "no leader" means an empty queue."""
+    earlier, later = listings.before(op.start), listings.after(op.end)
+    if later is None:
+        return
+    released = op.f in ("unlock", "resign", "revoke")
+    refused = op.f in ("lock", "campaign", "proclaim") and not op.result
+    if (released or refused) and op.key in later.entries:
+        text = f"{op.f.capitalize()} reported {op.key} gone, but it is still in the queue"
+        yield Finding(NOT_RELEASED, text, [later.op, op])
+    vacant = op.f == "leader" and op.result is None
+    if vacant and earlier and (stayed := earlier.entries.keys() & later.entries.keys()):
+        text = f"Leader found nobody, but {min(stayed)} was in the queue throughout the call"
+        yield Finding(STALE_HOLDER, text, [earlier.op, later.op, op])

@@ -1,0 +1,100 @@
+"""Mutants of the Lock and Election services."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from jepsen.checkers import queues as found
+from jepsen.mutants.registry import Chaos, Patches, Sim, mutant
+from kvstore.pb import rpc_pb2
+from kvstore.server.mvcc.store import Store
+from kvstore.server.rpc import queue
+from kvstore.server.rpc.election import ElectionService
+from kvstore.server.rpc.places import Place, Places
+from kvstore.server.rpc.queue import WaitQueues
+
+CONTENDED = Sim(clients=0, transactors=0, watchers=0, contenders=4, chaos_s=10.0)
+LAGGING = replace(CONTENDED, contenders=2, faults=("hold", "pause", "slow_disk", "bad_network"))
+"""Members apply many entries at once, and the queue is short enough to empty meanwhile."""
+ONE_HOLDER = "one holder at a time"
+LOST_PLACE = "a lost place is not granted"
+FRESH = "a reported holder is current"
+
+
+def _skip_the_read_without_a_wait(patch: Patches) -> None:
+    """Take "nobody was ahead at the first look" for "the key was first when it was written"."""
+    waited: set[Place] = set()
+
+    @patch.around(WaitQueues, "_change")
+    async def change(original: Any, self: WaitQueues, place: Place, older: bytes) -> None:
+        waited.add(place)
+        await original(self, place, older)
+
+    @patch.around(WaitQueues, "_grant")
+    async def grant(original: Any, self: WaitQueues, place: Place) -> Any:
+        return await original(self, place) if place in waited else place.header
+
+
+@mutant("a linearizable read confirms every grant", "CON-05, CON-06", ONE_HOLDER, hunt=LAGGING)
+def lock_is_granted_at_the_first_look(patch: Patches) -> None:
+    _skip_the_read_without_a_wait(patch)
+
+
+@mutant(
+    "a linearizable read confirms every grant",
+    "CON-05, CON-06",
+    f"{found.LOCK_SERVICE}: {found.TWO_HOLDERS}",
+    f"{found.LOCK_SERVICE}: {found.NOT_RISING}",
+    hunt=Chaos((found.LOCK_SERVICE,), ("pause", "slow-links", "lossy-links"), runs=6),
+)
+def real_lock_is_granted_at_the_first_look(patch: Patches) -> None:
+    _skip_the_read_without_a_wait(patch)
+
+
+@mutant("a waiter whose lease has ended is not granted", "CON-05", LOST_PLACE, hunt=CONTENDED)
+def waiter_does_not_look_at_its_own_key(patch: Patches) -> None:
+    patch.set(Places, "holds", lambda self, place: True)
+
+    @patch.instead(Places, "confirm")
+    async def confirm(self: Places, place: Place) -> bool:
+        return True
+
+
+@mutant("a waiter waits for all older keys", "CON-05", ONE_HOLDER, hunt=CONTENDED)
+def waiter_waits_only_for_its_predecessor(patch: Patches) -> None:
+    looked: set[tuple[Store, int]] = set()
+
+    @patch.around(queue, "last_created_before_steps")
+    def find(original: Any, store: Store, start: bytes, end: bytes, revision: int) -> Any:
+        again = (store, revision) in looked
+        looked.add((store, revision))
+        return original(store, start, end, 0 if again else revision)
+
+
+@mutant("Leader is linearizable", "CON-12", FRESH, hunt=CONTENDED)
+def leader_of_an_election_is_read_locally(patch: Patches) -> None:
+    @patch.around(ElectionService, "leader")
+    async def leader(original: Any, self: ElectionService, call: Any, request: Any) -> Any:
+        key, store = await self._first(call, request.name), self._core.store
+        if key is None:
+            return await original(self, call, request)
+        return self._response(store.revision, store.get(key) or b"")
+
+
+@mutant("only a leader proclaims", "CON-11", FRESH, ONE_HOLDER, hunt=CONTENDED)
+def former_leader_proclaims(patch: Patches) -> None:
+    @patch.instead(ElectionService, "_while_seated")
+    async def unguarded(self: ElectionService, call: Any, leader: Any, op: Any) -> Any:
+        return await self._queues.txn(call, rpc_pb2.TxnRequest(success=[op]))
+
+
+@mutant("Observe never goes back", "CON-13", "leaders are observed in order", hunt=CONTENDED)
+def observe_repeats_the_first_value_of_a_leader(patch: Patches) -> None:
+    @patch.around(ElectionService, "_follow")
+    async def follow(
+        original: Any, self: ElectionService, key_value: bytes, seen: Any, watch: Any, send: Any
+    ) -> Any:
+        last = await original(self, key_value, seen, watch, send)
+        await send([self._response(self._core.store.revision, key_value)])
+        return last
