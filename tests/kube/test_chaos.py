@@ -45,8 +45,8 @@ def test_the_checks_find_a_watch_that_is_stuck_and_one_that_skips_events(tmp_pat
 def test_a_leader_that_exits_after_losing_its_lease_is_started_again(tmp_path):
     steps = "--steps=cut-copy@1,refuse-copy@2,rollback@3"
     check = shlex.join([require(KUBECTL), "get", "crd/widgets.example.test", "node/node-2"])
-    plain = "env -u ETCDCTL_CACERT -u ETCDCTL_CERT -u ETCDCTL_KEY"
-    check += f" && kvstore get a && {plain} kvstore get a"
+    get = shlex.join([sys.executable, "-m", "kvstore", "get", "a"])
+    check += f" && {get} && unset ETCDCTL_CACERT ETCDCTL_CERT ETCDCTL_KEY && {get}"
     options = (steps, f"--apply={WIDGETS}", "--nodes=2", f"--check={check}", "--timeout=90")
     code, output = run(tmp_path, *options, "--", *PROGRAM, "leader")
     assert code == 0, output

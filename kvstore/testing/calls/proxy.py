@@ -43,7 +43,7 @@ class CallProxy(Control):
     def __init__(self, certificates: Certificates | None, own_user: OwnUser | None = None) -> None:
         """The clients of `own_user` need no certificate, even though the members demand one."""
         raise_open_files(OPEN_MAX)  # each connection takes two
-        self._tls = certificates and Contexts(certificates, optional=own_user is not None)
+        self._tls = Contexts(certificates, optional=bool(own_user)) if certificates else None
         self.own_user = own_user
         super().__init__()
         self._members: list[_Member] = []
