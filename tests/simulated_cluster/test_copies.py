@@ -70,7 +70,7 @@ def test_an_original_that_has_returned_keeps_its_id_when_it_restarts(run):
     run(episode, members=3)
 
 
-@pytest.mark.parametrize("copy_stops", [True])
+@pytest.mark.parametrize("copy_stops", rest_long([False, True]))
 def test_an_id_that_was_granted_among_four_voters_makes_no_quorum_among_three(run, copy_stops):
     async def episode(site):
         witness, original, fourth, leader = leader_last(site)

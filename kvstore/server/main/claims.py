@@ -57,6 +57,10 @@ class Claims:
         token = self._granted.get(member_id, 0)
         return token if token and self._may_grant(member_id) else 0
 
+    def has_lapsed(self, member_id: int, claim: Claim) -> bool:
+        """Return whether a claim has had a grant that no longer counts."""
+        return self._granted.get(member_id) == claim.token and not self.granted(member_id)
+
     def in_force(self, member_id: int) -> Claim | None:
         """Return the claim to an id by which this member goes.
 
