@@ -106,7 +106,9 @@ class _Listings:
         current = [listing for listing in listings if not listing.op.value]
         self._by_start = sorted(current, key=_START)
         self._by_end = sorted(current, key=_END)
-        self._newest = list(accumulate(self._by_end, lambda a, b: max(a, b, key=_REVISION)))
+        self._newest = list[_Listing](
+            accumulate(self._by_end, lambda a, b: max(a, b, key=_REVISION))
+        )
 
     def since(self, revision: int) -> Iterator[_Listing]:
         """Yield the listings of this revision and of later ones, in order."""
