@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from kvstore.cli.local_cluster.cluster import LocalCluster
+from kvstore.cli.local_cluster.cluster import LocalCluster, check_log_is_inside
 from kvstore.cli.local_cluster.dashboard import LocalDashboard
 from kvstore.cli.local_cluster.directory import (
     CERTS_DIR,
@@ -140,6 +140,7 @@ def _run(options: argparse.Namespace, printer: Printer) -> None:
             printer.write(f"kvstore fault will not reach this cluster: {error}\n")
         cluster = LocalCluster(ports, data_dir, folder, faults=options.faults)
         stack.callback(cluster.close)
+        check_log_is_inside(cluster.members[0])  # several members could never share one log
         dashboard = None
         if not options.no_ui:
             dashboard = LocalDashboard(cluster, options.ui_port, faults=server is not None)

@@ -16,6 +16,7 @@ from kvstore.client import PermissionDenied
 from kvstore.pb.rpc_pb2 import NOSPACE, AlarmRequest
 from kvstore.testing import Cluster, User
 from kvstore.testing.processes import free_ports, wait_until
+from tests.cli import local_process
 from tests.harness.client import Client
 from tests.harness.ports import free_base_port
 from tests.upgrade.contents import (
@@ -144,6 +145,27 @@ def test_a_folder_of_kvstore_local_opens(tmp_path: Path, release: Version) -> No
         written = contents(endpoint)
     with local(PRESENT, tmp_path, port) as endpoint:
         assert contents(endpoint) == written
+
+
+@pytest.mark.long
+def test_a_local_member_with_its_log_elsewhere_opens_after_the_advised_step(
+    tmp_path, unpacked, monkeypatch
+):
+    monkeypatch.setenv("ETCD_WAL_DIR", str(tmp_path / "other disk"))
+    port, data = free_base_port(), tmp_path / "data"
+    options = ("--size=1", "--no-ui", f"--data-dir={data}")
+    with monkeypatch.context() as old:
+        old.setattr(local_process, "ROOT", unpacked("0.6.0").tree)
+        with local_process.local(tmp_path, *options, port=port) as running:
+            running.read_until("Ctrl-C stops")
+            fill(f"127.0.0.1:{port}")
+            written = contents(f"127.0.0.1:{port}")
+    with local_process.local(tmp_path, *options, port=port) as refused:
+        advice = refused.read_until("run `(.*)`|Ctrl-C stops")[1]
+    subprocess.run(advice, shell=True, check=True)
+    with local_process.local(tmp_path, *options, port=port) as running:
+        running.read_until("Ctrl-C stops")
+        assert contents(f"127.0.0.1:{port}") == written
 
 
 @pytest.mark.long

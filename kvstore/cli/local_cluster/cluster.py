@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 import socket
 import sys
 import threading
@@ -17,6 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.layout import HOST, LocalLayout
 from kvstore.testing.certs import Folder
 from kvstore.testing.cluster import Cluster
@@ -36,6 +38,20 @@ _REMOVED: Final = "permanently removed"
 def has_data(member: Member) -> bool:
     """Return whether it has been a member before."""
     return (member.data_dir / "member" / "wal").exists()
+
+
+def check_log_is_inside(member: Member) -> None:
+    """Raise LocalError for a member that has inherited ``ETCD_WAL_DIR``, as they did up to 0.6.0.
+
+    The user has to bring the log, because the variable may now name that of a real server.
+    """
+    outside, root = os.environ.get("ETCD_WAL_DIR"), member.data_dir / "member"
+    if outside and (root / "snap" / "db").exists() and not has_data(member):
+        copy = shlex.join(["cp", "-R", outside, str(root / "wal")])
+        raise LocalError(
+            f"{member.name} has data but no log, and members ignore ETCD_WAL_DIR. If its log is"
+            f" there, run `{copy}`. Otherwise, unset the variable"
+        )
 
 
 class LocalCluster(Cluster):
