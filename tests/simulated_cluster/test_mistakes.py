@@ -72,6 +72,9 @@ def test_a_follower_with_an_overwritten_claim_in_its_log_accepts_the_original_as
 @pytest.mark.long
 def test_every_mistake_is_made_and_every_refusal_is_reached() -> None:
     counts = sum((run(seed, kind) for kind in EPISODES for seed in range(4)), Counter[str]())
+    for seed in range(4, 20):  # only some rollbacks begin a branch
+        if not counts["refused: another branch"]:
+            counts += run(seed, "any-rollback")
     expected = {
         *(f"episode: {kind}" for kind in EPISODES),
         *(f"refused: {name}" for name in REFUSALS),
