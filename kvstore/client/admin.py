@@ -81,7 +81,7 @@ class AsyncAdmin(AsyncKV):
         """Renew a lease once. The response has the TTL 0 if it has ended."""
         connection, request = self._connection, pb.LeaseKeepAliveRequest(ID=lease_id)
         send = partial(first_response, connection, "Lease/LeaseKeepAlive", request)
-        response: pb.LeaseKeepAliveResponse = await connection.fail_over(send, READ, stream=True)
+        response: pb.LeaseKeepAliveResponse = await connection.fail_over(send, READ)
         return response
 
     async def revoke_lease(self, lease_id: int) -> pb.LeaseRevokeResponse:

@@ -15,8 +15,9 @@ from weakref import WeakKeyDictionary
 from google.protobuf.message import Message
 
 from kvstore.api.rpcs import find_rpc
-from kvstore.client import json_values
+from kvstore.client import json_values, worker
 from kvstore.client.admin import AsyncAdmin
+from kvstore.client.calls import shielded
 from kvstore.client.channels import Options, Tls
 from kvstore.client.connection import Connection, log
 from kvstore.client.dialer import Member
@@ -136,15 +137,16 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
                 call = member.stub(name)(request, timeout=limit_s, metadata=metadata)
                 member.hold()
                 call.add_done_callback(lambda _: member.release())
-                return call
+                worker.on_cancel(call.cancel)
+                return shielded(call, lambda: not connection.closed)
 
-            return await connection.fail_over(attempt, OTHER, timeout_s, stream=True)
+            return await connection.fail_over(attempt, OTHER, timeout_s)
         elif isinstance(request, Message):
             send = partial(connection.unary, name, request)
         else:
             raise TypeError(f"{name} takes a {rpc.request.__name__}, not {type(request).__name__}")
         policy = policy_of(name, request)
-        return await connection.fail_over(send, policy, timeout_s, stream=rpc.server_streaming)
+        return await connection.fail_over(send, policy, timeout_s)
 
     @opening
     async def events(
@@ -270,6 +272,9 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
 
     async def close(self) -> None:
         """Release locks and self-renewing leases, end watches, and close the channels."""
+        await self._connection.runtime.shield(self._close)
+
+    async def _close(self) -> None:
         try:
             for leases in (*self._inner_leases, self._first_leases):
                 await leases.in_this_process().close()

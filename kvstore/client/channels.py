@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import grpc
-import grpc._channel  # or the first call would, and Python can lose Ctrl-C during an import
 
 from kvstore.api.rpcs import find_rpc
 from kvstore.client.credentials import TlsFiles

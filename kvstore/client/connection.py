@@ -9,7 +9,6 @@ import logging
 import math
 import os
 import threading
-import traceback
 from collections.abc import Awaitable, Callable
 from functools import partial
 from time import monotonic
@@ -18,13 +17,12 @@ from typing import Any, Final, TypeVar
 import grpc
 
 from kvstore.api.errors import AUTH_NOT_ENABLED, NOT_SUPPORTED_FOR_LEARNER
-from kvstore.client import errors
+from kvstore.client import errors, worker
 from kvstore.client.channels import Tls, uses_tls
 from kvstore.client.credentials import TlsFiles
 from kvstore.client.dialer import FRESH_S, MIN_AGE_S, Dialer, Member, NoAnswer
 from kvstore.client.endpoints import parse_endpoints
-from kvstore.client.errors import ClientError, Closed, OutcomeUnknown
-from kvstore.client.forks import INHERITED
+from kvstore.client.errors import INHERITED, ClientError, Closed, OutcomeUnknown
 from kvstore.client.policy import Policy
 from kvstore.client.retries import MAX_ATTEMPT_S, MIN_ATTEMPT_S, Retries
 from kvstore.client.runtime import Metadata, Runtime
@@ -50,26 +48,6 @@ class _Token:
         self.needs_leader = runtime.metadata(*pairs, *_NEEDS_LEADER)
 
 
-class _Route:
-    """The two ways to one endpoint.
-
-    An exception from a signal handler, such as Ctrl-C, can leave a grpcio channel locked for good.
-    So the main thread's unary calls have a channel of their own, which is then dropped.
-    """
-
-    def __init__(self, new_dialer: Callable[..., Dialer], *, secure: bool) -> None:
-        self.shared, self.interruptible = new_dialer(shared=True), new_dialer(shared=False)
-        self.target, self.secure, self.has_answered = self.shared.target, secure, False
-
-
-def _unlock_grpcio(interrupt: BaseException) -> None:
-    """Release the lock that every call of the process takes, if an interrupted call holds it.
-
-    grpcio holds it in a generator, which stays open as long as a frame of the traceback has it.
-    """
-    traceback.clear_frames(interrupt.__traceback__)
-
-
 class Connection:
     """The channels and the login of one client in one process."""
 
@@ -79,14 +57,15 @@ class Connection:
         self._several = len(endpoints) > 1
         self._skips = self._several or settings.dial_timeout_s > 0
         """Whether a silent member is given up before the call's time is over."""
-        self._routes: list[_Route] = []
+        self._dialers: list[Dialer] = []
         for endpoint in endpoints:
             if secure := uses_tls(endpoint, settings.tls):
                 self._tls = self._tls or TlsFiles(settings.tls or Tls())
             files, parallel = self._tls if secure else None, self._skips and not self._several
-            dialer = partial(Dialer, endpoint.target, files, settings, runtime, parallel=parallel)
-            self._routes.append(_Route(dialer, secure=secure))
-        self._current = self._routes[0]
+            self._dialers.append(
+                Dialer(endpoint.target, files, settings, runtime, parallel=parallel)
+            )
+        self._current = self._dialers[0]
         self._check_s = min(settings.dial_timeout_s or DIAL_TIMEOUT_S, MAX_ATTEMPT_S)
         self._logging_in = threading.Lock()
         self._token = None if settings.user else _Token(runtime)
@@ -114,39 +93,43 @@ class Connection:
             self._in_children.setdefault(pid, new)
         return self._in_children[pid]
 
-    async def fail_over(
+    def fail_over(
         self,
         attempt: Callable[[Member, Metadata, float], Awaitable[T]],
         policy: Policy,
         timeout_s: float | None = None,
         attempt_s: float = MAX_ATTEMPT_S,
-        *,
-        stream: bool = False,
-    ) -> T:
+    ) -> Awaitable[T]:
         """Try one member after the other. Raises ClientError.
 
         Args:
             attempt: sends the request to a member, with metadata and a timeout.
             attempt_s: time allowed for each attempt. It grows with every timeout, in case the whole
                 cluster is slow.
-            stream: the attempt opens a stream.
         """
+        return self.runtime.shield(self._fail_over, attempt, policy, timeout_s, attempt_s)
+
+    async def _fail_over(
+        self,
+        attempt: Callable[[Member, Metadata, float], Awaitable[T]],
+        policy: Policy,
+        timeout_s: float | None,
+        attempt_s: float,
+    ) -> T:
         # Every call passes here, so `Retries` exists only after a failure.
         retries, logins, owed_s = None, 0, 0.0
-        interruptible = not stream and self.runtime.interruptible()
         timeout_s = timeout_s or self.settings.timeout_s
         limit_s = timeout_s if timeout_s < attempt_s else attempt_s
         # A read does not wait long for the first member while others may be well.
         read_s = self._check_s if self._skips and self._check_s < limit_s else limit_s
         while True:
-            route, token, sent, began = self._current, self._token, False, monotonic()
-            dialer = route.interruptible if interruptible else route.shared
+            dialer, token, sent, began = self._current, self._token, False, monotonic()
             member = dialer.take()
             try:
                 if member is None or began > member.fresh_until:
                     wait_s = min(self._check_s, attempt_s) if self._several else limit_s
                     if member is None:
-                        member = await self._connect(route, dialer, wait_s)
+                        member = await self._connect(dialer, wait_s)
                     elif dialer.has_old_credentials(member):
                         dialer.replace(member)
                         continue
@@ -156,8 +139,10 @@ class Connection:
                     token = await self._log_in(member, read_s + owed_s)
                 metadata, sent = token.needs_leader if policy.needs_leader else token.plain, True
                 send_s = read_s + owed_s if policy.repeatable else limit_s
+                worker.raise_if_cancelled()
                 result = await attempt(member, metadata, send_s)
             except grpc.RpcError as error:
+                worker.raise_if_cancelled()  # then the member is not to blame
                 if self.needs_login(error) and (logins := logins + 1) <= MAX_LOGINS:
                     self._forget(token)
                     continue
@@ -167,21 +152,16 @@ class Connection:
                     if sent and retries.time_left() <= MIN_ATTEMPT_S:
                         self._forget(token)  # a restored cluster waits for its index (AUT-13)
                 if errors.is_transient(error):
-                    self._leave(route, member, error)
-                self._raise_if_final(error, route, wrote=sent and not policy.repeatable)
+                    self._leave(dialer, member, error)
+                self._raise_if_final(error, dialer, wrote=sent and not policy.repeatable)
                 silent = isinstance(error, NoAnswer) or (self._several and timed_out and not sent)
-                reached = route.has_answered if silent else not errors.never_sent(error)
+                reached = dialer.has_answered if silent else not errors.never_sent(error)
                 refund_s = 0 if sent and retries.failures else monotonic() - began
                 if timed_out and read_s < limit_s and not self._several:
                     owed_s = read_s  # if the endpoint answers again, the read was only slow
                 elif sent:
                     owed_s = 0
-                pause_s = retries.failed(error, refund_s, reached=reached, secure=route.secure)
-            except BaseException as error:
-                if interruptible and member is not None:
-                    dialer.forget(member)  # closing it could hang
-                    _unlock_grpcio(error)
-                raise
+                pause_s = retries.failed(error, refund_s, reached=reached, secure=dialer.secure)
             else:
                 member.fresh_until = monotonic() + FRESH_S
                 return result
@@ -192,20 +172,20 @@ class Connection:
             limit_s = read_s = min(retries.time_left(), attempt_s)
 
     def _retries(self, began: float, timeout_s: float) -> Retries:
-        targets = [route.target for route in self._routes]
+        targets = [dialer.target for dialer in self._dialers]
         return Retries(began, timeout_s, self.settings.dial_timeout_s, targets)
 
-    async def _connect(self, route: _Route, dialer: Dialer, timeout_s: float) -> Member:
+    async def _connect(self, dialer: Dialer, timeout_s: float) -> Member:
         self.require_open()
         check = partial(self.check, timeout_s=max(timeout_s, self._check_s))
         member = await dialer.connect(check, timeout_s)
-        route.has_answered = True
+        dialer.has_answered = True
         return member
 
-    def _raise_if_final(self, error: grpc.RpcError, route: _Route, *, wrote: bool) -> None:
+    def _raise_if_final(self, error: grpc.RpcError, dialer: Dialer, *, wrote: bool) -> None:
         details, transient = str(error.details()), errors.is_transient(error)
         if wrote and errors.may_have_applied(error):
-            hint = f"the write was sent to {route.target} and may have been applied"
+            hint = f"the write was sent to {dialer.target} and may have been applied"
             raise OutcomeUnknown(details, error.code(), hint) from error
         self.require_open()
         if isinstance(error, ClientError) and not transient:
@@ -216,9 +196,9 @@ class Connection:
 
     def leave(self, member: Member, error: grpc.RpcError) -> None:
         """Use another member from now on, after a stream to this one has failed."""
-        self._leave(next(r for r in self._routes if r.shared is member.dialer), member, error)
+        self._leave(member.dialer, member, error)
 
-    def _leave(self, route: _Route, member: Member | None, error: grpc.RpcError) -> None:
+    def _leave(self, dialer: Dialer, member: Member | None, error: grpc.RpcError) -> None:
         if self.inherited:
             return
         if member is not None:
@@ -226,16 +206,15 @@ class Connection:
             member.orders_progress = None
             if monotonic() >= member.opened_at + MIN_AGE_S:
                 member.dialer.replace(member)
-        if self._current is route:  # or another call has moved on already
-            log.debug("%s failed: %s", route.target, error.details())
-            self._current = self._routes[(self._routes.index(route) + 1) % len(self._routes)]
+        if self._current is dialer:  # or another call has moved on already
+            worker.log_in_caller(log.debug, "%s failed: %s", dialer.target, error.details())
+            self._current = self._dialers[(self._dialers.index(dialer) + 1) % len(self._dialers)]
 
     def unary(
         self, name: str, request: Any, member: Member, metadata: Metadata, timeout_s: float
     ) -> Awaitable[Any]:
         """Call one member once. Raises grpc.RpcError."""
-        call = self.runtime.unary(member.stub(name), request, metadata, timeout_s)
-        return self.runtime.shield(call) if member.dialer.shared else call
+        return self.runtime.unary(member.stub(name), request, metadata, timeout_s)
 
     # A `Namespace` overrides the next four.
 
@@ -324,9 +303,11 @@ class Connection:
 
     async def close(self) -> None:
         """End all calls, streams and background tasks."""
+        await self.runtime.shield(self._close)
+
+    async def _close(self) -> None:
         self.closed = True
-        dialers = [dialer for r in self._routes for dialer in (r.shared, r.interruptible)]
-        channels = [channel for dialer in dialers for channel in dialer.close()]
+        channels = [channel for dialer in self._dialers for channel in dialer.close()]
         self._changed.notify()
         for close in self._closers.copy():
             close()

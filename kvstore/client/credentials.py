@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import grpc
 
+from kvstore.client import worker
 from kvstore.client.errors import InvalidSetting
 
 log: Final = logging.getLogger("kvstore.client")
@@ -39,7 +40,8 @@ class TlsFiles:
                 self._pem, self._credentials = pem, grpc.ssl_channel_credentials(*pem)
         except (OSError, InvalidSetting) as error:
             if pem != self._rejected:
-                log.warning("the TLS files cannot be used, so their old contents stay: %s", error)
+                text = "the TLS files cannot be used, so their old contents stay: %s"
+                worker.log_in_caller(log.warning, text, error)
             self._rejected = pem
         return self._credentials
 

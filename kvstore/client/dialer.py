@@ -15,10 +15,11 @@ from typing import Any, Final
 
 import grpc
 
+from kvstore.client import green, worker
 from kvstore.client.channels import Rpcs, dial
 from kvstore.client.credentials import TlsFiles
-from kvstore.client.errors import Closed, Unavailable, deadline_exceeded, never_sent
-from kvstore.client.forks import FORKS, INHERITED, POLL_S
+from kvstore.client.errors import INHERITED, Closed, Unavailable, deadline_exceeded, never_sent
+from kvstore.client.forks import FORKS, POLL_S
 from kvstore.client.runtime import Runtime
 from kvstore.client.settings import DIAL_TIMEOUT_S, Settings
 
@@ -50,7 +51,7 @@ class Member:
         """None once the channel is closed."""
         self._holds: list[None] = [None]
         """An item for each user of the channel. Unlike a counter, a list needs no lock."""
-        self.opened_at = monotonic()
+        self.opened_at, self.under_gevent = monotonic(), green.under_gevent()
         self.spared_until = self.opened_at + CONNECTING_S
         self.fresh_until = self.current_at = -math.inf
         """`current_at` is when it last served a watch's linearizable read."""
@@ -68,8 +69,10 @@ class Member:
         return self.rpcs is not None or (self.held and not self.asynchronous)
 
     def wind_down(self) -> None:
-        if self.asynchronous or monotonic() >= self.spared_until:
+        if self.asynchronous:
             self.dialer.runtime.call(self._wind_down)
+        elif monotonic() >= self.spared_until:
+            worker.call(self._wind_down)  # waits, so that the fork finds no worker busy
 
     def _wind_down(self) -> None:
         self.dialer.replace(self)
@@ -102,15 +105,13 @@ class Dialer:
         settings: Settings,
         runtime: Runtime,
         *,
-        shared: bool,
         parallel: bool,
     ) -> None:
         """Args:
-        shared: streams use its channels, so no call on them may be interrupted.
         parallel: open further connections while the first is silent, and use the quickest.
         """
         self.target, self.runtime, self._tls = target, runtime, tls
-        self.shared = shared
+        self.secure, self.has_answered = tls is not None, False
         self._options = settings.channel_options()
         self._slow_s = settings.dial_timeout_s / 2 or math.inf
         attempt_s = settings.dial_timeout_s or DIAL_TIMEOUT_S
@@ -129,6 +130,9 @@ class Dialer:
         """Hold and return the current member, if there is one."""
         member = self.member
         if member is not None:
+            if member.under_gevent != green.under_gevent():  # its locks would block all greenlets
+                self.replace(member)
+                return None
             member.hold()
             if member is not self.member:  # replaced by another thread, which may have closed it
                 member.release()
@@ -139,6 +143,7 @@ class Dialer:
         """Hold and return a member that has passed the check. Raises grpc.RpcError."""
         deadline, recent = monotonic() + timeout_s, monotonic() - PAUSE_S / 2
         while (member := self.take()) is None:
+            worker.raise_if_cancelled()
             if self._closed:
                 raise Closed("the client is closed")
             if self._pid != os.getpid():  # greenlets survive a fork
@@ -150,7 +155,8 @@ class Dialer:
             with FORKS.opening() as allowed:
                 if allowed:
                     self.runtime.prepare()
-                    self._start_attempt(check)
+                    if candidate := self._open_if_due():
+                        self.runtime.start(self._try(candidate, check))
             if not allowed:
                 await self._changed.wait_for(lambda: self._closed, POLL_S)
                 continue
@@ -159,17 +165,6 @@ class Dialer:
                 min(deadline, self._next_at) - monotonic(),
             )
         return member
-
-    def _start_attempt(self, check: Callable[[Member], Awaitable[None]]) -> None:
-        earlier = self._pending.copy()
-        try:
-            if candidate := self._open_if_due():
-                self.runtime.start(self._try(candidate, check))
-        except BaseException:  # after Ctrl-C, calls would wait for an attempt that never runs
-            for member in self._pending - earlier:
-                self.replace(member)
-            self._changed.notify()
-            raise
 
     def _open_if_due(self) -> Member | None:
         with self._lock:
@@ -236,10 +231,10 @@ class Dialer:
             if member not in self._channels:
                 return
             member.hold()
-            channel = self.forget(member)
+            channel = self._forget(member)
         self.runtime.discard(channel, member.release)
 
-    def forget(self, member: Member) -> Any:
+    def _forget(self, member: Member) -> Any:
         """Stop using a channel, and return it without closing it."""
         with self._lock:
             if self.member is member:
@@ -251,7 +246,7 @@ class Dialer:
         """Refuse further calls, and return the channels, which the caller must close."""
         with self._lock:
             self._closed, self._pending = True, set()
-            channels = [self.forget(member) for member in self._channels.copy()]
+            channels = [self._forget(member) for member in self._channels.copy()]
         FORKS.async_clients.discard(self)
         self._changed.notify()
         return channels

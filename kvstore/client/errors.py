@@ -9,6 +9,8 @@ from grpc import StatusCode
 
 from kvstore.api import errors as etcd
 
+INHERITED: Final = "it belongs to the process that forked this one; create it after the fork"
+
 
 class ClientError(grpc.RpcError, grpc.Call):  # type: ignore[misc]
     """The base of all errors here. If a server sent it, `details` is etcd's text."""

@@ -19,10 +19,9 @@ from typing import Any, Final, Protocol
 
 import grpc
 
-from kvstore.client import green
+from kvstore.client import green, worker
 from kvstore.system import procfs
 
-INHERITED: Final = "it belongs to the process that forked this one; create it after the fork"
 DRAIN_S: Final = 3.0
 """The longest time that a fork waits for calls."""
 ENDING_S: Final = 1.0
@@ -164,7 +163,8 @@ class Forks:
     def _shut_down_grpcio(self) -> None:
         """Wait for its threads to end: a child that is forked meanwhile inherits a locked mutex."""
         while self._spare and _RESTARTS:
-            self._spare.pop().close()
+            worker.call(lambda: self._spare.pop().close())
+        worker.stop()  # Python warns of a fork with threads
         green.wait_for_helper()
         if _pollers() and not self._used_elsewhere:
             gc.collect()  # grpc.aio's runs until the last of its objects is freed

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import functools
 import math
 import os
@@ -9,15 +10,16 @@ import queue
 import sys
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future
 from time import monotonic
-from typing import Any, Final, Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final, Protocol
 
 POOL_THREADS: Final = 1024
 """Each busy channel takes a thread from gevent's pool, which by default has only ten."""
 POLL_S: Final = 0.005
+BLOCK_S: Final = 0.005
+"""Most calls end within this time, and polling would slow them down."""
+STARTING_S: Final = 1.0
+"""Longest wait for a thread to start."""
 _NAME: Final = "kvstore.client"
 
 
@@ -52,18 +54,19 @@ def blocks_greenlets() -> bool:
     return threading.current_thread() is threading.main_thread()
 
 
-def in_pool(function: Callable[..., T], *args: object) -> T:
-    """Call a blocking function in a real thread, while other greenlets go on."""
-    future: Future[T] = Future()
+def interruptible() -> bool:
+    """Return whether signal handlers run in this thread, and a real thread can work for it."""
+    if threading.get_ident() != threading.main_thread().ident:
+        return False
+    return not (under_gevent() or under_eventlet() or sys.is_finalizing())
 
-    def call() -> None:  # the pool would print an exception
-        try:
-            future.set_result(function(*args))
-        except Exception as error:
-            future.set_exception(error)
 
-    _pool().apply(call)
-    return future.result()
+def acquire(lock: threading.Lock, timeout_s: float) -> bool:
+    """Acquire a lock of real threads. Unless that is quick, other greenlets go on meanwhile."""
+    if not blocks_greenlets():
+        return lock.acquire(timeout=timeout_s)
+    # The hub handles signals, so a longer wait does no harm, and it blocks less often.
+    return lock.acquire(timeout=BLOCK_S) or poll(lambda: lock.acquire(blocking=False), 1)
 
 
 def new_queue() -> queue.SimpleQueue[Any]:
@@ -83,12 +86,6 @@ def poll(predicate: Callable[[], object], timeout_s: float | None) -> bool:
     return holds
 
 
-def _pool() -> Any:
-    pool = sys.modules["gevent"].get_hub().threadpool
-    pool.maxsize = max(pool.maxsize, POOL_THREADS)
-    return pool
-
-
 def cooperate() -> None:
     """Make grpcio's waits yield to other greenlets, if gevent is in use. Raises RuntimeError."""
     if in_greenlet():
@@ -104,24 +101,48 @@ def _init_gevent(pid: int) -> None:
             "gevent has patched threads while a watch, lease or lock was using them: call"
             " monkey.patch_all() first"
         )
-    _pool()
+    pool = sys.modules["gevent"].get_hub().threadpool
+    pool.maxsize = max(pool.maxsize, POOL_THREADS)
     init_gevent()
 
 
-def spawn(function: Callable[[], None]) -> Joinable:
+def spawn(function: Callable[[], None], name: str = _NAME) -> None:
     """Run a function in the background."""
     if under_gevent():  # a patched Thread prints a traceback when it ends in a forked child
-        greenlet: Joinable = sys.modules["gevent"].spawn(function)
-        return greenlet
-    thread = threading.Thread(target=function, name=_NAME, daemon=True)
+        sys.modules["gevent"].spawn(function)
+    elif interruptible():
+        _spawn_indirectly(function, name)
+    else:
+        threading.Thread(target=function, name=name, daemon=True).start()
+
+
+def _spawn_indirectly(function: Callable[[], None], name: str) -> None:
+    """Leave `Thread.start` to a bare thread, because it takes a lock that all new threads need."""
+    started = threading.Lock()
+    started.acquire()
+
+    def start() -> None:
+        try:
+            spawn(function, name)
+        except RuntimeError:  # this thread was the last that could start
+            started.release()
+            function()
+        else:
+            started.release()
+
+    # Wait even after an interrupt: Python 3.11.2 can crash if it exits while a thread is starting.
     try:
-        thread.start()
-    except RuntimeError as error:
-        # Ctrl-C can break `threading`'s wait for a thread that did start.
-        if "unlocked lock" in str(error) and error.__context__ is not None:
-            raise error.__context__ from None
+        _thread.start_new_thread(start, ())
+        started.acquire(timeout=STARTING_S)
+    except BaseException as error:
+        if not is_out_of_threads(error):
+            started.acquire(timeout=STARTING_S / 10)  # the first wait may have succeeded
         raise
-    return thread
+
+
+def is_out_of_threads(error: BaseException) -> bool:
+    """Tell a failure of `spawn`, as in Python 3.12's atexit, from a signal handler's error."""
+    return isinstance(error, RuntimeError) and "new thread" in str(error)
 
 
 def current() -> Joinable:

@@ -14,10 +14,17 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
+from kvstore.client import worker
 from kvstore.client.connection import Connection, log
 from kvstore.client.dialer import PAUSE_S, Member
-from kvstore.client.errors import ClientError, Closed, LeaseLost, PermissionDenied, Unavailable
-from kvstore.client.forks import INHERITED
+from kvstore.client.errors import (
+    INHERITED,
+    ClientError,
+    Closed,
+    LeaseLost,
+    PermissionDenied,
+    Unavailable,
+)
 from kvstore.client.green import require_streams
 from kvstore.client.policy import READ
 from kvstore.client.resource import Resource
@@ -56,8 +63,9 @@ class AsyncLoss:
 
     def __init__(self, connection: Connection, deadline: float) -> None:
         self._deadline = deadline
-        self._lock, self._changed = threading.RLock(), connection.runtime.condition()
-        self._reason = ""
+        self._changed = connection.runtime.condition()
+        self._reasons: list[str] = []
+        """The first one counts. A list needs no lock, which a signal handler could find held."""
         self._renewer: Connection | None = None
         """Renews the lease in the background, but not in a forked child."""
 
@@ -65,11 +73,10 @@ class AsyncLoss:
     def reason(self) -> str:
         """Why it is set, or an empty string."""
         if self._renewer is not None and self._renewer.inherited:
-            return self._reason or INHERITED
-        with self._lock:
-            if not self._reason and uptime() >= self._deadline:
-                self._reason = "the lease was not renewed in time"
-            return self._reason
+            return self._reasons[0] if self._reasons else INHERITED
+        if not self._reasons and uptime() >= self._deadline:
+            self._reasons.append("the lease was not renewed in time")
+        return self._reasons[0] if self._reasons else ""
 
     def is_set(self) -> bool:
         return bool(self.reason)
@@ -86,13 +93,12 @@ class AsyncLoss:
     def _renewed(self, sent_at: float, ttl: int) -> None:
         if ttl <= 0:
             self._set("the lease has expired or was revoked")
-        with self._lock:
-            if not self.is_set():
-                self._deadline = max(self._deadline, sent_at + TRUSTED * ttl)
+        if not self.is_set():  # of two racing renewals the older may win, which is safe
+            self._deadline = max(self._deadline, sent_at + TRUSTED * ttl)
 
     def _set(self, reason: str) -> None:
-        with self._lock:
-            self._reason = self.reason or reason
+        if not self.is_set():
+            self._reasons.append(reason)
         self._changed.notify()
 
 
@@ -157,6 +163,9 @@ class Leases:
     async def grant(self, ttl: float, *, renew: bool = True) -> AsyncLease:
         """Return a new lease. If an answer is lost, it asks for another: the first has no keys."""
         require_ttl(ttl)
+        return await self.connection.runtime.shield(self._grant, ttl, renew)
+
+    async def _grant(self, ttl: float, renew: bool) -> AsyncLease:
         if renew:
             require_streams()
         connection, request = self.connection, rpc_pb2.LeaseGrantRequest(TTL=math.ceil(ttl))
@@ -164,7 +173,7 @@ class Leases:
         if uptime() > sent_at + RENEW_AFTER * granted.TTL:  # it waited, perhaps for an election
             again = rpc_pb2.LeaseKeepAliveRequest(ID=granted.ID)
             attempt = partial(first_response, connection, _RENEW, again)
-            sent_at, renewal = await self._timed(attempt, stream=True)
+            sent_at, renewal = await self._timed(attempt)
             sent_at = sent_at if renewal.TTL > 0 else -math.inf
         lease = AsyncLease(self, granted.ID, granted.TTL, sent_at)
         if renew:
@@ -176,17 +185,18 @@ class Leases:
                     self._renewing[lease.ttl] = []
                     connection.runtime.spawn(self._keep_alive(lease.ttl, sent_at))
                 self._renewing[lease.ttl].append(lease)
+            worker.on_cancel(partial(lease.lost._set, "its caller was interrupted"))
         return lease
 
     async def _timed(
-        self, attempt: Callable[[Member, Metadata, float], Awaitable[Any]], *, stream: bool = False
+        self, attempt: Callable[[Member, Metadata, float], Awaitable[Any]]
     ) -> tuple[float, Any]:
         """Return when the successful attempt was sent, and its response."""
 
         async def timed(member: Member, metadata: Metadata, timeout_s: float) -> tuple[float, Any]:
             return uptime(), await attempt(member, metadata, timeout_s)
 
-        return await self.connection.fail_over(timed, READ, stream=stream)
+        return await self.connection.fail_over(timed, READ)
 
     async def renew(self, pending: deque[AsyncLease]) -> None:
         """Renew leases of one TTL. Each leaves `pending` when it is answered (LSE-05)."""
@@ -209,7 +219,7 @@ class Leases:
             raise Unavailable("the server ended the stream")
 
         await self.connection.fail_over(
-            attempt, READ, attempt_s=min(ATTEMPT * pending[0].ttl, DIAL_TIMEOUT_S), stream=True
+            attempt, READ, attempt_s=min(ATTEMPT * pending[0].ttl, DIAL_TIMEOUT_S)
         )
 
     async def _keep_alive(self, ttl: int, renewed_at: float) -> None:
@@ -269,8 +279,9 @@ class Leases:
         with self._lock:
             self._closed = True
             held = [x for group in self._renewing.values() for x in group if not x.lost]
+            self._revoking.update(dict.fromkeys(held))  # a second `close` may overtake this one
         for lease in held:
             lease.lost._set("the client was closed")
         with contextlib.suppress(ClientError):
-            for lease in (*held, *self._revoking.copy()):
+            for lease in dict.fromkeys(held) | self._revoking:
                 await self._revoke(lease)

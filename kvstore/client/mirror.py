@@ -41,31 +41,24 @@ class MirrorBase(Mapping[AnyStr, AnyStr]):
 
     def copy(self) -> dict[AnyStr, AnyStr]:
         """Return the contents at one revision."""
-        replica = self._current()
-        with replica.lock:
-            values = replica.values.copy()
+        values = self._current().read(dict.copy)
         return {k: self._load(k, v) for k, v in values.items()} if self._load else values
 
     def __getitem__(self, key: Data) -> AnyStr:
         replica, name = self._current(), decode(encode(key), self._prefix)
-        with replica.lock:
-            value = replica.values[name]
+        if (value := replica.read(lambda values: values.get(name))) is None:
+            raise KeyError(name)
         return self._load(name, value) if self._load else value
 
     def __contains__(self, key: Any) -> bool:
         replica, name = self._current(), decode(encode(key), self._prefix)
-        with replica.lock:
-            return name in replica.values
+        return replica.read(lambda values: name in values)
 
     def __len__(self) -> int:
-        replica = self._current()
-        with replica.lock:
-            return len(replica.values)
+        return self._current().read(len)
 
     def __iter__(self) -> Iterator[AnyStr]:
-        replica = self._current()
-        with replica.lock:
-            return iter(list(replica.values))
+        return iter(self._current().read(list))
 
     def items(self) -> ItemsView[AnyStr, AnyStr]:
         return self.copy().items()
@@ -94,7 +87,11 @@ class MirrorBase(Mapping[AnyStr, AnyStr]):
         return replica
 
     async def _start(self) -> None:
-        await self._replica.start()
+        try:
+            await self._replica.start()
+        except BaseException:  # an interrupt may come just as the start has succeeded
+            self._stop()
+            raise
 
     async def _wait_for(self, predicate: Callable[[], object], timeout_s: float | None) -> bool:
         return await self._own().wait_for(predicate, timeout_s)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
-from collections.abc import Callable
-from typing import AnyStr, Generic
+from collections.abc import Callable, Iterator
+from typing import AnyStr, Generic, TypeVar
 
+from kvstore.client import worker
 from kvstore.client.connection import Connection, log
 from kvstore.client.errors import Closed, Compacted, RolledBack, Unavailable
 from kvstore.client.kv import MAX_PAGE_KEYS, AsyncKV, Pages
@@ -13,16 +15,20 @@ from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.values import decode, event_of, with_range
 from kvstore.client.watch import Watch, checked
 
+T = TypeVar("T")
+
 
 class Replica(Generic[AnyStr]):
-    """The keys under a prefix, in one process. Readers of `values` hold `lock`."""
+    """The keys under a prefix, in one process."""
 
     def __init__(self, connection: Connection, prefix: AnyStr) -> None:
         self.connection = connection
         self._prefix: AnyStr = prefix
         self._range = with_range(prefix, True, {})
         self.values: dict[AnyStr, AnyStr] = {}
-        self.lock, self._changed = threading.RLock(), connection.runtime.condition()
+        self._lock, self._changed = threading.RLock(), connection.runtime.condition()
+        self._sequence = 0
+        """Rises before and after each change of `values`, so it is odd during one."""
         self.watch = Watch(connection)
         self.error: Exception | None = None
         self._started = self.closed = False
@@ -33,12 +39,43 @@ class Replica(Generic[AnyStr]):
         """Return the replica that takes this one's place in a forked child. Raises ClientError."""
         connection = self.connection.in_this_process()
         own = self._in_children.setdefault(connection, Replica(connection, self._prefix))
-        with own.lock:
-            if not own._started:
-                await own.start()
+        await connection.runtime.shield(own._start_once)
         return own
 
+    async def _start_once(self) -> None:
+        with self._lock:
+            if not self._started:
+                await self._start()
+
+    def read(self, look: Callable[[dict[AnyStr, AnyStr]], T]) -> T:
+        """Look at the values of one revision.
+
+        The main thread never takes the lock, or a signal handler would stop the updates.
+        """
+        before = self._sequence
+        result = look(self.values)
+        if before == self._sequence and before % 2 == 0:
+            return result
+
+        def look_again() -> T:
+            with self._lock:
+                return look(self.values)
+
+        return worker.call(look_again)
+
+    @contextlib.contextmanager
+    def _changing(self) -> Iterator[None]:
+        with self._lock:
+            self._sequence += 1
+            try:
+                yield
+            finally:
+                self._sequence += 1
+
     async def start(self) -> None:
+        await self.connection.runtime.shield(self._start)
+
+    async def _start(self) -> None:
         await self._list()
         checked(await self.watch.open())
         self.connection.runtime.spawn(self._run())
@@ -55,7 +92,7 @@ class Replica(Generic[AnyStr]):
                 break
             except Compacted:  # fewer pages are harder to overtake
                 page_size = 4 * page_size or MAX_PAGE_KEYS
-        with self.lock:
+        with self._changing():
             self.values, self.revision = values, pages.revision
         self.watch = Watch(
             self.connection, start_revision=pages.revision + 1, progress_notify=True, **self._range
@@ -79,7 +116,7 @@ class Replica(Generic[AnyStr]):
 
     async def _apply_next(self) -> None:
         events = [event_of(e, self._prefix) for e in checked(await self.watch.read()).events]
-        with self.lock:
+        with self._changing():
             for event in events:
                 if event.value is None:
                     self.values.pop(event.key, None)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from time import monotonic
@@ -17,7 +16,8 @@ from typing import Any, Final, Protocol, TypeVar
 
 import grpc
 
-from kvstore.client import green
+from kvstore.client import green, worker
+from kvstore.client.calls import call_unary, read_next
 from kvstore.client.errors import Closed, Unavailable
 from kvstore.client.forks import FORKS
 
@@ -27,10 +27,6 @@ Metadata = Iterable[tuple[str, str]]
 CLOSING_S: Final = 0.01
 """grpc.aio finishes cancelled calls later, offers no way to wait for that, and logs an error if
 their loop has ended by then."""
-
-SIGNAL_S: Final = 0.1
-"""Longest wait of the main thread. A signal that arrives just before a wait, or in another thread,
-does not end it, and its handler runs only afterwards."""
 
 
 class Condition(Protocol):
@@ -53,13 +49,13 @@ class Runtime(Protocol):
         """Return metadata in the form that grpcio need not convert for each call."""
 
     def interruptible(self) -> bool:
-        """Return whether a signal handler can raise an exception in the middle of a call."""
+        """Return whether a signal handler can run in the middle of this thread's calls."""
 
     def prepare(self) -> None:
         """Get ready to open a channel. Raises RuntimeError where grpcio cannot work."""
 
-    def shield(self, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
-        """Run a call where no signal handler can interrupt it."""
+    def shield(self, function: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> Awaitable[T]:
+        """Call a function where no signal handler runs. All use of grpcio or a lock needs this."""
 
     def call(self, function: Callable[[], None]) -> None:
         """Call a function from any thread: at once, or else soon in the thread that may."""
@@ -113,12 +109,14 @@ class _ThreadCondition:
             return green.poll(predicate, timeout_s)
         deadline = math.inf if timeout_s is None else monotonic() + timeout_s
         in_main = threading.current_thread() is threading.main_thread()
-        step_s = SIGNAL_S if in_main else threading.TIMEOUT_MAX
+        step_s = worker.SIGNAL_S if in_main else threading.TIMEOUT_MAX
         waiter = threading.Lock()
         waiter.acquire()
         try:
             self._waiters.add(waiter)
+            worker.on_cancel(self.notify)
             while not (holds := bool(predicate())) and (left_s := deadline - monotonic()) > 0:
+                worker.raise_if_cancelled()
                 waiter.acquire(timeout=min(left_s, step_s))
             return holds
         finally:
@@ -132,7 +130,7 @@ class Threads:
 
     def __init__(self) -> None:
         self._threads: set[green.Joinable] = set()
-        self._main = threading.main_thread().ident
+        self._closed = False
 
     def condition(self) -> Condition:
         return _ThreadCondition()
@@ -141,36 +139,26 @@ class Threads:
         return pairs
 
     def interruptible(self) -> bool:
-        in_main = threading.get_ident() == self._main and not green.under_gevent()
-        return in_main and not sys.is_finalizing()  # then a new thread would never run
+        return green.interruptible()
 
     def prepare(self) -> None:
         green.cooperate()
         FORKS.require_usable()
 
-    def shield(self, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
-        return self._in_thread(call) if self.interruptible() else call
+    def shield(self, function: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> Awaitable[T]:
+        return self._in_worker(function, args) if green.interruptible() else function(*args)
+
+    async def _in_worker(self, function: Callable[..., Coroutine[Any, Any, T]], args: Any) -> T:
+        return worker.Job(lambda: run(function(*args)), self._is_open).result()
 
     def call(self, function: Callable[[], None]) -> None:
-        function()
+        if green.interruptible():
+            worker.Job(function, self._is_open).start()
+        else:
+            function()
 
-    async def _in_thread(self, call: Coroutine[Any, Any, T]) -> T:
-        results: list[T] = []
-        errors: list[Exception] = []
-        ended = _ThreadCondition()
-
-        async def finish() -> None:
-            try:
-                results.append(await call)
-            except Exception as error:
-                errors.append(error)
-            ended.notify()
-
-        self.start(finish())
-        await ended.wait_for(lambda: results or errors, None)
-        if errors:
-            raise errors.pop()
-        return results[0]
+    def _is_open(self) -> bool:
+        return not self._closed
 
     def start(self, task: Coroutine[Any, Any, None]) -> None:
         if green.under_gevent() and not green.in_greenlet():  # its greenlets may never run
@@ -203,31 +191,22 @@ class Threads:
 
     async def unary(self, stub: Any, request: Any, metadata: Metadata, timeout_s: float) -> Any:
         try:
-            if green.in_greenlet():  # futures share one thread of its pool, and may be abandoned
-                return _usable(stub.future(request, timeout=timeout_s, metadata=metadata).result())
-            return _usable(stub(request, timeout=timeout_s, metadata=metadata))
+            return _usable(call_unary(stub, request, metadata, timeout_s))
         except ValueError as error:
             if "closed" not in str(error):
                 raise
             raise Closed("the client is closed") from None
 
     async def read(self, call: Any) -> Any:
-        if green.blocks_greenlets():
-            return green.in_pool(next, call, None)
-
-        async def read() -> Any:
-            return next(call, None)
-
-        return await self.shield(read())
+        return read_next(call)
 
     async def close(self, channels: list[Any]) -> None:
-        async def close() -> None:
-            for channel in channels:
-                channel.close()
-
-        await self.shield(close())
+        self._closed = True
+        for channel in channels:
+            channel.close()
         for thread in self._threads.copy() - {green.current()}:
-            thread.join(1)  # in a signal handler, this thread may hold a lock that the other needs
+            thread.join(worker.ENDING_S)  # it may need a lock of the program, such as logging's
+        worker.stop()
 
 
 class _TaskCondition:
@@ -278,8 +257,8 @@ class Tasks:
                 raise RuntimeError("an AsyncClient belongs to the event loop of its first call")
             self._loop = loop
 
-    def shield(self, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
-        return call
+    def shield(self, function: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> Awaitable[T]:
+        return function(*args)
 
     def call(self, function: Callable[[], None]) -> None:
         loop = self._loop

@@ -30,7 +30,7 @@ async def read_snapshot(connection: Connection) -> AsyncGenerator[rpc_pb2.Snapsh
         stream = Stream(connection, "Maintenance/Snapshot", request, member, metadata)
         return stream, await stream.start(None, check, IDLE_S)
 
-    stream, part = await connection.fail_over(begin, LOCAL_READ, stream=True)
+    stream, part = await connection.fail_over(begin, LOCAL_READ)
     try:
         while part is not None:
             yield part

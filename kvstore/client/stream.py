@@ -1,37 +1,33 @@
-"""A streaming call to one member that fails, rather than hangs, when the member goes silent.
-
-Streams share a channel, and Ctrl-C inside grpcio can leave that locked for good. So no stream is
-opened, read or cancelled in a thread that a signal handler can interrupt.
-"""
+"""A streaming call to one member that fails, rather than hangs, when the member goes silent."""
 
 from __future__ import annotations
 
 import contextlib
 import sys
 from collections.abc import Awaitable, Callable
-from functools import cache, partial
+from functools import partial
 from typing import Any
 
 import grpc
 
 from kvstore.api.rpcs import find_rpc
+from kvstore.client import worker
+from kvstore.client.calls import without_finalizer
 from kvstore.client.connection import Connection
 from kvstore.client.dialer import Member
 from kvstore.client.errors import Unavailable, deadline_exceeded
-from kvstore.client.green import blocks_greenlets, require_streams
-from kvstore.client.runtime import Metadata, Runtime
-from kvstore.client.stream_reader import StreamReader
+from kvstore.client.green import require_streams
+from kvstore.client.runtime import Metadata
 
 
 class Stream:
-    """One call. Its methods raise grpc.RpcError."""
+    """One call, made and started in an attempt of `fail_over`. Its methods raise grpc.RpcError."""
 
     def __init__(
         self, connection: Connection, name: str, request: Any, member: Member, metadata: Metadata
     ) -> None:
         self._connection, self.member, self.metadata = connection, member, metadata
         self._changed = connection.runtime.condition()
-        self._reader = StreamReader(connection.runtime)
         self._received = 0
         self._closed = self.interrupted = self.reading = False
         self._error: grpc.RpcError | None = None
@@ -61,7 +57,7 @@ class Stream:
                 in a row. A grpc.RpcError from it ends the stream.
         """
         try:
-            await self._connection.runtime.shield(self._open())
+            self._open()
             self._connection.runtime.spawn(self._supervise(timeout_s, on_idle, idle_s))
         except BaseException:
             self.close()
@@ -72,9 +68,9 @@ class Stream:
             raise Unavailable("the server ended the stream without a response")
         return response
 
-    async def _open(self) -> None:
+    def _open(self) -> None:
         try:
-            self._call = _without_finalizer(self._begin())
+            self._call = without_finalizer(self._begin())
         except ValueError:
             self._connection.require_open()
             raise
@@ -83,14 +79,18 @@ class Stream:
         if self._closed:  # by another thread meanwhile
             self.close()
 
-    async def read(self) -> Any:
+    def read(self) -> Awaitable[Any]:
         """Return the next response, or None at the end. The end or an error closes the stream."""
+        return self._connection.runtime.shield(self._read)
+
+    async def _read(self) -> Any:
         response = None
+        worker.on_cancel(self.interrupt)
         if self._connection.inherited:
             self._connection.require_open()
         try:
             self.reading = True
-            response = await self._choose_reader().read(self._open_call())
+            response = await self._connection.runtime.read(self._open_call())
         except grpc.RpcError as error:
             raise self._error or error from None
         finally:
@@ -99,12 +99,6 @@ class Stream:
                 self.close()
         self._received += 1
         return response
-
-    def _choose_reader(self) -> Runtime | StreamReader:
-        runtime = self._connection.runtime
-        # Most streams are read by the main thread only once, and then in the background.
-        reads_on_in_main = self._received and runtime.interruptible() and not blocks_greenlets()
-        return self._reader if reads_on_in_main else runtime
 
     def _open_call(self) -> Any:
         if (call := self._call) is None or self._closed:
@@ -120,22 +114,16 @@ class Stream:
         """Cancel the call."""
         if self._connection.inherited:  # the parent is still using it
             return
-        if sys.is_finalizing():  # see `_without_finalizer`
+        if sys.is_finalizing():  # see `without_finalizer`
             return
         self._closed = True
-        self._connection.remove_closer(self.close)
         self.member.watches.pop(self, None)
-        self._changed.notify()
-        self._reader.close()
-        if self._call is not None and self._connection.runtime.interruptible():
-            self._connection.runtime.start(self._cancel_soon())
-        else:
-            self._cancel()
-
-    async def _cancel_soon(self) -> None:
-        self._cancel()
+        if self._holding or self._call is not None:
+            self._connection.runtime.call(self._cancel)
 
     def _cancel(self) -> None:
+        self._connection.remove_closer(self.close)
+        self._changed.notify()
         call, self._call = self._call, None  # or it would keep its connection open
         if call is not None:
             call.cancel()
@@ -169,22 +157,6 @@ class Stream:
         except grpc.RpcError as error:
             self._error = error
             self.close()
-
-
-def _without_finalizer(call: Any) -> Any:
-    """Keep a blocking call from cancelling itself when it is freed; `Stream.close` does that.
-
-    Cancelling takes a lock. At the end of the interpreter, a thread that has been stopped for good
-    may hold it.
-    """
-    if isinstance(call, grpc.Call):
-        call.__class__ = _subclass_without_finalizer(call.__class__)
-    return call
-
-
-@cache
-def _subclass_without_finalizer(kind: type) -> type:
-    return type(kind.__name__, (kind,), {"__del__": lambda _: None})
 
 
 async def time_out(*_: object) -> None:

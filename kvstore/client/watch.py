@@ -84,9 +84,7 @@ class Watch:
 
     async def open(self, timeout_s: float | None = None) -> rpc_pb2.WatchResponse:
         """Register at a member, and return its ``created`` response. Raises ClientError."""
-        return await self._connection.fail_over(
-            self._register, READ, timeout_s, CHECK_S, stream=True
-        )
+        return await self._connection.fail_over(self._register, READ, timeout_s, CHECK_S)
 
     async def read(self) -> rpc_pb2.WatchResponse:
         """Return the next response, however long the cluster is away. Raises ClientError."""

@@ -64,8 +64,8 @@ class AsyncWatcher(Resource, Generic[AnyStr]):
         self._like: AnyStr = like
         self._buffer = _Buffer(connection, watch)
         # Weak, since the traceback of the buffer's error leads back to this object.
-        finalizer: Any = weakref.finalize(self, _close_if_alive, weakref.ref(self._buffer))
-        finalizer.atexit = False
+        self._finalizer: Any = weakref.finalize(self, _close_if_alive, weakref.ref(self._buffer))
+        self._finalizer.atexit = False
         self._closed = False
         connection.runtime.spawn(self._buffer.fill())
 
@@ -112,6 +112,7 @@ class AsyncWatcher(Resource, Generic[AnyStr]):
         """End the watch, and any loop over it."""
         self._closed = True
         self._buffer.close()
+        self._finalizer.detach()  # Python would lose a Ctrl-C that comes while it runs
 
 
 async def open_watcher(connection: Connection, like: AnyStr, **fields: Any) -> AsyncWatcher[AnyStr]:

@@ -45,16 +45,17 @@ class Raw:
         return self._range(RangeRequest(key=key))
 
 
-def on_threads(call, callers, end):
-    def caller(_):
-        done = 0
-        while time.monotonic() < end:
-            call()
-            done += 1
-        return done
+def on_this_thread(call, _, end):
+    done = 0
+    while time.monotonic() < end:
+        call()
+        done += 1
+    return done
 
+
+def on_threads(call, callers, end):
     with ThreadPoolExecutor(callers) as threads:
-        return sum(threads.map(caller, range(callers)))
+        return sum(threads.map(partial(on_this_thread, call, end=end), range(callers)))
 
 
 async def on_tasks(call, callers, end):
@@ -86,8 +87,10 @@ def compare(title, clients, run, callers, rounds):
 def throughput(cluster, rounds):
     endpoint = cluster.endpoints[0]
     with Client(endpoint) as client, grpc.insecure_channel(endpoint) as channel:
+        clients = {"ours": client, "grpcio": Raw(channel)}
+        compare("Client in the main thread", clients, on_this_thread, 1, rounds)
         for callers in (1, 8):
-            compare("Client", {"ours": client, "grpcio": Raw(channel)}, on_threads, callers, rounds)
+            compare("Client", clients, on_threads, callers, rounds)
     with asyncio.Runner() as runner:
         host, port = endpoint.split(":")
         channel = grpc.aio.insecure_channel(endpoint)

@@ -13,7 +13,7 @@ import signal, sys
 from kvstore.cli.main import main
 from kvstore.client import green
 
-def interrupt_once(function, spawn=green.spawn):
+def interrupt_once(*_, spawn=green.spawn):
     green.spawn = spawn
     signal.raise_signal(signal.SIGINT)
 

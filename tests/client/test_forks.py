@@ -301,6 +301,19 @@ def test_under_gevent_an_interrupted_call_and_a_real_thread_do_no_harm(run):
 
 
 @pytest.mark.long
+def test_a_client_that_was_used_before_the_patching_goes_on(run):
+    script = f"""
+        etcd.put("k", "early")
+        {GEVENT}
+        with etcd, etcd.events("k") as events:
+            etcd.put("k", "late")
+            print(events.poll(60).value)
+            in_child(lambda: etcd.value("k"))
+    """
+    assert run(script) == ["late", "late"]
+
+
+@pytest.mark.long
 def test_patching_while_a_lease_is_renewed_is_named(run):
     script = f"""
         etcd.lease(600)

@@ -9,7 +9,7 @@ import threading
 import pytest
 
 import kvstore.client
-from kvstore.client import AsyncClient, Client
+from kvstore.client import AsyncClient, Client, worker
 from tests.client import interrupted
 from tests.client.peers import WAIT_S, eventually
 
@@ -74,14 +74,14 @@ def test_a_blocking_watch_outlives_an_event_loop_in_its_thread(shared_etcd):
     assert next(responses).events[0].kv.value == b"v"
 
 
-def test_finished_and_abandoned_work_leaves_no_thread(shared_etcd):
+def test_finished_and_abandoned_work_leaves_no_thread_but_the_worker(shared_etcd):
     client = shared_etcd.client()
     before = set(threading.enumerate())
     with client.lock("job") as lock, client.mirror("k"):
         next(client.events("k", start_revision=lock.put("k").header.revision))
         next(client.watch("k"))
         client.history("k")
-    eventually(lambda: set(threading.enumerate()) <= before)
+    eventually(lambda: [t.name for t in set(threading.enumerate()) - before] in ([], [worker.NAME]))
 
 
 def test_calls_of_the_first_client_still_work(shared_etcd):
@@ -114,38 +114,6 @@ def run_script(cluster, script):
     return subprocess.check_output([sys.executable, "-c", start + script], timeout=WAIT_S)
 
 
-def test_ctrl_c_anywhere_in_starting_to_connect_is_raised_and_the_next_call_works(shared_etcd):
-    """An attempt that was left behind would delay the next one for longer than the call waits."""
-    script = f"""
-        import gc
-        def interrupt(frame, event, _):
-            name = frame.f_code.co_qualname
-            if name == "_ThreadCondition.wait_for":
-                sys.settrace(None)
-            elif name.endswith("remove"):
-                pass  # Python ignores an exception in the callback of a weak reference
-            elif seen or name == "Dialer._open_if_due":
-                seen.append(name)
-                if len(seen) == position:
-                    raise KeyboardInterrupt
-        gc.disable()  # and one in a finalizer
-        etcd.get("k")
-        for position in range(1, 1000):
-            seen = []
-            with k.Client({shared_etcd.endpoints}, timeout_s=30, dial_timeout_s=3600) as client:
-                try:
-                    sys.settrace(interrupt)
-                    client.get("k")
-                except KeyboardInterrupt:
-                    client.get("k")
-                else:
-                    break
-        assert len(seen) < position, seen
-        print(*seen)
-    """
-    assert {b"dial", b"Thread.start"} <= set(run_script(shared_etcd, script).split())
-
-
 def test_the_first_calls_import_nothing_because_an_import_can_lose_ctrl_c(shared_etcd):
     script = """
         before = set(sys.modules)
@@ -154,40 +122,6 @@ def test_the_first_calls_import_nothing_because_an_import_can_lose_ctrl_c(shared
         print(*set(sys.modules) - before)
     """
     assert run_script(shared_etcd, script).split() == []
-
-
-def test_ctrl_c_inside_grpcio_stops_neither_streams_nor_closing(shared_etcd):
-    """The interrupt comes just as grpcio is about to unlock its channel."""
-    script = """
-        def interrupt(frame, event, _):
-            if frame.f_code.co_name == "__exit__" and "grpc" in frame.f_back.f_code.co_filename:
-                raise KeyboardInterrupt
-        with etcd, etcd.events("k") as events:
-            try:
-                sys.settrace(interrupt)
-                etcd.get("k")
-            except KeyboardInterrupt:
-                for value in "12":
-                    etcd.put("k", value)
-                    print(next(events).value)
-    """
-    assert run_script(shared_etcd, script).split() == [b"1", b"2"]
-
-
-def test_ctrl_c_under_grpcios_global_lock_does_not_stop_the_cleanup(shared_etcd):
-    script = """
-        def interrupt(frame, event, _):
-            if frame.f_code.co_name == "__exit__" and "contextlib" in frame.f_code.co_filename:
-                if "grpc" in frame.f_back.f_code.co_filename:
-                    raise KeyboardInterrupt
-        etcd.put("k", "1")
-        try:
-            sys.settrace(interrupt)
-            etcd.get("k")
-        except KeyboardInterrupt:
-            print(etcd.value("k"))
-    """
-    assert run_script(shared_etcd, script).split() == [b"1"]
 
 
 @pytest.mark.parametrize("count", [6, pytest.param(40, marks=pytest.mark.long)])
@@ -218,25 +152,6 @@ def test_the_interpreter_ends_although_a_stopped_thread_holds_the_lock_of_a_stre
         print("ends")
     """
     assert run_script(shared_etcd, script).split() == [b"ends"]
-
-
-def test_no_stream_is_opened_read_or_cancelled_where_ctrl_c_can_interrupt_it(shared_etcd):
-    script = """
-        def note(frame, event, _):
-            if event == "call" and frame.f_code.co_filename.endswith("grpc/_channel.py"):
-                seen.add(frame.f_code.co_qualname)
-        seen = set()
-        revision = etcd.put("k", "1").header.revision
-        sys.setprofile(note)
-        with etcd:
-            next(etcd.watch("k", start_revision=revision))
-            list(etcd.snapshot())
-        sys.setprofile(None)
-        print(*seen)
-    """
-    seen = run_script(shared_etcd, script).decode().split()
-    assert "Channel.stream_stream" in seen
-    assert not [name for name in seen if name.endswith(("__call__", "_next", "cancel", "close"))]
 
 
 def test_a_forked_child_leaves_its_parents_lock_alone(shared_etcd):

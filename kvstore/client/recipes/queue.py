@@ -141,8 +141,9 @@ class AsyncQueue(Generic[V]):
         self._load, self._dump = load, dump
         self._count, self._head = self._prefix + b"count", self._prefix + b"head"
         self._next_number = 0
-        self._putting: dict[Connection, list[Signal]] = {}
-        """The calls of `put` in their order. A forked child has another connection."""
+        self._putting: dict[Connection, dict[Signal, bool]] = {}
+        """The calls of `put` in their order, and whether each is the main thread's. A forked child
+        has another connection."""
 
     def _key(self, kind: bytes, number: int) -> bytes:
         return b"%s%s/%020d" % (self._prefix, kind, number)
@@ -154,14 +155,17 @@ class AsyncQueue(Generic[V]):
         ids = [] if id is None else [self._prefix + b"ids/" + encode(id)]
         data, connection = self._dump(payload), self._client._connection
         # Only one put can win each number, so those of this process do not compete.
-        line, turn = self._putting.setdefault(connection, []), connection.runtime.condition()
-        line.append(turn)
+        line, turn = self._putting.setdefault(connection, {}), connection.runtime.condition()
+        in_main = connection.runtime.interruptible()
+        if in_main and any(line.copy().values()):  # a signal handler has interrupted that put
+            return await self._append(data, ids)
         try:
-            await turn.wait_for(lambda: line[0] is turn, connection.settings.timeout_s)
+            line[turn] = in_main
+            await turn.wait_for(lambda: [*line][:1] == [turn], connection.settings.timeout_s)
             return await self._append(data, ids)
         finally:
-            line.remove(turn)
-            for first in line[:1]:
+            line.pop(turn, None)
+            for first in [*line][:1]:
                 first.notify()
 
     async def _append(self, data: Data, ids: list[bytes]) -> int:

@@ -1,0 +1,248 @@
+"""A signal handler may raise, or use the client, at any point of any call of the main thread."""
+
+import subprocess
+import sys
+import textwrap
+import threading
+
+import pytest
+
+from kvstore.client import Put, green
+from tests.client import signalled
+from tests.client.peers import WAIT_S
+
+pytestmark = pytest.mark.usefixtures("shared_etcd")
+
+START = """
+import atexit, logging, os, signal, sys, threading, time
+import grpc
+from kvstore.client import *
+from kvstore.pb import lock_pb2
+from tests.client.signalled import Program, sockets
+etcd = Client(timeout_s=None, dial_timeout_s=60)
+signal.signal(signal.SIGINT, signal.default_int_handler)
+
+def eventually(condition):  # that of `peers` is slow to import
+    while not condition():
+        time.sleep(0.005)
+
+def contenders():
+    return etcd.get("job/", prefix=True).count
+
+def signal_in_an_endless_call():
+    def send():
+        eventually(lambda: contenders() == 2)
+        os.kill(os.getpid(), signal.SIGINT)
+    etcd.put("job/holder")
+    request = lock_pb2.LockRequest(name=b"job", lease=etcd.lease(600, renew=False).id)
+    threading.Thread(target=send).start()
+    etcd.call("v3lockpb.Lock/Lock", request)
+"""
+
+
+def python(*arguments, timeout_s=WAIT_S):
+    command = [sys.executable, *arguments]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.split()
+
+
+def run(script, patch=""):
+    return python("-c", patch + START + textwrap.dedent(script))
+
+
+def test_the_main_thread_neither_calls_grpcio_nor_takes_a_lock():
+    """Exempt are finished errors, and the finalizers of channels, which nothing else uses."""
+    script = """
+        def note(frame, event, function):
+            code = frame.f_code
+            if event == "c_call" and function.__qualname__ in ("RLock.__exit__", "lock.__exit__"):
+                seen.add(code.co_qualname)
+            elif event == "call" and "/grpc/" in code.co_filename:
+                seen.add(code.co_qualname)
+        def unless_exempt(frame, event, function):
+            outer = frame
+            while outer and not outer.f_code.co_qualname.startswith(exempt):
+                outer = outer.f_back
+            if not outer:
+                note(frame, event, function)
+        exempt = ("_InactiveRpcError.", "Channel.__del__", "_ChannelCallState.__del__")
+        seen = set()
+        sys.setprofile(unless_exempt)
+        program = Program()
+        program.call_all()
+        etcd.history("k"), list(etcd.snapshot()), etcd.events("dropped")
+        program.close(), etcd.close()
+        print(*seen, "and")
+        grpc.ssl_channel_credentials(), threading.enumerate()
+        print({"ssl_channel_credentials", "enumerate"} <= seen)
+    """
+    assert run(script) == ["and", "True"]
+
+
+@pytest.mark.parametrize("count", [6, pytest.param(40, marks=pytest.mark.long)])
+@pytest.mark.parametrize("handler", ["interrupt", "close", "call_all"])
+def test_a_handler_at_drawn_points_hangs_nothing_and_leaks_nothing(handler, count):
+    [reached] = python(signalled.__file__, handler, str(count), "1", timeout_s=None)
+    assert int(reached) >= count // 2
+
+
+INTERCEPTED = """
+import grpc
+class Tracer(grpc.UnaryUnaryClientInterceptor):
+    def intercept_unary_unary(self, proceed, details, request):
+        return proceed(details, request)
+plain = grpc.insecure_channel
+grpc.insecure_channel = lambda *a, **k: grpc.intercept_channel(plain(*a, **k), Tracer())
+"""
+SOCKETS_PATCHED = "from gevent import monkey; monkey.patch_all(thread=False)"
+
+
+@pytest.mark.parametrize(
+    "patch",
+    ["", *(pytest.param(each, marks=pytest.mark.long) for each in (INTERCEPTED, SOCKETS_PATCHED))],
+    ids=["plain", "intercepted", "gevent"],
+)
+def test_an_interrupted_call_is_cancelled_and_keeps_its_connection(patch):
+    script = """
+        etcd.get("k")
+        before = sockets()
+        for _ in range(3):
+            try:
+                signal_in_an_endless_call()
+            except KeyboardInterrupt:
+                eventually(lambda: contenders() == 1)
+        eventually(lambda: threading.active_count() == 2)
+        print(sockets() == before)
+    """
+    assert run(script, patch) == ["True"]
+
+
+def test_a_write_that_is_interrupted_before_it_is_sent_is_never_sent():
+    script = """
+        from kvstore.client import dialer, runtime, worker
+        def take(self, take=dialer.Dialer.take):
+            os.kill(os.getpid(), signal.SIGINT)
+            eventually(lambda: worker.CURRENT.job.cancelled)
+            return take(self)
+        etcd.get("k")
+        dialer.Dialer.take, runtime.call_unary = take, lambda *_: print("sent")
+        try:
+            etcd.put("k")
+        except KeyboardInterrupt:
+            etcd.close()
+            eventually(lambda: threading.active_count() == 1)
+            print("interrupted")
+    """
+    assert run(script) == ["interrupted"]
+
+
+def test_a_handler_may_call_while_the_main_thread_holds_the_lock_of_a_log():
+    script = """
+        logging.basicConfig(stream=sys.stdout, format="%(threadName)s")
+        logging.getLogger("kvstore.client").setLevel(logging.DEBUG)
+        endpoints = ["unix://absent.sock", os.environ["ETCDCTL_ENDPOINTS"].split(",")[0]]
+        with logging.root.handlers[0].lock, Client(endpoints, timeout_s=None) as client:
+            client.get("k")
+    """
+    assert set(run(script)) == {"MainThread"}
+
+
+def test_a_handlers_job_does_not_wait_for_the_put_that_it_interrupted():
+    script = """
+        class Signalled(Client):
+            def call(self, name, request):
+                while signals:
+                    signal.raise_signal(signals.pop())
+                return super().call(name, request)
+        client = Signalled(timeout_s=None, dial_timeout_s=60)
+        signals, jobs = [signal.SIGINT], client.queue("jobs")
+        signal.signal(signal.SIGINT, lambda *_: print(jobs.put("handler")))
+        print(jobs.put("main"))
+    """
+    assert run(script) == ["0", "1"]
+
+
+def test_the_child_of_a_handler_does_not_wait_for_its_parents_call():
+    script = """
+        from kvstore.client import forks
+        forks.DRAIN_S = 0.05
+        def fork(*_):
+            if os.fork():
+                os.wait()
+                etcd.delete("job/holder")
+        signal.signal(signal.SIGINT, fork)
+        try:
+            signal_in_an_endless_call()
+        except Closed:
+            print("child", flush=True)
+            os._exit(0)
+        print("parent")
+    """
+    assert run(script) == ["child", "parent"]
+
+
+@pytest.mark.long
+def test_a_handler_of_gevent_may_close_the_client():
+    script = """
+        gevent.signal_handler(signal.SIGINT, etcd.close)
+        try:
+            signal_in_an_endless_call()
+        except ClientError:
+            print("ended")
+    """
+    assert run(script, "import gevent.monkey; gevent.monkey.patch_all()") == ["ended"]
+
+
+def test_calls_work_at_exit_even_if_no_thread_can_start():
+    script = """
+        import _thread
+        def refuse(*_):  # as Python 3.12 does
+            raise RuntimeError("can't create new thread at interpreter shutdown")
+        @atexit.register
+        def finish():
+            _thread.start_new_thread = threading.Thread.start = refuse
+            etcd.close()
+            with Client(timeout_s=None, dial_timeout_s=60) as late:
+                print(late.get("job/", prefix=True).count)
+        etcd.put("job/k", lease=etcd.lease(600))
+    """
+    assert run(script) == ["0"]
+
+
+def test_a_spawned_thread_has_started_before_the_program_can_exit(monkeypatch):
+    monkeypatch.setattr(green, "STARTING_S", WAIT_S)
+    end = threading.Event()
+    green.spawn(end.wait, "spawned")
+    alive = [thread.name for thread in threading.enumerate() if thread.is_alive()]
+    end.set()
+    assert "spawned" in alive
+
+
+def test_one_worker_serves_all_calls_until_a_fork_or_close():
+    script = """
+        def workers():
+            return {t for t in threading.enumerate() if t.name == "kvstore.client.worker"}
+        print(len({each for _ in range(20) if etcd.get("k") for each in workers()}))
+        if os.fork() == 0:
+            os._exit(0)
+        eventually(lambda: not workers())
+        etcd.get("k"), etcd.close()
+        eventually(lambda: not workers())
+    """
+    assert run(script) == ["1"]
+
+
+def test_a_mirror_is_read_again_if_it_changes_meanwhile(shared_etcd):
+    """The main thread reads without the lock, so a change does not wait for it."""
+    client, looks = shared_etcd.client(), []
+
+    def look(values):
+        looks.append(first := values.get("k/1"))
+        if len(looks) == 1:
+            client.txn(then=[Put("k/1", "new"), Put("k/2", "new")])
+            assert mirror.wait_for(lambda: "k/2" in mirror, WAIT_S)
+        return first, values.get("k/2")
+
+    with client.mirror("k/") as mirror:
+        assert mirror._replica.read(look) == ("new", "new")
