@@ -5,6 +5,7 @@ The wrapped objects run on the `Threads` runtime, in the caller's thread.
 
 from __future__ import annotations
 
+import contextvars
 import copy
 import functools
 import sys
@@ -19,7 +20,7 @@ from kvstore.client.election import AsyncElection, AsyncLeadership
 from kvstore.client.fields import EventFields
 from kvstore.client.json_values import AsyncJson
 from kvstore.client.kv import AsyncKV
-from kvstore.client.lease import TTL_S, AsyncLease, AsyncLoss
+from kvstore.client.lease import GRANTED, TTL_S, AsyncLease, AsyncLoss
 from kvstore.client.lock import AsyncLock
 from kvstore.client.mirror import MirrorBase
 from kvstore.client.recipes.queue import AsyncJob, AsyncQueue
@@ -33,6 +34,7 @@ from kvstore.client.watcher import AsyncWatcher
 
 P = ParamSpec("P")
 T = TypeVar("T")
+R = TypeVar("R")
 
 
 def _blocking(
@@ -71,6 +73,19 @@ def _iterate(items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
         run(items.aclose())
 
 
+def _acquire(wrap: Callable[[R], T], opening: Coroutine[Any, Any, R]) -> T:
+    """Return a resource. If an interrupt keeps it from the caller, its leases end."""
+    granted: list[AsyncLease] = []
+    context = contextvars.copy_context()
+    context.run(GRANTED.set, granted)
+    try:
+        return wrap(context.run(run, opening))
+    except BaseException:
+        for lease in granted:
+            lease._abandon()
+        raise
+
+
 class _Resource:
     _async: Resource
 
@@ -79,11 +94,21 @@ class _Resource:
         run(self._async.close())
 
     def __enter__(self) -> Self:
-        run(self._async.__aenter__())
+        try:
+            run(self._async.__aenter__())
+        except RuntimeError:  # another block has entered it, and still needs it
+            raise
+        except BaseException:
+            self._async._abandon()
+            raise
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.close()
+        try:
+            self.close()
+        except BaseException:
+            self._async._abandon()
+            raise
 
 
 class Json:
@@ -195,7 +220,7 @@ class Queue(Generic[T]):
 
     def claim(self, *, timeout_s: float | None = None) -> Job[T]:
         """Wait for the oldest job that nobody has claimed. Raises LockTimeout."""
-        return Job(run(self._async.claim(timeout_s=timeout_s)))
+        return _acquire(Job, self._async.claim(timeout_s=timeout_s))
 
     count = _blocking(AsyncQueue.count)
 
@@ -215,7 +240,7 @@ class Election(Generic[AnyStr]):
 
     def campaign(self, value: Data, *, timeout_s: float | None = None) -> Leadership:
         """Wait until elected. Raises LockTimeout."""
-        return Leadership(run(self._async.campaign(value, timeout_s=timeout_s)))
+        return _acquire(Leadership, self._async.campaign(value, timeout_s=timeout_s))
 
     def leader(self) -> AnyStr | None:
         """Return the leader's value, or None if there is no leader."""
@@ -398,11 +423,11 @@ class Client(KV, _Resource):
 
     def lease(self, ttl: float = TTL_S, *, renew: bool = True) -> Lease:
         """Grant a lease of `ttl` seconds. With `renew`, it lives until it or the client closes."""
-        return Lease(run(self._async.lease(ttl, renew=renew)))
+        return _acquire(Lease, self._async.lease(ttl, renew=renew))
 
     def lock(self, name: Data, *, ttl: float = TTL_S, timeout_s: float | None = None) -> Lock:
         """Wait for a lock and return it. Raises LockTimeout; ``timeout_s=0`` tries once."""
-        return Lock(run(self._async.lock(name, ttl=ttl, timeout_s=timeout_s)))
+        return _acquire(Lock, self._async.lock(name, ttl=ttl, timeout_s=timeout_s))
 
     def election(self, name: AnyStr, *, ttl: float = TTL_S) -> Election[AnyStr]:
         """Return an election. A leader that dies is replaced after `ttl` seconds."""
@@ -412,7 +437,7 @@ class Client(KV, _Resource):
         self, name: Data, limit: int, *, ttl: float = TTL_S, timeout_s: float | None = None
     ) -> Lock:
         """Like `lock`, but `limit` callers may hold it at once."""
-        return Lock(run(self._async.semaphore(name, limit, ttl=ttl, timeout_s=timeout_s)))
+        return _acquire(Lock, self._async.semaphore(name, limit, ttl=ttl, timeout_s=timeout_s))
 
     def queue(self, name: AnyStr, *, ttl: float = TTL_S) -> Queue[AnyStr]:
         """Return a queue of jobs. The job of a worker that dies returns after `ttl` seconds."""
@@ -420,7 +445,7 @@ class Client(KV, _Resource):
 
     def register(self, key: Data, value: Data = b"", *, ttl: float = TTL_S) -> Registration:
         """Write a key that exists until this is closed, or until `ttl` seconds after a crash."""
-        return Registration(run(self._async.register(key, value, ttl=ttl)))
+        return _acquire(Registration, self._async.register(key, value, ttl=ttl))
 
     def namespace(self, prefix: Data) -> Self:
         """Return a client that sees only the keys under a prefix, and sees them without it."""

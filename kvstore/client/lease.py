@@ -11,6 +11,7 @@ import math
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final
 
@@ -43,6 +44,8 @@ ATTEMPT: Final = 1 / 10
 """Shares of the TTL. They leave time for an election and for trying several members."""
 WAKE_S: Final = 1.0
 """Waiters check the deadline this often, because timers stand still while a machine sleeps."""
+GRANTED: Final[ContextVar[list[AsyncLease]]] = ContextVar("granted")
+"""The renewed leases that the current call of a `Client` has obtained."""
 _RENEW: Final = "Lease/LeaseKeepAlive"
 
 
@@ -138,6 +141,11 @@ class AsyncLease(Resource):
         except ClientError as error:
             log.info("lease %x is not revoked yet: %s", self.id, error)
 
+    def _abandon(self) -> None:
+        runtime = self._leases.connection.runtime
+        if runtime.interruptible() and not self.lost:
+            runtime.spawn(self.close())
+
 
 class Leases:
     """Grants, renews and revokes the leases of one client.
@@ -185,6 +193,7 @@ class Leases:
                     self._renewing[lease.ttl] = []
                     connection.runtime.spawn(self._keep_alive(lease.ttl, sent_at))
                 self._renewing[lease.ttl].append(lease)
+            GRANTED.get([]).append(lease)
             worker.on_cancel(partial(lease.lost._set, "its caller was interrupted"))
         return lease
 

@@ -91,6 +91,9 @@ class AsyncLock(AsyncKV, Resource):
     async def close(self) -> None:
         await self.release()
 
+    def _abandon(self) -> None:
+        self.lease._abandon()
+
     async def __aenter__(self) -> Self:
         if not self._entered.acquire(blocking=False):
             raise RuntimeError("a lock is held once: call lock() again for each `with`")

@@ -16,6 +16,9 @@ class Resource(ABC):
     @abstractmethod
     async def close(self) -> None: ...
 
+    def _abandon(self) -> None:  # noqa: B027
+        """After an interrupt, release in the background what would block other clients."""
+
     async def __aenter__(self) -> Self:
         return self
 

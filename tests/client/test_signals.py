@@ -10,6 +10,7 @@ import pytest
 from kvstore.client import Put, green
 from tests.client import signalled
 from tests.client.peers import WAIT_S
+from tests.harness.sampling import rest_long
 
 pytestmark = pytest.mark.usefixtures("shared_etcd")
 
@@ -85,6 +86,44 @@ def test_the_main_thread_neither_calls_grpcio_nor_takes_a_lock():
 def test_a_handler_at_drawn_points_hangs_nothing_and_leaks_nothing(handler, count):
     [reached] = python(signalled.__file__, handler, str(count), "1", timeout_s=None)
     assert int(reached) >= count // 2
+
+
+@pytest.mark.parametrize(
+    "acquire",
+    rest_long(
+        [
+            "etcd.lease(600)",
+            "etcd.lock(name, ttl=600)",
+            "etcd.semaphore(name, 1, ttl=600)",
+            "etcd.election(name, ttl=600).campaign('v')",
+        ]
+    ),
+)
+def test_no_lease_is_renewed_after_an_interrupt_at_any_point_of_its_block(acquire):
+    """No code can catch an exception that comes before the first line of these two methods."""
+    script = f"""
+        uncatchable = "_Resource.__enter__", "_Resource.__exit__"
+        def use(point):
+            passed, name = {{}}, os.urandom(8).hex()
+            def note(frame, event, _):
+                if event in ("call", "c_return") and frame.f_code.co_qualname not in uncatchable:
+                    passed[here := (frame.f_code, frame.f_lasti)] = None
+                    if here == point:
+                        raise KeyboardInterrupt
+            try:
+                sys.setprofile(note)
+                with {acquire}:
+                    pass
+                sys.setprofile(None)
+            except KeyboardInterrupt:
+                print("interrupted")
+            return passed
+        use(None)
+        for point in use(None):
+            use(point)
+        eventually(lambda: all(lease.lost for lease in etcd._async._leases._renewing.get(600, ())))
+    """
+    assert len(run(script)) > 50
 
 
 INTERCEPTED = """
