@@ -21,7 +21,7 @@ from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.errors import BackendFailed, CopyFailed, WalFailed
 from kvstore.server.storage.wal.log import Wal
 from tests.server.storage.disks import leave_free, mounted_tmpfs
-from tests.server.storage.wal_files import METADATA, batch
+from tests.server.storage.wal.files import METADATA, batch
 
 MIB = 1 << 20
 SHORT_WRITE = lmdb.Error(f"mdb_txn_commit: {os.strerror(errno.EIO)}")

@@ -10,7 +10,7 @@ import pytest
 from kvstore.server.storage.backend.contract import META, REVISIONS
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.wal.log import Wal
-from tests.server.storage.wal_files import entry
+from tests.server.storage.wal.files import entry
 
 KILLS = 10
 

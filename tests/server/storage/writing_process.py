@@ -11,7 +11,7 @@ from itertools import count
 from kvstore.server.storage.backend.contract import META, REVISIONS
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.wal.log import Wal
-from tests.server.storage.wal_files import METADATA, batch
+from tests.server.storage.wal.files import METADATA, batch
 
 SEGMENT_BYTES = 16384
 ROWS_IN_A_COMMIT = 20

@@ -11,7 +11,7 @@ import pytest
 from kvstore.server.storage.errors import WalFailed
 from kvstore.server.storage.wal.log import Wal
 from kvstore.server.storage.wal.writer import WalWriter
-from tests.server.storage.wal_files import METADATA, batch, entry, replaced_descriptor, segments
+from tests.server.storage.wal.files import METADATA, batch, entry, replaced_descriptor, segments
 
 PATIENCE = 30.0
 """Seconds after which a report that did not come is called missing."""

@@ -12,7 +12,7 @@ import pytest
 
 from kvstore.server.storage.errors import WalFailed
 from kvstore.server.storage.wal.log import Wal
-from tests.server.storage.wal_files import (
+from tests.server.storage.wal.files import (
     METADATA,
     batch,
     entry,

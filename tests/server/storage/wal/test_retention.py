@@ -13,7 +13,7 @@ from kvstore.server.storage.errors import WalCorrupt
 from kvstore.server.storage.wal import replay
 from kvstore.server.storage.wal.log import Batch, Wal
 from kvstore.server.storage.wal.replay import APPLIED_BYTES, Retention
-from tests.server.storage.wal_files import METADATA, entry, segments
+from tests.server.storage.wal.files import METADATA, entry, segments
 
 MIB = 1 << 20
 appends = st.lists(st.tuples(st.integers(0, 9), st.integers(1, 5)), min_size=1, max_size=20)

@@ -22,7 +22,7 @@ from kvstore.server.storage.wal.record import decode_segment, encode_batches, en
 from kvstore.server.storage.wal.replay import HEADER_SALT, replay
 from raft import ConfState, HardState
 from tests.harness.sampling import rest_long
-from tests.server.storage.wal_files import (
+from tests.server.storage.wal.files import (
     METADATA,
     batch,
     chunks,

@@ -16,7 +16,7 @@ from kvstore.server.storage.errors import WalFailed
 from kvstore.server.storage.ring import Ring, open_ring
 from kvstore.server.storage.wal.log import Wal
 from kvstore.server.storage.wal.ring_writer import CAPACITY, LOOP_BYTES, RingWriter
-from tests.server.storage.wal_files import METADATA, batch, entry, replaced_descriptor, segments
+from tests.server.storage.wal.files import METADATA, batch, entry, replaced_descriptor, segments
 
 pytestmark = pytest.mark.skipif(open_ring(1) is None, reason="this system gives us no io_uring")
 

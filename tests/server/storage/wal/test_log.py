@@ -12,7 +12,7 @@ from kvstore.server.storage.wal import log as wal_module
 from kvstore.server.storage.wal.frame import SEAL
 from kvstore.server.storage.wal.log import Batch, Wal
 from raft import ConfState, HardState, SnapshotMeta
-from tests.server.storage.wal_files import METADATA, batch, entry, frames, segments, write_log, zero
+from tests.server.storage.wal.files import METADATA, batch, entry, frames, segments, write_log, zero
 
 CONF = ConfState((1, 2, 3), (1, 2), (4,), (5,), auto_leave=True)
 
