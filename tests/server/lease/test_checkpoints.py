@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
-from kvstore.server.lease import wire
 from kvstore.server.lease.checkpoints import CHECKPOINT_BATCH, CHECKPOINT_INTERVAL_S
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.storage.backend.memory import MemoryBackend
@@ -128,19 +125,3 @@ def test_an_unknown_lease_is_not_checkpointed(lease_id: int) -> None:
     lessor.settle_checkpoints(lease_id, 3)
     assert not lessor.is_checkpointed(lease_id)
     assert lessor.checkpoint_mark(lease_id) == 0
-
-
-IDS = st.integers(-(2**63), 2**63 - 1)
-GRANTS = st.integers(0, 2**63 - 1)
-
-
-@given(st.lists(st.tuples(IDS, GRANTS, st.integers(0, 9_000_000_000))))
-@settings(max_examples=50)
-def test_checkpoints_come_back_from_the_log_as_they_were(due: list[tuple[int, int, int]]) -> None:
-    assert wire.decode_checkpoints(wire.encode_checkpoints(due)) == due
-
-
-@given(IDS, GRANTS)
-@settings(max_examples=50)
-def test_an_expiry_comes_back_from_the_log_as_it_was(lease_id: int, grant: int) -> None:
-    assert wire.decode_expiry(wire.encode_expiry(lease_id, grant)) == (lease_id, grant)

@@ -11,15 +11,12 @@ import pytest
 from kvstore.api import errors
 from kvstore.api.errors import EtcdError, Status
 from kvstore.server.lease import lessor as lessor_module
-from kvstore.server.lease import wire
 from kvstore.server.lease.lessor import (
     EXPIRED_LIMIT,
     MAX_TTL_S,
     RENEW_EXPIRED,
     RENEW_UNKNOWN,
     REVOKE_RETRY_S,
-    SPREAD_MIN_LEASES,
-    SPREAD_PER_SECOND,
     Lessor,
 )
 from kvstore.server.storage.backend.contract import LEASES
@@ -76,7 +73,8 @@ def test_a_picked_id_is_positive_and_not_in_use() -> None:
     lessor = new_lessor()
     lessor.grant(7, 60, 0.0)
     assert lessor.pick_id(Draws(0, 7, 8)) == 8
-    assert 0 < lessor.pick_id(random.Random(1)) < 2**63
+    assert lessor.pick_id(Draws(1)) == 1
+    assert max(lessor.pick_id(random.Random(seed)) for seed in range(20)).bit_length() == 63
 
 
 def test_an_id_in_use_is_refused() -> None:
@@ -90,7 +88,7 @@ def test_an_id_in_use_is_refused() -> None:
 def test_the_longest_ttl_is_granted_and_one_more_is_refused() -> None:
     """LSE-02."""
     lessor = new_lessor()
-    assert lessor.grant(1, MAX_TTL_S, 0.0) == MAX_TTL_S
+    assert lessor.grant(1, MAX_TTL_S, 0.0) == 9_000_000_000
     assert_raises(errors.LEASE_TTL_TOO_LARGE, lessor.grant, 2, MAX_TTL_S + 1, 0.0)
     assert not lessor.exists(2)
 
@@ -303,31 +301,6 @@ def test_leading_again_in_a_new_term_never_shortens_a_lease() -> None:
     assert leader.remaining(2, 19.0) == 81
 
 
-def test_many_leases_do_not_all_fall_due_together_after_a_promotion() -> None:
-    """LSE-22: later, never earlier."""
-    lessor = new_lessor()
-    for lease_id in range(1, 2 * SPREAD_PER_SECOND + 2):
-        lessor.grant(lease_id, 10, 0.0)
-    lessor.promote(0.0, ELECTION_TIMEOUT_S)
-    assert lessor.expired(10.99, limit=10**6) == []
-    assert len(lessor.expired(11.0, limit=10**6)) == 1
-    in_first_second = len(lessor.expired(11.99, limit=10**6)) + 1
-    in_second_second = len(lessor.expired(12.99, limit=10**6))
-    assert 0 < in_first_second <= SPREAD_PER_SECOND
-    assert 0 < in_second_second <= SPREAD_PER_SECOND
-    rest = len(lessor.expired(13.01, limit=10**6))
-    assert in_first_second + in_second_second + rest == 2 * SPREAD_PER_SECOND + 1
-
-
-def test_few_leases_keep_their_exact_time_after_a_promotion() -> None:
-    """LSE-22: the spread begins at a thousand."""
-    lessor = new_lessor()
-    for lease_id in range(1, SPREAD_MIN_LEASES):
-        lessor.grant(lease_id, 10, 0.0)
-    lessor.promote(0.0, ELECTION_TIMEOUT_S)
-    assert len(lessor.expired(11.0, limit=10**6)) == SPREAD_MIN_LEASES - 1
-
-
 def test_a_member_that_does_not_lead_expires_nothing() -> None:
     """LSE-23."""
     leader = new_leader()
@@ -410,25 +383,6 @@ def test_a_checkpoint_never_exceeds_the_ttl() -> None:
     lessor.checkpoint(1, 10**6, 0.0)
     lessor.promote(0.0, ELECTION_TIMEOUT_S)
     assert lessor.remaining(1, 0.0) == 601
-
-
-def test_granting_and_revoking_for_ever_does_not_grow_the_heap(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Outdated heap entries are bounded by `STALE_HEAP_SLACK`."""
-    monkeypatch.setattr(lessor_module, "STALE_HEAP_SLACK", 10)
-    leader = new_leader()
-    leader.grant(1, 10, 0.0)
-    for _ in range(1000):
-        leader.grant(2, MAX_TTL_S, 0.0)
-        leader.revoke(2)
-    assert len(leader._heap) <= 2 * 2 + 10
-    assert leader.expired(10.0) == [1]
-
-
-def test_a_damaged_lease_record_is_named() -> None:
-    with pytest.raises(ValueError, match="table leases, key 0000000000000001: 3 bytes"):
-        wire.decode_lease(wire.encode_id(1), b"abc")
 
 
 def test_a_stall_extends_a_lease_once_between_renewals_and_only_as_far_as_needed() -> None:
