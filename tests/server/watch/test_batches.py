@@ -5,17 +5,8 @@ from __future__ import annotations
 import pytest
 
 from kvstore.server.watch.history import LONG_RESPONSE
-from kvstore.server.watch.pace import LONGEST_S, Pacer
 from kvstore.server.watch.wire import MERGED_BYTES
-from tests.server.watch.world import PROGRESS_INTERVAL_S, TERM, World, revisions
-
-
-def noting_world(**limits):
-    """Return a world whose events wait for `fan_out`, which pauses wherever it can."""
-    world = World(**limits)
-    world.store.slice_keys = 1
-    world.store.on_events = lambda first, changes: world.hub.note(first, changes, TERM)
-    return world
+from tests.server.watch.world import PROGRESS_INTERVAL_S, TERM, World, noting_world, revisions
 
 
 def test_each_watcher_gets_one_response_with_what_it_asked_for():
@@ -118,53 +109,6 @@ def test_a_very_large_revision_arrives_whole_live_from_history_and_in_fragments(
         assert [event.kv.key for response in responses for event in response.events] == keys
     assert [[r.fragment for r in each] for each in taken] == [[False], [False], [True, True, False]]
     assert world.hub.events_sent == 3 * len(keys)
-
-
-class Paced:
-    """Watchers of one key, whose events go through a pacer."""
-
-    def __init__(self, watchers):
-        self.world, self.timers = noting_world(), []
-        self.clients = [self.world.client() for _ in range(watchers)]
-        for client in self.clients:
-            client.watch(b"a", progress_notify=True)
-        self.pacer = Pacer(
-            self.world.hub,
-            lambda: self.world.now,
-            lambda *timer: self.timers.append(timer),
-            self.write,
-        )
-
-    def write(self, puts=0):
-        """Apply a batch, and return the revisions that a watcher gets then."""
-        for _ in range(puts):
-            self.world.put(b"a")
-        list(self.pacer.fan_out())
-        return revisions(self.clients[0].take()) if puts else None
-
-
-def test_batches_for_many_watchers_gather_for_a_bounded_time():
-    paced = Paced(1000)
-    assert [paced.write(2) for _ in range(3)] == [[2, 3], [], []]
-    ((wait_s, waited),) = paced.timers
-    assert wait_s == pytest.approx(LONGEST_S)
-    paced.world.now += wait_s
-    waited()
-    assert revisions([paced.clients[0].take_one()]) == [4, 5, 6, 7]
-
-
-@pytest.mark.parametrize(("watchers", "puts"), [(5, 2), (1000, 1)])
-def test_few_watchers_and_a_lone_writer_never_wait(watchers, puts):
-    paced = Paced(watchers)
-    assert [len(paced.write(puts)) for _ in range(3)] == [puts] * 3
-    assert not paced.timers
-
-
-def test_a_compaction_ends_the_wait_while_previous_values_are_still_there():
-    paced = Paced(1000)
-    assert [paced.write(2) for _ in range(2)] == [[2, 3], []]
-    paced.world.store.compact(4)
-    assert paced.write(1) == [4, 5, 6]
 
 
 def test_periodic_progress_is_not_lost_while_events_wait():

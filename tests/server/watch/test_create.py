@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import accumulate, product
 from random import Random
 
 import pytest
 
 from kvstore.api import errors
+from kvstore.pb.rpc_pb2 import WatchCreateRequest
 from kvstore.server.watch.hub import WatchHub
 from tests.server.watch.world import CLUSTER_ID, MEMBER_ID, TERM, World, revisions, summary
 
@@ -74,6 +76,7 @@ def assert_refused(reply, reason: str) -> None:
     assert (reply.created, reply.canceled, reply.watch_id) == (True, True, -1)
     assert reply.cancel_reason == reason
     assert reply.compact_revision == 0
+    assert reply.header.revision > 0
 
 
 def test_a_duplicate_id_is_refused_and_the_stream_goes_on() -> None:
@@ -305,6 +308,7 @@ def test_a_closed_stream_is_forgotten() -> None:
     world.hub.tick(world.now + 1000)
     assert client.take() == []
     assert client.wakes == wakes
+    assert not client.stream.watchers
 
 
 @pytest.mark.parametrize(
@@ -317,3 +321,16 @@ def test_settings_out_of_range_are_named(bad: dict[str, float]) -> None:
     WatchHub(world.store, random=Random(1), **good)
     with pytest.raises(ValueError, match=next(iter(bad))):
         WatchHub(world.store, random=Random(1), **(good | bad))
+
+
+def test_a_header_has_the_highest_term_that_any_call_has_brought() -> None:
+    """GEN-02."""
+    for terms in product(range(3), repeat=4):
+        world = World()
+        client = world.client()
+        client.stream.create(WatchCreateRequest(key=b"a"), terms[0], world.now)
+        client.stream.progress(terms[1])
+        client.stream.refuse("no", terms[2])
+        world.hub.note(2, [[(0, b"a", b"", 0, 0)]], terms[3])
+        list(world.hub.fan_out())
+        assert [reply.header.raft_term for reply in client.take()] == list(accumulate(terms, max))

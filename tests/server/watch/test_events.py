@@ -119,6 +119,7 @@ def test_the_revision_is_readable_before_its_event_leaves() -> None:
         ([NODELETE], [2, 4]),
         ([NOPUT, NODELETE], []),
         ([NOPUT, NOPUT], [3]),
+        ([-1, 2, 2**31 - 1], [2, 3, 4]),
         ([NOPUT] * MAX_FILTERS + [NODELETE], [3]),
     ],
 )
@@ -220,7 +221,7 @@ def test_a_historical_response_is_bounded_in_bytes_but_never_splits_a_revision()
         assert revisions([client.take_one()]) == [revision] * 3
 
 
-FRAGMENT_LIMIT = 1000 + MESSAGE_OVERHEAD_BYTES
+FRAGMENT_LIMIT = 1000 + 512 * 1024
 
 
 def big_txn(world: World, *sizes: int) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import product
 from random import Random
 
 import pytest
@@ -180,6 +181,7 @@ SHAPES: dict[str, Callable[[int], tuple[int, int]]] = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("order", rest_long(["ascending", "descending", "shuffled"]))
 @pytest.mark.parametrize("shape", SHAPES)
 def test_every_call_takes_a_logarithmic_number_of_comparisons(shape: str, order: str) -> None:
@@ -226,3 +228,67 @@ def test_many_prefix_lengths_do_not_make_a_look_up_quadratic() -> None:
     for item in watched:
         index.remove(item)
     assert not index
+
+
+def test_every_short_interval_is_found_for_exactly_its_keys() -> None:
+    """WCH-06, WCH-07."""
+    keys = [bytes(key) for size in (1, 2) for key in product(b"\0\1XY\xff", repeat=size)]
+    watched = [Item(key, end) for key in keys for end in (*keys, None) if not end or key < end]
+    Random(0).shuffle(watched)
+    index: WatchIndex[Item] = WatchIndex()
+    for item in watched:
+        index.add(item)
+        assert (bool(index), list(index)) == (True, [item])
+        index.remove(item)
+        assert not index
+    watched += [Item(item.key, item.end) for item in watched[::2]]
+    for item in watched:
+        index.add(item)
+    while watched:
+        for key in keys:
+            found = Counter(item for group in index.groups(key) for item in group)
+            assert found == Counter(item for item in watched if watches(item, key))
+        for item in watched[::2]:
+            index.remove(item)
+        del watched[::2]
+
+
+def test_a_look_up_hashes_once_for_each_prefix_length_that_is_still_watched() -> None:
+    """Single keys, prefixes and the whole key space cost no comparison at all."""
+    prefixes = [b"a", b"X", b"\xff", b"ab", b"a\xff", b"abcd", b"a" * LONGEST_HASHED_PREFIX]
+    candidates = [Item(prefix, prefix_end(prefix)) for prefix in prefixes * 2]
+    random, present = Random(0), set()
+    index: WatchIndex[Item] = WatchIndex()
+    index.add(Item(*interval(b"abc", b"")))
+    index.add(Item(*interval(b"", b"\x00")))
+    for item in random.choices(candidates, k=300):
+        (index.remove if item in present else index.add)(item)
+        present ^= {item}
+        size = random.choice([1, 2, 3, 4, 2 * LONGEST_HASHED_PREFIX])
+        Counted.sliced = Counted.comparisons = 0
+        index.groups(Counted(b"a" * size))
+        lengths = {len(item.key) for item in present if len(item.key) <= size}
+        assert (Counted.sliced, Counted.comparisons) == (sum(lengths), 0)
+
+
+def test_the_tree_splits_only_full_nodes_in_halves_and_shrinks_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """That keeps its height logarithmic."""
+    monkeypatch.setattr("kvstore.server.watch.index.FANOUT", 5)
+    watched = [Item(b"%03d" % number, None) for number in Random(0).sample(range(120), 120)]
+    index: WatchIndex[Item] = WatchIndex()
+
+    def sizes(node) -> list[int]:
+        children = [] if node.is_leaf else node.by_start
+        return [len(node.by_start), *(size for child in children for size in sizes(child))]
+
+    for item in watched:
+        index.add(item)
+        root, *others = sizes(index._tree)
+        assert root <= 5
+        assert set(others) <= {3, 4, 5}
+    for item in watched:
+        root, *others = sizes(index._tree)
+        assert root > 1 or not others
+        index.remove(item)

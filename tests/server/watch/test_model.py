@@ -2,246 +2,241 @@
 
 The test keeps every event ever written and checks of each watch that what arrived is exactly the
 matching events from its start on, in order, whole revisions at a time, up to where it got; that
-progress never claims more; and that when all is read nothing is missing.
+progress never claims more; and that when all is read nothing is missing. As in the server, work
+pauses between steps, history is read only when the hub asks, and a client reads only when woken.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import count
+from random import Random
 
-from hypothesis import assume, settings
-from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+import pytest
 
-from kvstore.pb.kv_pb2 import Event as EventMessage
 from kvstore.pb.rpc_pb2 import WatchResponse
-from kvstore.server.front.messages import unframed
-from kvstore.server.watch.hub import MESSAGE_OVERHEAD_BYTES
 from kvstore.server.watch.index import interval
-from tests.server.watch.world import NODELETE, NOPUT, TERM, Client, World
+from tests.harness.sampling import rest_long
+from tests.server.watch.world import NODELETE, NOPUT, PROGRESS_INTERVAL_S, TERM, Journal, World
 
 KEYS = [b"a", b"aa", b"ab", b"b", b"ba"]
 RANGES = [
-    (b"a", b""),
-    (b"a", b"b"),
-    (b"aa", b""),
-    (b"ab", b"b"),
-    (b"aa", b"bb"),
-    (b"b", b"\x00"),
-    (b"", b"\x00"),
+    *((b"a", b""), (b"a", b"b"), (b"aa", b""), (b"ab", b"b")),
+    *((b"aa", b"bb"), (b"b", b"\x00"), (b"", b"\x00")),
 ]
-BIG = b"x" * (MESSAGE_OVERHEAD_BYTES // 2)
+SMALL_LIMITS = {
+    "behind.CATCH_UP_EVENTS": 3,
+    "behind.CATCH_UP_WATCHERS": 2,
+    "history.CATCH_UP_BYTES": 150,
+    "history.CATCH_UP_COHORTS": 2,
+    "history.CATCH_UP_KEYS": 1,
+    "history.CATCH_UP_REVISIONS": 3,
+    "hub.FREED_EVENTS": 2,
+    "hub.MESSAGE_OVERHEAD_BYTES": 0,
+    "stream.HISTORY_BYTES": 200,
+    "wire.MERGED_BYTES": 120,
+    "wire.SHARED_BYTES": 60,
+}
+STEPS = {
+    **dict.fromkeys(["reconnect", "install_snapshot", "settle"], 1),
+    **dict.fromkeys(["compact", "cancel", "tick", "request_progress"], 4),
+    **dict.fromkeys(["create", "remove_compacted"], 7),
+    **dict.fromkeys(["write", "fan_out", "catch_up", "read"], 16),
+}
+"""The methods of `Model`, and how often each is drawn."""
 
 
 @dataclass
-class Expectation:
+class Watch:
     """One watch, as its client knows it."""
 
     range: tuple[bytes, bytes | None]
-    first_revision: int
-    filters: list[int]
-    prev_kv: bool
-    received: list[EventMessage] = field(default_factory=list)
-    fragments: list[EventMessage] = field(default_factory=list)
-    compacted: bool = False
-
-    def wants(self, event: EventMessage) -> bool:
-        start, end = self.range
-        key, revision = event.kv.key, event.kv.mod_revision
-        in_range = start <= key and (end is None or key < end)
-        return in_range and revision >= self.first_revision and event.type not in self.filters
+    created_at: int
+    options: dict
+    next_revision: int
+    fragments: list = field(default_factory=list)
 
 
-class WatchMachine(RuleBasedStateMachine):
-    def __init__(self) -> None:
-        super().__init__()
-        self.world = World(max_request_bytes=1000, queue_limit=3)
-        self.clients = [Client(self.world) for _ in range(3)]
-        self.watches: list[dict[int, Expectation]] = [{} for _ in self.clients]
-        self.pending: list[list[Expectation]] = [[] for _ in self.clients]
-        self.history: list[EventMessage] = []
-        self.live: dict[bytes, EventMessage] = {}
-        self.world.store.on_events = self.publish
+class Model:
+    def __init__(self, random):
+        self.random = random
+        self.world = World(max_request_bytes=150, queue_limit=3, queue_bytes=600)
+        self.hub, self.store, self.journal = self.world.hub, self.world.store, Journal(self.world)
+        self.store.slice_keys = random.choice([1, 4, 1000])
+        self.store.on_events = self.note
+        self.hub.on_behind = lambda: setattr(self, "behind", True)
+        self.watches = {self.world.client(): {} for _ in range(3)}
+        self.ids, self.events_read = count(1), 0
+        self.behind, self.fanning_out = False, None
 
-    def publish(self, first, changes) -> None:
-        for events in changes:
-            self.remember(events)
-        self.world.publish(first, changes)
+    def note(self, first, changes):
+        self.hub.note(first, changes, TERM)
 
-    def remember(self, events: Iterable[tuple[int, bytes, bytes, int, int]]) -> None:
-        for kind, key, kv, _, _ in events:
-            event = EventMessage(type=kind)
-            event.kv.ParseFromString(kv)
-            previous = self.live.pop(key, None)
-            if previous is not None:
-                event.prev_kv.CopyFrom(previous.kv)
-            if kind == 0:
-                self.live[key] = event
-            self.history.append(event)
+    def client(self):
+        return self.random.choice(list(self.watches))
 
-    def write(self, keys: list[bytes], value: bytes) -> None:
-        """Put each key, or delete it if it is there and `value` is empty; one transaction."""
-        txn = self.world.store.begin()
-        for key in keys:
-            if key in self.live and not value:
-                txn.delete(key)
-            else:
-                txn.put(key, value, 0)
+    def missing(self, watch, last):
+        """Return the events up to revision `last` that a watch has yet to receive."""
+        filters = watch.options["filters"]
+        return self.journal.between(*watch.range, watch.next_revision, last, filters)
+
+    # The member.
+
+    def write(self):
+        while self.fanning_out:
+            self.fan_out()
+        txn = self.journal.write(self.random, KEYS)
+        if self.random.random() < 0.2:
+            self.store.pause_write()
+            self.catch_up()
+            self.store.resume_write()
         txn.commit()
 
-    @rule(
-        keys=st.lists(st.sampled_from(KEYS), min_size=1, max_size=4, unique=True),
-        value=st.sampled_from([b"", b"", b"small", b"small", BIG]),
-    )
-    def transaction(self, keys: list[bytes], value: bytes) -> None:
-        self.write(keys, value)
+    def fan_out(self):
+        self.fanning_out = self.fanning_out or self.hub.fan_out()
+        for _ in range(self.random.choice([1, 3, 20])):
+            if next(self.fanning_out, "done"):
+                self.fanning_out = None
+                assert self.hub.published == self.store.revision
+                return
 
-    @rule(key=st.sampled_from(KEYS), times=st.integers(1, 6))
-    def writes_to_one_key(self, key: bytes, times: int) -> None:
-        for _ in range(times):
-            self.write([key], b"v")
+    def catch_up(self):
+        if self.behind:
+            self.behind = self.hub.catch_up()
 
-    @rule(
-        who=st.integers(0, 2),
-        watched=st.sampled_from(RANGES),
-        back=st.none() | st.integers(-2, 8),
-        filters=st.sampled_from([[], [], [NOPUT], [NODELETE]]),
-        prev_kv=st.booleans(),
-        fragment=st.booleans(),
-    )
-    def create(self, who, watched, back, filters, prev_kv, fragment) -> None:
-        """Watch from `back` revisions ago on; None asks for whatever comes next."""
-        revision = self.world.store.revision
-        start = 0 if back is None else max(revision - back, 1)
-        first = start or revision + 1
-        self.pending[who].append(Expectation(interval(*watched), first, filters, prev_kv))
-        self.clients[who].create(
-            *watched, start_revision=start, filters=filters, prev_kv=prev_kv, fragment=fragment
-        )
+    def compact(self):
+        revision = self.store.revision - self.random.randrange(12)
+        if revision > max(self.store.compact_revision, 0):
+            self.store.compact(revision)
 
-    @rule(who=st.integers(0, 2))
-    def request_progress(self, who: int) -> None:
-        self.clients[who].stream.progress(TERM)
+    def remove_compacted(self):
+        for _ in range(4):
+            self.store.compact_step(100)
 
-    @rule(who=st.integers(0, 2), index=st.integers(0, 5))
-    def cancel(self, who: int, index: int) -> None:
-        ids = list(self.watches[who])
-        assume(index < len(ids))
-        self.clients[who].stream.cancel(ids[index])
-
-    @rule(who=st.integers(0, 2), max_bytes=st.sampled_from([1, 300, 1 << 30]))
-    def read(self, who: int, max_bytes: int) -> None:
-        for response in self.clients[who].take(max_bytes):
-            self.receive(who, response)
-
-    @rule()
-    def catch_up(self) -> None:
-        self.world.hub.catch_up()
-
-    @rule(back=st.integers(0, 5))
-    def compact(self, back: int) -> None:
-        store = self.world.store
-        revision = store.revision - back
-        assume(revision > max(store.compact_revision, 0))
-        self.world.compact(revision)
-
-    @rule(keys=st.lists(st.sampled_from(KEYS), max_size=4))
-    def install_snapshot(self, keys: list[bytes]) -> None:
+    def install_snapshot(self):
         """The cluster goes on without this member, which then gets it all at once."""
-        world = self.world
-        world.store.on_events = lambda _, changes: self.remember(changes[0])
-        for key in keys:
-            self.write([key], b"behind its back")
-        world.store.on_events = self.publish
-        world.install_snapshot()
+        self.fanning_out, self.store.on_events = None, lambda *_: None
+        for _ in range(self.random.randrange(3)):
+            self.journal.write(self.random, KEYS).commit()
+        self.store.on_events = self.note
+        assert self.world.install_snapshot() == self.hub.published
 
-    def teardown(self) -> None:
-        self.settle()
+    def tick(self):
+        self.world.now += PROGRESS_INTERVAL_S
+        self.hub.tick(self.world.now)
 
-    @rule()
-    def settle(self) -> None:
-        """Read everything: nothing may be missing then, and progress can be had."""
-        more = True
-        while more:
-            more = self.world.hub.catch_up()
-            for who, client in enumerate(self.clients):
-                for response in client.take():
-                    more = True
-                    self.receive(who, response)
-        for watches in self.watches:
-            for watch in watches.values():
-                expected = [event for event in self.history if watch.wants(event)]
-                assert len(watch.received) == len(expected)
-        for who, client in enumerate(self.clients):
+    # The clients.
+
+    def create(self):
+        random, revision = self.random, self.store.revision
+        start = random.choice([0, max(revision - random.randint(-3, 8), 1)])
+        options = {o: random.random() < 0.5 for o in ("prev_kv", "fragment", "progress_notify")}
+        options |= {"start_revision": start, "filters": random.choice([[], [NOPUT], [NODELETE]])}
+        watched = random.choice(RANGES)
+        for _ in range(random.choice([1, 1, 2])):  # equal watches share their responses
+            client, watch_id = self.client(), next(self.ids)
+            watch = Watch(interval(*watched), revision, options, start or revision + 1)
+            self.watches[client][watch_id] = watch
+            client.create(*watched, watch_id=watch_id, **options)
+
+    def request_progress(self):
+        self.client().stream.progress(TERM)
+
+    def cancel(self):
+        client = self.client()
+        client.stream.cancel(self.random.choice([0, *self.watches[client]]))
+
+    def reconnect(self):
+        client = self.client()
+        client.stream.close()
+        assert (client.stream.queued_bytes, client.take()) == (0, [])
+        del self.watches[client]
+        self.watches[self.world.client()] = {}
+
+    def read(self, client=None):
+        client = client or self.client()
+        if client.wakes:
+            for response in client.take(self.random.choice([1, 150, 1 << 30])):
+                self.receive(self.watches[client], response)
+            client.wakes = len(client.stream.queue)
+
+    def settle(self):
+        """Read everything: nothing may be missing then."""
+        for _ in range(10_000):
+            self.fan_out()
+            self.catch_up()
+            for client in self.watches:
+                self.read(client)
+            if not (self.fanning_out or self.behind or any(c.wakes for c in self.watches)):
+                break
+        assert (self.behind, self.hub.slow_watchers, self.hub.events_waiting()) == (False, 0, 0)
+        for client, watches in self.watches.items():
+            assert watches.keys() == client.stream.watchers.keys()
+            assert not any(self.missing(watch, self.store.revision) for watch in watches.values())
             client.stream.progress(TERM)
-            for response in client.take():
-                assert response.header.revision == self.world.store.revision
-                self.receive(who, response)
+            started = {w.options["start_revision"] <= self.store.revision for w in watches.values()}
+            expected = [self.store.revision] if started == {True} else []
+            assert [response.header.revision for response in client.take()] == expected
 
-    def receive(self, who: int, response: WatchResponse) -> None:
-        watches = self.watches[who]
+    def receive(self, watches, response):
+        revision, watch = response.header.revision, watches.get(response.watch_id)
         if response.created:
-            assert not response.canceled
-            watches[response.watch_id] = self.pending[who].pop(0)
+            assert (response.canceled, revision) == (False, watch.created_at)
+            watch.created_at = None
         elif response.canceled:
-            watch = watches.pop(response.watch_id)
-            assert not watch.fragments
+            if watches.pop(response.watch_id, None):  # else a compaction ended it first
+                assert not watch.fragments
             if response.compact_revision:
-                self.check_compacted(watch, response.compact_revision)
+                assert watch.next_revision < response.compact_revision
+                assert response.compact_revision <= self.store.compact_revision
         elif response.events:
-            self.receive_events(watches[response.watch_id], response)
+            self.receive_events(watch, response)
         else:
-            assert response.watch_id == -1
-            for watch in watches.values():
-                self.check_progress(watch, response.header.revision)
+            assert response.watch_id == -1 or watch.options["progress_notify"]
+            for each in [watch] if watch else watches.values():
+                if each.created_at is None:
+                    assert revision >= max(each.next_revision - 1, each.options["start_revision"])
+                    assert not self.missing(each, revision)
+                    each.next_revision = revision + 1
 
-    def receive_events(self, watch: Expectation, response: WatchResponse) -> None:
+    def receive_events(self, watch, response):
+        assert watch.created_at is None
+        self.events_read += len(response.events)
         watch.fragments += response.events
         if response.fragment:
+            assert watch.options["fragment"]
             return
         events, watch.fragments = watch.fragments, []
-        expected = [event for event in self.history if watch.wants(event)]
-        at = len(watch.received)
-        following = expected[at : at + len(events)]
-        assert [event.kv for event in events] == [event.kv for event in following]
-        rest = expected[at + len(events) :]
-        assert not rest or rest[0].kv.mod_revision > events[-1].kv.mod_revision
-        assert response.header.revision >= events[-1].kv.mod_revision
-        for got, full in zip(events, following, strict=True):
-            self.check_prev_kv(watch, got, full)
-        watch.received += events
+        last = events[-1].kv.mod_revision
+        assert last <= response.header.revision <= self.store.revision
+        for got, full in zip(events, self.missing(watch, last), strict=True):
+            assert (got.type, got.kv) == (full.type, full.kv)
+            if not watch.options["prev_kv"]:
+                assert not got.HasField("prev_kv")
+            elif got.HasField("prev_kv") or got.kv.mod_revision > self.store.compact_revision:
+                assert got == full
+        watch.next_revision = last + 1
 
-    def check_prev_kv(self, watch: Expectation, got: EventMessage, full: EventMessage) -> None:
-        if got.HasField("prev_kv"):
-            assert watch.prev_kv
-            assert got.prev_kv == full.prev_kv
-        elif watch.prev_kv and full.HasField("prev_kv"):
-            assert got.kv.mod_revision - 1 < self.world.store.compact_revision
-
-    def check_compacted(self, watch: Expectation, compact_revision: int) -> None:
-        """Cancelled only if something, matching or not, was compacted before it was looked at."""
-        reached = watch.received[-1].kv.mod_revision + 1 if watch.received else 0
-        assert compact_revision > max(reached, watch.first_revision)
-
-    def check_progress(self, watch: Expectation, revision: int) -> None:
-        assert revision >= (watch.first_revision - 1)
-        due = [e for e in self.history if watch.wants(e) and e.kv.mod_revision <= revision]
-        assert len(watch.received) >= len(due)
-
-    @invariant()
-    def queues_stay_within_their_bounds(self) -> None:
-        for client in self.clients:
-            stream = client.stream
-            assert stream.queued_bytes == sum(
-                len(m) for _, *parts, _ in stream.queue for m in parts
-            )
-            for message, events in zip(stream.queue, stream.counts, strict=True):
-                (response,) = unframed(b"".join(message))
-                assert events == len(WatchResponse.FromString(response).events)
+    def check_counters(self):
+        streams, waiting = {client.stream for client in self.watches}, 0
+        for stream in streams:
+            bodies = [b"".join(message[1:-1]) for message in stream.queue]
+            assert stream.queued_bytes == sum(map(len, bodies))
+            waiting += len(WatchResponse.FromString(b"".join(bodies)).events)
+        unsynced = sum(not w.synced for stream in streams for w in stream.watchers.values())
+        assert (self.hub.streams, self.hub.slow_watchers) == (streams, unsynced)
+        assert (self.hub.events_sent, self.hub.events_waiting()) == (self.events_read, waiting)
 
 
-WatchMachine.TestCase.settings = settings(
-    max_examples=settings().max_examples // 2, stateful_step_count=50
-)
-TestWatchAgainstHistory = WatchMachine.TestCase
+@pytest.mark.parametrize("seed", rest_long(range(48), after=16))
+def test_every_watch_gets_exactly_its_events_in_order_whatever_happens(seed, monkeypatch):
+    """WCH-20, WCH-21, WCH-22, WCH-32."""
+    random = Random(seed)
+    for name, limit in SMALL_LIMITS.items():
+        if random.random() < seed % 4 / 3:  # from the limits that ship to small ones only
+            monkeypatch.setattr(f"kvstore.server.watch.{name}", limit)
+    model = Model(random)
+    for step in random.choices(list(STEPS), STEPS.values(), k=400):
+        getattr(model, step)()
+        model.check_counters()
+    model.settle()

@@ -2,9 +2,19 @@
 
 from __future__ import annotations
 
+import math
 from itertools import pairwise
+from random import Random
 
-from tests.server.watch.world import PROGRESS_INTERVAL_S, TERM, World, revisions
+from kvstore.server.watch.hub import PROGRESS_SLACK
+from tests.server.watch.world import (
+    JITTER_SEED,
+    PROGRESS_INTERVAL_S,
+    TERM,
+    World,
+    noting_world,
+    revisions,
+)
 
 LATEST_S = PROGRESS_INTERVAL_S * 1.1
 """By now the interval is over, jitter included."""
@@ -173,3 +183,52 @@ def test_ticks_at_the_times_asked_for_keep_the_interval() -> None:
         now = world.hub.next_tick(now)
     assert len(times) >= 20
     assert all(PROGRESS_INTERVAL_S <= b - a <= LATEST_S for a, b in pairwise(times))
+
+
+def test_each_stream_reports_exactly_when_its_own_jittered_interval_ends() -> None:
+    """WCH-33: a further watch neither restarts the interval nor hides the others."""
+    world, jitter, due = World(), Random(JITTER_SEED), {}
+
+    def restart(client) -> None:
+        due[client] = world.now + PROGRESS_INTERVAL_S * (1 + 0.1 * jitter.random())
+
+    for client in (world.client() for _ in range(3)):
+        client.watch(b"a")
+        world.now += 1
+        client.watch(b"a", progress_notify=True)
+        restart(client)
+        world.now += 1
+        client.watch(b"a", progress_notify=True)
+    for _ in range(9):
+        first = min(due, key=due.get)
+        assert world.hub.next_tick(world.now) == due[first]
+        world.now = due[first]
+        world.hub.tick(math.nextafter(world.now, 0))
+        assert first.take() == []
+        world.hub.tick(world.now)
+        assert [(c, r.watch_id) for c in due for r in c.take()] == [(first, 1), (first, 2)]
+        restart(first)
+
+
+def test_ticks_are_never_too_close_together_and_rare_without_watches() -> None:
+    world = World()
+    client, late = world.client(), world.now + LATEST_S
+    client.watch(b"a", progress_notify=True)
+    assert world.hub.next_tick(late) == late + PROGRESS_SLACK * PROGRESS_INTERVAL_S
+    client.stream.close()
+    world.hub.tick(late)
+    assert world.hub.next_tick(late) == late + PROGRESS_INTERVAL_S
+
+
+def test_a_request_for_progress_is_dropped_if_a_snapshot_comes_before_its_answer() -> None:
+    """WCH-37: its watches are behind then."""
+    world = noting_world()
+    client = world.client()
+    client.watch(b"a")
+    world.put(b"b")
+    client.stream.progress(TERM)
+    world.install_snapshot()
+    world.catch_up()
+    world.put(b"b")
+    list(world.hub.fan_out())
+    assert client.take() == []

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
+from kvstore.pb.kv_pb2 import Event, KeyValue
 from kvstore.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 from kvstore.server.front.messages import unframed
 from kvstore.server.mvcc.steps import drain
@@ -18,6 +19,7 @@ MEMBER_ID = 77
 TERM = 5
 MAX_REQUEST_BYTES = 1_572_864
 PROGRESS_INTERVAL_S = 10.0
+JITTER_SEED = 1
 
 NOPUT = WatchCreateRequest.NOPUT
 NODELETE = WatchCreateRequest.NODELETE
@@ -35,7 +37,7 @@ class World:
             member_id=MEMBER_ID,
             max_request_bytes=max_request_bytes,
             progress_interval=PROGRESS_INTERVAL_S,
-            random=random.Random(1),
+            random=random.Random(JITTER_SEED),
             **limits,
         )
         self.store.on_events = self.publish
@@ -135,3 +137,45 @@ def summary(response: WatchResponse) -> list[tuple[str, bytes, int]]:
 def revisions(responses: Sequence[WatchResponse]) -> list[int]:
     """The revisions of all events of some responses, in order."""
     return [event.kv.mod_revision for response in responses for event in response.events]
+
+
+def noting_world(**limits):
+    """Return a world whose events wait for `fan_out`, which pauses wherever it can."""
+    world = World(**limits)
+    world.store.slice_keys = 1
+    world.store.on_events = lambda first, changes: world.hub.note(first, changes, TERM)
+    return world
+
+
+class Journal:
+    """Writes at random, and works out the events of its writes without asking the store."""
+
+    def __init__(self, world):
+        self.store, self.live, self.events = world.store, {}, {}
+
+    def write(self, random, keys):
+        """Put or delete some of the keys. Return the transaction, for the caller to commit."""
+        txn = self.store.begin()
+        events = self.events[txn.main] = []
+        for key in random.sample(keys, random.choice([1, 1, 2, 4])):
+            kv, previous = KeyValue(key=key, mod_revision=txn.main), self.live.pop(key, None)
+            if previous and random.random() < 0.4:
+                txn.delete(key)
+            else:
+                kv.value = random.randbytes(random.choice([0, 1, 2, 60]))
+                kv.create_revision = previous.create_revision if previous else txn.main
+                kv.version = previous.version + 1 if previous else 1
+                txn.put(key, kv.value, 0)
+                self.live[key] = kv
+            events.append(Event(type="PUT" if kv.version else "DELETE", kv=kv, prev_kv=previous))
+        return txn
+
+    def between(self, key, end, first, last, filters=()):
+        """Return the events of the keys in [key, end), in the revisions from `first` to `last`."""
+        return [
+            event
+            for revision in range(first, last + 1)
+            for event in self.events.get(revision, ())
+            if key <= event.kv.key and (end is None or event.kv.key < end)
+            if event.type not in filters
+        ]
