@@ -39,22 +39,20 @@ def check_proposal(kind: int, level: int) -> None:
         raise EtcdError(Status(Code.FAILED_PRECONDITION, text))
 
 
-def check_entries(first: int, entries: Sequence[Entry]) -> int:
-    """Raise EntryTooNew unless this version supports all entries. Return their size in bytes.
+def check_entries(first: int, entries: Sequence[Entry]) -> None:
+    """Raise EntryTooNew unless this version supports all entries.
 
     Args:
         first: index of the first one.
     """
     _, kinds, datas = zip(*entries, strict=True)
-    size = sum(map(len, datas))
     usual = set(kinds) == {NORMAL} and min(map(len, datas)) > LEVEL_AT
     if usual and max(map(_level_byte, datas)) <= LEVEL:
-        return size
+        return
     for index, (_, kind, data) in enumerate(entries, first):
         needs = level_of(data if kind != CONF_CHANGE else _context(data))
         if needs > LEVEL:
             raise EntryTooNew(index, needs)
-    return size
 
 
 def _context(data: bytes) -> bytes:
