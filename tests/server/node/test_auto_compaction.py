@@ -104,3 +104,16 @@ def test_revision_mode_keeps_so_many_revisions() -> None:
 def test_tiny_window_does_not_spin() -> None:
     """A limit: MIN_SAMPLE_S between two looks."""
     assert PeriodicSchedule(1e-9, 0.0, revision=1).interval_s == MIN_SAMPLE_S
+
+
+@pytest.mark.parametrize(("early", "due"), [(0.0, 1), (0.5, 1), (0.51, None), (1.0, None)])
+def test_a_timer_may_be_early_by_half_a_sample(early, due):
+    schedule = PeriodicSchedule(HOUR, 500.0, revision=1)
+    assert schedule.due(500 + HOUR - early * schedule.interval_s, 9, leads=True) == due
+
+
+def test_revision_mode_begins_with_the_first_revision_beyond_the_retention():
+    assert run(RevisionSchedule(3), ticks=4) == [(15 * MINUTE, 1), (20 * MINUTE, 2)]
+    schedule = RevisionSchedule(3)
+    schedule.compacted(0.0, 5)
+    assert schedule.due(0.0, 3, leads=True) is None

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from itertools import product
+
 import pytest
 
 from kvstore.server.mvcc.hash import HashKV
@@ -84,3 +87,25 @@ def test_leader_whose_own_hash_changes_blames_itself() -> None:
     """MNT-24: equal revisions, another hash."""
     others = {2: answer(GOOD), 3: answer(GOOD)}
     assert suspects_of_periodic_check(LEADER, hashed(GOOD), answer(BAD), others) == [LEADER]
+
+
+@pytest.mark.parametrize("size", range(1, 6))
+def test_any_answers_blame_exactly_the_members_that_differ_from_a_majority(size):
+    choices = [None, answer(GOOD), answer(BAD), answer(WORSE), answer(BAD, 4), answer(BAD, 6)]
+    for drawn in product(choices, repeat=size - 1):
+        answers = dict(zip(range(size - 1, 0, -1), drawn, strict=True))
+        hashes = {m: a.hash.hash for m, a in answers.items() if a in choices[1:4]} | {size: GOOD}
+        ((common, count),) = Counter(hashes.values()).most_common(1)
+        suspects = sorted(member for member in hashes if hashes[member] != common)
+        if suspects and count <= size / 2:
+            suspects = [0]
+        complete = bool(suspects) or len(hashes) == size
+        assert compare(size, hashed(GOOD), answers) == (suspects, complete)
+        assert differing(hashed(GOOD), answers) == sorted(m for m in hashes if hashes[m] != GOOD)
+
+
+def test_writes_and_compactions_during_a_periodic_check_blame_nobody():
+    for compact, revision in ((5, 12), (6, 9), (6, 12)):
+        after = Answer(hashed(BAD, compact, revision), revision)
+        others = {2: answer(GOOD, compact, revision), 3: answer(GOOD)}
+        assert suspects_of_periodic_check(LEADER, hashed(GOOD), after, others) == []

@@ -2,17 +2,27 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
 from kvstore.api.errors import Code, EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.server.formats import LEVEL
 from kvstore.server.node import request
-from kvstore.server.node.level import EntryTooNew
+from kvstore.server.node.level import EntryTooNew, check_entries, check_proposal
 from kvstore.server.node.member import Limits
 from kvstore.server.node.request import Kind, encode
 from kvstore.server.storage.backend.memory import MemoryBackend
-from raft import NORMAL, ConfChange, ConfChangeType, Message, MessageKind
+from raft import (
+    CONF_CHANGE,
+    NORMAL,
+    ConfChange,
+    ConfChangeType,
+    Message,
+    MessageKind,
+    encode_conf_change,
+)
 from tests.server.node.single import MEMBER_ID, Single
 
 PUT = rpc_pb2.PutRequest(key=b"k").SerializeToString()
@@ -45,8 +55,11 @@ def test_a_member_ends_before_it_applies_a_batch_that_needs_a_newer_version(
     """Half of the batch, and then a snapshot, would look like a state that never was."""
     single.member.raft.propose([encode(Kind.PUT, PUT), TOO_NEW])
     single.member.wake()
-    with pytest.raises(EntryTooNew, match=f"level {LEVEL + 1}, .* up to {LEVEL}: run this member"):
+    with pytest.raises(
+        EntryTooNew, match=f"level {LEVEL + 1}, .* up to {LEVEL}: run this member"
+    ) as end:
         single.run()
+    assert f"entry {single.member.raft.last_index} " in str(end.value)
     assert single.applier.store.revision == 1
 
 
@@ -67,3 +80,29 @@ def test_a_forwarded_entry_that_this_leader_does_not_support_is_dropped(single: 
     )
     single.run()
     assert single.member.raft.last_index == last
+
+
+def test_a_request_may_be_proposed_from_the_level_of_its_entry_on():
+    for kind, level in product(Kind, range(1, LEVEL + 1)):
+        needs = request.level_of(encode(kind, b""))
+        if needs <= level:
+            check_proposal(kind, level)
+        else:
+            with pytest.raises(EtcdError, match=f"level {needs}, .* at {level} "):
+                check_proposal(kind, level)
+
+
+def test_the_first_entry_that_is_too_new_is_named_whatever_surrounds_it():
+    def change(context):
+        return CONF_CHANGE, encode_conf_change(ConfChange((), context=context))
+
+    newest = encode(Kind.PUT, PUT, level=LEVEL)
+    too_new = [(NORMAL, TOO_NEW), change(TOO_NEW)]
+    unreadable = [(CONF_CHANGE, b"\xff" * 30), *((NORMAL, TOO_NEW[:size]) for size in range(3))]
+    for batch in product([(NORMAL, newest), change(newest), *unreadable, *too_new], repeat=2):
+        entries = [(1, *entry) for entry in batch]
+        if found := [index for index, entry in enumerate(batch, 7) if entry in too_new]:
+            with pytest.raises(EntryTooNew, match=f"entry {found[0]} .* level {LEVEL + 1},"):
+                check_entries(7, entries)
+        else:
+            check_entries(7, entries)

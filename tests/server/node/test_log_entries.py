@@ -13,9 +13,16 @@ from kvstore.api.errors import UNREADABLE_ENTRY
 from kvstore.pb import rpc_pb2
 from kvstore.server.formats import LEVEL
 from kvstore.server.node.member import Limits
-from kvstore.server.node.request import Kind, encode, first_change_id
+from kvstore.server.node.request import HEADER_SIZE, Kind, encode, first_change_id
 from kvstore.server.storage.backend.memory import MemoryBackend
-from raft import ConfChange, ConfChangeType
+from raft import CONF_CHANGE, NORMAL, ConfChange, ConfChangeType
+from tests.server.node.replica import (
+    Replica,
+    put,
+    revoke,
+    sent_by,
+    txn,
+)
 from tests.server.node.single import Single, is_error
 
 UNKNOWN_KIND = 200
@@ -90,6 +97,8 @@ def test_each_start_of_a_member_numbers_its_conf_changes_anew() -> None:
     lives = {first_change_id(0x1_0005, Random(seed)) for seed in range(100)}
     assert len(lives) == 100
     assert {life >> 47 for life in lives} == {5 << 1}
+    assert {life >> 46 & 1 for life in lives} == {0, 1}
+    assert first_change_id(2**64 - 1, Random(1)) >> 48 == 0xFFFF
 
 
 def test_a_request_from_before_a_restart_is_skipped_and_named(
@@ -106,3 +115,31 @@ def test_a_request_from_before_a_restart_is_skipped_and_named(
     [record] = [r for r in caplog.records if "started again" in r.getMessage()]
     assert (vars(record)["life"], vars(record)["number"]) == (1000, 4)
     assert (single.applier.store.revision, single.member.skipped) == (2, 3)
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        (NORMAL, encode(*put())[: HEADER_SIZE - 1]),
+        (NORMAL, encode(UNKNOWN_KIND, b"secret")),
+        (NORMAL, encode(Kind.TXN, b"\xff")),
+        (CONF_CHANGE, encode(*put())),
+        (CONF_CHANGE, b""),
+    ],
+    ids=["short", "unknown kind", "no message", "no conf change", "empty conf change"],
+)
+def test_only_an_unreadable_entry_is_logged_and_without_its_body(caplog, entry):
+    replica = Replica()
+    replica.commit(encode(*revoke(5)), encode(*txn()), encode(*put()), entry)
+    (record,) = caplog.records
+    assert "cannot be read" in record.getMessage()
+    assert (record.index, record.bytes) == (replica.raft.last_index, len(entry[1]))
+    assert record.begin == entry[1][:HEADER_SIZE].hex()
+    assert replica.store.get(b"a").endswith(b"v")
+
+
+def test_a_body_that_only_looks_like_a_named_request_is_not_applied():
+    replica = Replica()
+    named = sent_by(replica.enable_auth(), put())
+    replica.replay(named, (Kind.PUT, named[1]), named, (Kind.AS_USER, b""), put())
+    assert replica.store.revision == 3

@@ -2,17 +2,30 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from kvstore.api.errors import NO_SPACE
 from kvstore.pb import rpc_pb2
+from kvstore.server.apply.quota import MAX_COST_PER_BYTE
 from kvstore.server.mvcc.store import Store
+from kvstore.server.node.as_user import SERVER
 from kvstore.server.node.member import Limits
 from kvstore.server.node.request import Kind
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.backend.memory import MemoryBackend
+from raft import ConfChange, ConfChangeType
+from tests.server.node.replica import (
+    OWN,
+    Replica,
+    grant,
+    put,
+    put_op,
+    sent_by,
+    txn,
+)
 from tests.server.node.single import MEMBER_ID, Single, is_error
 
 QUOTA = 100_000
@@ -185,3 +198,72 @@ def test_compaction_alone_frees_nothing_that_counts(tmp_path: Path) -> None:
     assert backend.size_in_use() < in_use // 10
     assert single.member.quota.exceeded(4_000_000 - size)
     backend.close()
+
+
+def leave_room(replica, room):
+    quota = replica.member.quota
+    quota.limit = quota.size + replica.backend.uncommitted_bytes + room
+
+
+@pytest.mark.parametrize("spare", [0, 1])
+@pytest.mark.parametrize("own", [False, True])
+@pytest.mark.parametrize(
+    ("write", "cost"),
+    [(put(), 258), (sent_by(SERVER, put()), 258), (txn([], [put_op()]), 258), (grant(5), 64)],
+    ids=["put", "put of a user", "txn", "grant"],
+)
+def test_any_write_that_reaches_the_quota_raises_the_alarm(write, cost, own, spare):
+    replica = Replica()
+    leave_room(replica, cost + spare)
+    results = replica.ask(write) if own else replica.replay(write)
+    replica.commit(*replica.forwarded())
+    assert replica.applier.alarms.active() == ([] if spare else [(OWN, NOSPACE)])
+    if own:
+        assert [result is NO_SPACE for result in results] == [not spare]
+
+
+def test_a_quota_that_is_reached_late_in_a_batch_is_noticed():
+    replica = Replica()
+    leave_room(replica, QUOTA)
+    replica.replay(put(), *[put(value=bytes(1000))] * 110)
+    replica.commit(*replica.forwarded())
+    assert replica.applier.alarms.nospace
+
+
+def test_a_full_learner_raises_no_alarm():
+    replica = Replica()
+    replica.raft.apply_conf_change(ConfChange(((ConfChangeType.ADD_LEARNER, OWN),)))
+    leave_room(replica, 0)
+    replica.replay(put())
+    assert (replica.store.revision, replica.forwarded()) == (2, [])
+
+
+def test_the_estimate_assumes_the_highest_cost_for_each_byte(single):
+    single.commit()
+    single.put(b"k", b"v")
+    quota = single.member.quota
+    worst = quota.size + single.member.backend.uncommitted_bytes + 10 * MAX_COST_PER_BYTE
+    for quota.limit in (1, worst - 1, worst, worst + 1):
+        assert quota.near(10) == quota.exceeded(10 * MAX_COST_PER_BYTE) == (quota.limit <= worst)
+        assert quota.exceeded(1) == (quota.limit == 1)
+
+
+def test_a_write_is_answered_even_if_the_member_refuses_to_propose_the_alarm(single):
+    single.member.stop()
+    answered = []
+    for _ in range(2):
+        single.member.quota.alarm(lambda: answered.append(True))
+    assert answered == [True, True]
+
+
+def test_the_overhead_of_the_file_counts_only_against_larger_quotas(tmp_path):
+    with closing(LmdbBackend(tmp_path / "db")) as backend:
+        single = Single(backend, Limits())
+        quota, overhead = single.member.quota, backend.overhead
+        for _ in range(2):
+            for limit, share in ((0.5, 1), (2, 1), (2.5, 0.5), (3, 0), (10, 0)):
+                quota.limit = int(limit * overhead)
+                quota.measure()
+                assert quota.size == max(0, backend.size() - share * overhead)
+            single.put(b"k", bytes(overhead))
+            single.commit()
