@@ -55,13 +55,14 @@ class Single:
         cluster = Cluster.write(backend, 1, [MemberInfo(MEMBER_ID, "m", ("http://m",))])
         self.applier = Applier(store, Lessor(backend, min_ttl=1), cluster)
         raft = Raft(
-            Config(id=MEMBER_ID, election_tick=10, heartbeat_tick=1),
+            Config(id=MEMBER_ID, election_tick=10, heartbeat_tick=1, detect_rollbacks=True),
             hard_state=HardState(0, 0, 0),
             snapshot=applied,
             entries=[],
             applied=0,
             random=random.Random(1),
         )
+        raft.start_tagging()
         scheduler = always_late(self._due.append) if late else None
         if processor_time is not None:
             scheduler = Scheduler(processor_time, self._due.append)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from random import Random
-
 import pytest
 
 from kvstore.api.errors import (
@@ -16,7 +14,6 @@ from kvstore.api.errors import (
 )
 from kvstore.server.members import changes
 from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.node.bootstrap import FIRST_HARD_STATE, first_position
 from kvstore.server.node.conf_changes import (
     MAX_WAITING,
     RETRY_S,
@@ -30,14 +27,13 @@ from raft import (
     CONF_CHANGE,
     ConfChange,
     ConfChangeType,
-    Config,
     Message,
     MessageKind,
     Raft,
-    Role,
     decode_conf_change,
     encode_conf_change,
 )
+from tests.server.node.rafts import follower_of_2, lone_leader, raft_of, settle
 
 Results = list[bytes | Status]
 
@@ -45,51 +41,6 @@ Results = list[bytes | Status]
 def adding(member_id: int, request_id: int, *, learner: bool = False) -> ConfChange:
     info = MemberInfo(member_id, "", (f"http://{member_id}",), (), learner)
     return build(Kind.MEMBER_ADD, request_id, changes.encode_add(info, 1))
-
-
-def raft_of(voters: tuple[int, ...]) -> Raft:
-    """Member 1 of a new cluster."""
-    return Raft(
-        Config(1),
-        hard_state=FIRST_HARD_STATE,
-        snapshot=first_position(voters),
-        entries=[],
-        applied=1,
-        random=Random(1),
-    )
-
-
-def settle(raft: Raft) -> list[Message]:
-    """Carry out everything, as a disk and state machine without delay; return what was sent."""
-    sent: list[Message] = []
-    while raft.has_ready():
-        ready = raft.ready()
-        sent += ready.messages
-        if ready.token:
-            raft.persisted(ready.token)
-        sent += ready.messages_after
-        for _, kind, data in ready.committed:
-            if kind == CONF_CHANGE:
-                raft.apply_conf_change(decode_conf_change(data))
-        if ready.committed:
-            raft.applied_to(ready.committed_first + len(ready.committed) - 1)
-    return sent
-
-
-def lone_leader() -> Raft:
-    raft = raft_of((1,))
-    raft.campaign()
-    settle(raft)
-    assert raft.role is Role.LEADER
-    return raft
-
-
-def follower_of_2() -> Raft:
-    raft = raft_of((1, 2, 3))
-    raft.step(Message(MessageKind.HEARTBEAT, 1, 2, term=2, commit=1))
-    settle(raft)
-    assert raft.leader == 2
-    return raft
 
 
 def in_log(raft: Raft) -> list[int]:
@@ -262,10 +213,15 @@ def test_waiting_changes_are_bounded() -> None:
     with pytest.raises(EtcdError) as caught:
         queue.add(adding(999, 999), lambda result: None)
     assert caught.value.status is REQUEST_TOO_MANY_REQUESTS
+    queue.stop(STOPPED)
     for number in range(MAX_WAITING + 10):
-        queue.forwarded(adding(number + 2000, number + 2000))
+        queue.forwarded(adding(2, number + 2000, learner=True))
+    for number in range(MAX_WAITING + 10):
+        queue.start(raft, 0.0)
+        settle(raft)
+        queue.applied(number + 2000)
     queue.start(raft, 0.0)
-    assert len(queue._line) <= 2 * MAX_WAITING
+    assert in_log(raft) == list(range(2000, 2000 + MAX_WAITING))
 
 
 def test_snapshot_leaves_open_what_was_sent_and_keeps_the_rest() -> None:
@@ -279,3 +235,38 @@ def test_snapshot_leaves_open_what_was_sent_and_keeps_the_rest() -> None:
     assert (sent, waiting) == ([TIMEOUT], [])
     queue.stop(STOPPED)
     assert (sent, waiting) == ([TIMEOUT], [STOPPED])
+
+
+def test_other_kinds_of_requests_are_no_changes():
+    for kind in set(Kind) - {Kind.MEMBER_ADD, Kind.MEMBER_REMOVE, Kind.MEMBER_PROMOTE}:
+        with pytest.raises(ValueError, match=f"kind {kind}"):
+            build(kind, 1, changes.encode_id(2))
+
+
+def test_a_snapshot_ends_only_the_change_that_a_former_leader_had_in_its_log():
+    raft, queue, proposed, queued = lone_leader(), ChangeQueue(), [], []
+    queue.add(adding(2, 20), proposed.append)
+    queue.add(adding(3, 30), queued.append)
+    queue.start(raft, 0.0)
+    queue.leader_changed()
+    queue.swallowed()
+    assert (proposed, queued, len(queue)) == ([TIMEOUT], [], 1)
+
+
+def test_a_forwarded_removal_of_the_last_voter_holds_up_no_other_change():
+    raft, queue = lone_leader(), ChangeQueue()
+    queue.forwarded(build(Kind.MEMBER_REMOVE, 10, changes.encode_id(1)))
+    queue.forwarded(adding(2, 20))
+    queue.start(raft, 0.0)
+    assert in_log(raft) == [20]
+
+
+def test_the_end_of_an_unknown_change_does_not_repeat_the_one_in_the_log():
+    raft, queue = lone_leader(), ChangeQueue()
+    queue.forwarded(adding(2, 20, learner=True))
+    queue.start(raft, 0.0)
+    settle(raft)
+    queue.forget(99)
+    assert queue.applied(99) is None
+    queue.start(raft, 0.0)
+    assert in_log(raft) == [20]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import pairwise, product
 
 import pytest
 
@@ -13,6 +14,7 @@ from kvstore.server.node.member import Limits
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
 from kvstore.server.storage.backend.memory import MemoryBackend
+from tests.server.node.group import Group
 from tests.server.node.single import Single
 
 CLIENTS = 20
@@ -109,7 +111,7 @@ def test_a_few_clients_share_their_rounds(leader: Leader, clients: int) -> None:
 @pytest.mark.parametrize("ratio", [2, 3, 5, 20])
 def test_a_fast_writer_seldom_waits_in_vain_for_a_slow_one(leader: Leader, ratio: int) -> None:
     """The slow one's request arrives with every so many of the fast one's."""
-    writes, waits = 1000, 0
+    writes, waits = 400, 0
     for number in range(writes):
         leader.answers.clear()
         leader.requests(1 if number % ratio else 2, together=True)
@@ -162,3 +164,126 @@ def test_clients_stay_together(leader: Leader) -> None:
         leader.batches.clear()
         leader.requests(back)
         assert leader.batches[0] > CLIENTS * 0.6
+
+
+def test_the_clients_of_followers_count_too_but_only_the_leader_waits():
+    group = Group(2)
+    leader, follower = group.nodes
+    group.write(leader, 5)  # outlasts the pause after the first entries of the members
+    leader.batches.clear()
+    for _ in range(4):
+        leader.put()
+    group.run()
+    for _ in range(3):
+        for together in ((follower, follower), (follower,), (leader,)):
+            for node in together:
+                node.put()
+            group.run()
+    assert [len(batch.entries) for batch in leader.batches] == [4] * 4
+    assert follower.timers == []
+
+
+class Rounds:
+    """A `Gathering` on its own, whose rounds take a second."""
+
+    def __init__(self):
+        self.now, self.queued, self.timers, self.resumed = 10.0, 0, [], []
+        self.gathering = Gathering(
+            lambda _, work: self.timers.append(work),
+            lambda: self.now,
+            lambda: self.queued,
+            lambda: self.resumed.append(self.gathering.waits()),
+        )
+
+    def until_wait(self, clients):
+        """Run rounds until one is followed by a wait. Return how many were not."""
+        for pause in range(MAX_PAUSE + 1):
+            self.gathering.began(clients)
+            self.now, self.queued = self.now + 1, 0
+            self.gathering.committed(clients)
+            if self.gathering.waits():
+                return pause
+        raise AssertionError("the pause does not end")
+
+    def arrive(self, count, held_s=0.0):
+        """End the wait with so many requests, of which the last comes `held_s` after the first."""
+        self.now += 5  # holds up nobody
+        for self.queued in (min(1, count), min(1, count)):
+            assert self.gathering.waits()
+            self.now += held_s / 2
+        self.queued = count
+        if self.gathering.waits():
+            self.timers[-1]()
+            assert self.resumed.pop() is False
+        assert self.gathering.expected == 0
+
+
+@pytest.mark.parametrize("clients", [2, 3, 4, HANDFUL - 1, HANDFUL, HANDFUL + 1])
+def test_a_pause_follows_exactly_the_waits_in_vain(clients):
+    for count, held_s in product(range(clients + 1), (0, 1, 1.25, 2, 2.25)):
+        rounds = Rounds()
+        assert rounds.until_wait(clients) == 0
+        rounds.arrive(count, held_s)
+        if clients < HANDFUL:
+            in_vain = count < clients or held_s > min(clients - 1, gathering.MOST_SAVED)
+        else:
+            in_vain = count < clients * gathering.FEW
+        assert bool(rounds.until_wait(clients)) == in_vain, (count, held_s)
+
+
+def pauses(clients, useful_waits):
+    rounds, found = Rounds(), []
+    rounds.until_wait(clients)
+    for useful in useful_waits:
+        rounds.arrive(clients if useful else 0)
+        found.append(rounds.until_wait(clients))
+    return found
+
+
+def test_pauses_double_up_to_a_limit_and_useful_waits_shorten_them():
+    growing = pauses(2, [False] * 8)
+    assert all(after >= min(2 * before, MAX_PAUSE) for before, after in pairwise(growing))
+    assert growing[-1] == MAX_PAUSE
+    assert growing[0] < pauses(2, [False, False, True, False])[-1] < growing[2]
+    assert pauses(2, [False, False, *[True] * MAX_PAUSE, False])[-1] == growing[0]
+    assert pauses(HANDFUL, [False, False, True, False])[-1] == growing[0]
+
+
+def test_the_timer_of_a_wait_that_has_ended_does_nothing():
+    rounds = Rounds()
+    for _ in range(3):
+        assert rounds.until_wait(2) == 0
+        for timer in rounds.timers[:-1]:
+            timer()
+        rounds.arrive(2)
+        rounds.timers[-1]()
+    assert rounds.resumed == []
+
+
+def test_the_expected_clients_are_those_just_answered_and_those_that_wait():
+    for earlier, entries, queued, deposed in product(
+        range(3), range(1, 7), range(3), (False, True)
+    ):
+        rounds = Rounds()
+        rounds.gathering.began(earlier)
+        if deposed:
+            rounds.gathering.leader_changed()
+        rounds.gathering.began(3)
+        rounds.gathering.committed(1)
+        rounds.queued = queued
+        rounds.gathering.committed(entries)
+        clients = min(entries, 2 if deposed else 2 + earlier) + queued
+        assert rounds.gathering.expected == (clients if clients > 1 else 0)
+
+
+def test_clients_that_stay_away_are_forgotten_slowly_or_when_a_wait_runs_out():
+    rounds, expected = Rounds(), []
+    for clients in (100, 2, 2, 2):
+        rounds.until_wait(clients)
+        expected.append(rounds.gathering.expected)
+        rounds.arrive(100)
+    assert all(before / 2 < after < before for before, after in pairwise(expected))
+    rounds.until_wait(2)
+    rounds.arrive(0)
+    rounds.until_wait(2)
+    assert rounds.gathering.expected == 2

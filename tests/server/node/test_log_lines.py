@@ -13,3 +13,12 @@ def test_lines_run_out_and_come_back() -> None:
     assert [lines.due() for _ in range(4)] == [True] * 3 + [False]
     assert lines.left_out() == {"similar-lines-left-out": 8}
     assert lines.left_out() == {}
+
+
+def test_lines_come_back_at_a_steady_rate_up_to_one_burst():
+    for earned in (0.5, 1, 1.5, 2, LINES, 10 * LINES):
+        now = [0.0]
+        lines = LogLines(lambda now=now: now[0])
+        assert all(lines.due() for _ in range(LINES))
+        now[0] = earned / LINES_PER_S
+        assert sum(lines.due() for _ in range(3 * LINES)) == min(int(earned), LINES)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
 from kvstore.server.node import log_retention as log_length
@@ -124,3 +126,33 @@ def test_entries_that_the_backend_does_not_hold_durably_are_kept(
     monkeypatch.setattr(log_length, "MAX_LOG_BYTES", 10_000)
     index = cut_index(raft, 20, snapshot_count=COUNT, catchup_entries=CATCHUP, store_bytes=0)
     assert index == 20
+
+
+@pytest.mark.parametrize("start", [2, 5])
+@pytest.mark.parametrize("match", [3, 5, 8, 14, 21])
+def test_the_cut_follows_all_limits_at_once(monkeypatch, start, match):
+    """Entries are of one size here, so that the rules can be stated in entries."""
+    raft = leading(entries=20, value=VALUE)
+    ack(raft, 3, match)
+    raft.compact(start)
+    last = raft.last_index
+    entry_bytes = raft.log.bytes_after(last - 1)
+    for limit, store, durable, count, catchup in product(
+        (4, 12, 16, 40), (0, 13), (start, 8, 9, last), (1, 3, 4, 16, 30), (0, 2, 13, 30)
+    ):
+        monkeypatch.setattr(log_length, "MAX_LOG_BYTES", limit * entry_bytes)
+        too_large = last - start > limit
+        index = durable - catchup
+        if too_large:
+            index = max(index, min(durable, last - limit // 4))
+        if start <= match and last - match <= max(store, limit):
+            index = min(index, match)
+        due = too_large or durable - start >= count
+        worthwhile = index - start >= min(count, limit // 4)
+        assert cut_index(
+            raft,
+            durable,
+            snapshot_count=count,
+            catchup_entries=catchup,
+            store_bytes=store * entry_bytes,
+        ) == (index if due and worthwhile else 0)

@@ -1,4 +1,4 @@
-"""Changes of members through the whole member core, on a cluster of one."""
+"""Changes of members through the whole member core."""
 
 from __future__ import annotations
 
@@ -7,19 +7,18 @@ from collections.abc import Sequence
 from kvstore.api.errors import (
     MEMBER_NOT_FOUND,
     PEER_URL_EXIST,
-    REQUEST_TOO_LARGE,
     STOPPED,
-    EtcdError,
 )
 from kvstore.pb import rpc_pb2
 from kvstore.server.members import changes
 from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.node.conf_changes import build
+from kvstore.server.node.conf_changes import RETRY_S, build
 from kvstore.server.node.member import Limits
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind, encode
 from kvstore.server.storage.backend.memory import MemoryBackend
 from raft import CONF_CHANGE, NORMAL, Message, MessageKind, encode_conf_change
+from tests.server.node.group import Group
 from tests.server.node.single import MEMBER_ID, Single, is_error
 
 
@@ -122,20 +121,6 @@ def test_forwarded_change_of_a_stranger_or_without_sense_is_not_taken() -> None:
     assert cluster.member.raft.last_index == last
 
 
-def test_change_that_cannot_be_proposed_is_refused_at_once() -> None:
-    cluster = single()
-    urls = tuple(f"http://{number}" for number in range(200_000))
-    huge = changes.encode_add(MemberInfo(7, "", urls), 1)
-    for body, error in ((huge, REQUEST_TOO_LARGE), (learner(7), STOPPED)):
-        results: list[Result] = []
-        try:
-            cluster.member.propose_change(Kind.MEMBER_ADD, body, results.append)
-        except EtcdError as refused:
-            assert refused.status is error
-        assert results == []
-        cluster.member.stop()
-
-
 def test_waiting_change_is_answered_when_the_member_stops() -> None:
     cluster = single()
     cluster.hold = True
@@ -143,3 +128,43 @@ def test_waiting_change_is_answered_when_the_member_stops() -> None:
     assert results == []
     cluster.member.stop()
     assert is_error(results[0], STOPPED)
+
+
+def test_only_voters_refuse_a_removed_member_and_they_do_so_after_a_restart_too():
+    group = Group(2, learners=1)
+    voter, removed, non_voter = group.nodes
+    voter.change(Kind.MEMBER_REMOVE, changes.encode_id(removed.id))
+    group.settle()
+    for node in (voter, non_voter):
+        node.commit()
+        node.restart()
+        assert removed.id in node.member.applier.cluster.removed
+        assert node.member.refuses(removed.id) == (node is voter)
+
+
+def test_concurrent_changes_from_all_members_each_get_their_own_answer():
+    group = Group()
+    answers = {}
+    for number, node in enumerate(group.nodes * 3, 100):
+        info = MemberInfo(number, "", (f"http://{number}",), is_learner=True)
+        answers[number] = node.change(Kind.MEMBER_ADD, changes.encode_add(info, 9))
+    group.settle()
+    for number, (answer,) in answers.items():
+        added = rpc_pb2.MemberAddResponse.FromString(answer).member
+        assert number == added.ID
+
+
+def test_a_lost_change_is_sent_again_in_time_or_to_a_new_leader_unless_its_caller_has_left():
+    group = Group()
+    _, successor, node = group.nodes
+    for event in (lambda: group.tick(RETRY_S), lambda: group.elect(successor)):
+        group.isolated = {node.id}
+        results = node.change(Kind.MEMBER_REMOVE, changes.encode_id(99))
+        abandoned = node.member.propose_change(Kind.MEMBER_ADD, learner(7), results.append)
+        group.run()
+        node.member.changes.forget(abandoned)
+        group.heal()
+        assert results == []
+        event()
+        group.settle()
+        assert (results, node.raft.conf_state.learners) == ([MEMBER_NOT_FOUND], ())

@@ -301,7 +301,7 @@ def test_max_turn_bytes_bounds_what_a_leader_appends_at_a_time(
     leader.member.wake()
     leader.run()
     assert leader.member.is_leader
-    assert [count for count in leader.appended if count] == [3, 2, 1]  # first with the term's own
+    assert [count for count in leader.appended if count] == [1, 2, 2, 1]  # first the term's own
 
 
 def test_a_request_above_the_uncommitted_limit_is_dropped() -> None:

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
-from kvstore.api.errors import TIMEOUT, Status
+from collections import defaultdict
+from random import Random
+
+import pytest
+
+from kvstore.api.errors import STOPPED, TIMEOUT, Status
 from kvstore.pb.rpc_pb2 import PutRequest
 from kvstore.server.node.member import Limits
-from kvstore.server.node.reads import STEP_READS, ReadQueue
+from kvstore.server.node.reads import RETRY_S, STEP_READS, ReadQueue
 from kvstore.server.node.request import Kind
 from kvstore.server.scheduling.scheduler import BUDGET_S, Work
 from kvstore.server.storage.backend.memory import MemoryBackend
+from raft import read_only
+from tests.server.node.rafts import lone_leader, raft_of
 from tests.server.node.single import Single
 
 
@@ -79,3 +86,112 @@ def test_slow_entries_are_applied_in_several_turns_and_a_read_waits_for_all() ->
         single._due.pop(0)()
         seen.add(store.revision)
     assert (seen, read_at) == ({1, 2, 3, 4}, [4, 4, 4])
+
+
+def contexts(raft):
+    """Take the contexts of the rounds that a lone leader was asked for."""
+    return [context for context, _ in raft.ready().read_states]
+
+
+class Readers:
+    """Drives a queue at random, and follows each read on its own to predict its result."""
+
+    def __init__(self, seed):
+        self.random, self.raft, self.queue = Random(seed), lone_leader(), ReadQueue()
+        self.results, self.expected = defaultdict(list), {}
+        self.deadlines, self.indexes = [], {}
+        self.waiting, self.asking = set(), set()
+        self.rounds, self.valid = [], []
+        self.now = self.sent_at = self.applied = self.slow = self.failed = 0
+
+    def add(self):
+        read = len(self.deadlines)
+        self.deadlines.append(self.now + 4 * RETRY_S)
+        self.waiting.add(read)
+        self.queue.add(lambda error: self.results[read].append(error), self.deadlines[read])
+
+    def start(self):
+        due = bool(self.waiting and not self.asking)
+        assert self.queue.start_round(self.raft, self.now) == due
+        if due:
+            self.asking, self.waiting, self.valid = self.waiting, set(), []
+        self.check_sent(due)
+
+    def check_sent(self, due):
+        sent = contexts(self.raft)
+        assert len(sent) == due
+        assert not set(sent) & set(self.rounds)
+        self.rounds += sent
+        self.valid += sent
+        self.sent_at = self.now if due else self.sent_at
+
+    def answer(self):
+        context = self.random.choice([*self.rounds[-2:], max(self.rounds, default=0) + 1])
+        index = self.applied + self.random.randrange(-1, 6)
+        self.queue.answered(context, index, self.applied)
+        if context in self.valid:
+            self.indexes |= dict.fromkeys(self.asking, index)
+            self.asking = set()
+
+    def apply(self):
+        self.applied += 1
+        self.queue.applied(self.applied)
+
+    def serve(self):
+        fresh = {read for read, index in self.indexes.items() if index <= self.applied}
+        assert self.queue.ready == bool(fresh)
+        assert not self.queue.serve()
+        self.expect(fresh, None)
+
+    def tick(self):
+        self.now += RETRY_S / 2
+        self.queue.tick(self.raft, self.now)
+        late = {read for read in self.waiting | self.asking if self.deadlines[read] <= self.now}
+        self.failed += bool(late)
+        behind = {read for read, index in self.indexes.items() if index > self.applied}
+        self.expect(late | {read for read in behind if self.deadlines[read] <= self.now}, TIMEOUT)
+        again = bool(self.asking) and self.now >= self.sent_at + RETRY_S
+        self.slow += again
+        self.check_sent(again)
+
+    def change_leader(self):
+        self.queue.leader_changed()
+        self.slow += bool(self.asking)
+        self.waiting, self.asking = self.waiting | self.asking, set()
+
+    def stop(self):
+        self.queue.stop(STOPPED)
+        self.expect({*self.waiting, *self.asking, *self.indexes}, STOPPED)
+
+    def expect(self, reads, result):
+        self.expected |= {read: [result] for read in reads}
+        self.waiting, self.asking = self.waiting - reads, self.asking - reads
+        self.indexes = {read: index for read, index in self.indexes.items() if read not in reads}
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_read_is_served_exactly_when_the_index_of_a_later_round_is_applied(seed):
+    """RFT-02, 03: answers come late, twice, out of order or never."""
+    readers = Readers(seed)
+    weights = {"add": 20, "start": 20, "answer": 40, "apply": 6, "serve": 10}
+    weights |= {"tick": 30 if seed % 2 else 4, "change_leader": 2, "stop": 1}
+    for event in readers.random.choices(list(weights), weights.values(), k=1000):
+        getattr(readers, event)()
+        assert readers.results == readers.expected
+        assert (readers.queue.slow, readers.queue.failed) == (readers.slow, readers.failed)
+
+
+def test_reads_wait_for_a_leader_and_a_round_that_raft_refuses_is_sent_again(monkeypatch):
+    raft, reads, results = lone_leader(), ReadQueue(), []
+    for _ in range(STEP_READS + 1):
+        reads.add(results.append, 7.0)
+    assert not reads.start_round(raft_of((1, 2, 3)), 0.0)
+    reads.tick(raft, 1.0)
+    with monkeypatch.context() as patch:
+        patch.setattr(read_only, "MAX_PENDING_READS", 0)
+        assert not reads.start_round(raft, 1.0)
+    reads.tick(raft, 1.0 + RETRY_S)
+    (context,) = contexts(raft)
+    reads.answered(context, 1, applied=1)
+    reads.serve()
+    assert results == [None] * (STEP_READS + 1)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 from kvstore.server.node.retirement import STAY_LIMIT_S, STAY_S, TOLD_LIMIT_S, Retirement
 
 
@@ -50,3 +52,20 @@ def test_member_that_only_heard_of_its_removal_ends_soon() -> None:
     assert retirement.due([2, 3, 4], 10.0 + TOLD_LIMIT_S)
     retirement.told(3, 10.2)
     assert retirement.due([2, 3, 4], 10.2)
+
+
+def test_the_end_is_due_with_a_majority_or_at_the_limit_counted_from_the_first_notice():
+    times = [limit - early for limit in (STAY_S, TOLD_LIMIT_S, STAY_LIMIT_S) for early in (0, 0.25)]
+    for applied, voters, tellers, after_s in product(
+        (False, True), range(1, 7), range(1, 6), times
+    ):
+        retirement = Retirement()
+        for teller in range(tellers):
+            retirement.told(teller, 100.0 + teller / 8)
+            if applied:
+                retirement.applied(100.0 + teller / 8)
+        least_s, most_s = (STAY_S, STAY_LIMIT_S) if applied else (0, TOLD_LIMIT_S)
+        due = after_s >= (least_s if 2 * tellers > voters else most_s)
+        assert retirement.noticed
+        assert retirement.due(range(voters), 100.0 + after_s) == due
+        assert retirement.serves(100.0 + after_s) == (not applied or after_s < STAY_S)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from kvstore.api.errors import TIMEOUT, Status
+from kvstore.api.errors import STOPPED, Status
 from kvstore.pb import rpc_pb2
 from kvstore.server.node.member import Limits
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
 from kvstore.server.storage.backend.memory import MemoryBackend
-from tests.server.node.single import Single, is_error
+from tests.server.node.single import Single
 
 TIMEOUT_S = 7.0
 
@@ -50,6 +50,7 @@ def test_a_request_that_was_forgotten_is_waited_for_no_longer() -> None:
     member.tick(TIMEOUT_S)
     assert member.pending == 1
     member.forget(request_id)
+    member.forget(request_id)  # it may have been answered meanwhile
     single.release_held()
     assert (member.pending, outcome) == (0, [])
 
@@ -65,5 +66,4 @@ def test_who_waits_for_an_outcome_is_told_when_the_member_stops() -> None:
     single.run()
     member.tick(TIMEOUT_S)
     member.stop()
-    assert len(outcome) == 1
-    assert not is_error(outcome[0], TIMEOUT)
+    assert outcome == [STOPPED]

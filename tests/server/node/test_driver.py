@@ -1,0 +1,47 @@
+"""Each event reaches the core with the current time, and a failure of the core is fatal."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvstore.server.node.driver import Driver
+from raft import Message, MessageKind
+from tests.server.node.group import Group
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("way", ["run", "soon", "later"])
+def test_work_runs_at_its_time_and_an_exception_ends_the_process_before_answers_leave(way, fails):
+    now, events, due, error = 1.0, [], {}, KeyError("half applied")
+
+    def gather(work):
+        work()
+        events.append("answers leave")
+
+    def work():
+        events.append(driver.member.now)
+        if fails:
+            raise error
+
+    driver = Driver(
+        lambda: now, lambda run: due.update({0: run}), due.setdefault, events.append, gather
+    )
+    driver.member = Group(1).nodes[0].member
+    if way == "run":
+        driver.run(work)
+    else:
+        getattr(driver, way)(*((5, work) if way == "later" else (work,)))
+        assert events == []
+        now = 6.0
+        due[5 if way == "later" else 0]()
+    assert events == [now, error if fails else "answers leave"]
+
+
+def test_events_from_peers_and_from_the_disk_bring_the_time():
+    group = Group(2)
+    leader, node = group.nodes
+    heartbeat = Message(MessageKind.HEARTBEAT, node.id, leader.id, leader.raft.term)
+    for event, argument in (("receive", heartbeat), ("persisted", 1), ("gone", leader.id)):
+        group.now += 1
+        getattr(node.driver, event)(argument)
+        assert node.member.now == group.now
