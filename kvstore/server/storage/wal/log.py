@@ -476,7 +476,7 @@ class Wal:
 
     def _remove_temporary(self) -> None:
         """Remove the temporary files of an interrupted rotation or first start."""
-        for name in os.listdir(self._directory):
+        for name in _file_names(self._directory):
             if name.endswith(_TEMPORARY) and _NAME.fullmatch(name.removesuffix(_TEMPORARY)):
                 path = f"{self._directory}/{name}"
                 try:
@@ -499,13 +499,16 @@ def remove_log(directory: str) -> None:
 
 def _segment_names(directory: str) -> list[str]:
     """Return the names of a directory's segments in log order, none if there is no directory."""
+    return sorted(filter(_NAME.fullmatch, _file_names(directory)))
+
+
+def _file_names(directory: str) -> list[str]:
     try:
-        names = os.listdir(directory)
+        return os.listdir(directory)
     except FileNotFoundError:
         return []
     except OSError as error:
         raise WalFailed("list", directory, error.strerror) from error
-    return sorted(filter(_NAME.fullmatch, names))
 
 
 def _lock_directory(directory: str) -> int:
