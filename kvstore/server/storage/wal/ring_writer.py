@@ -100,10 +100,7 @@ class RingWriter:
 
     def _go_on(self) -> None:
         """Start the next work: a group of batches, or the removal of old segments."""
-        self._busy = bool(self._waiting)
-        if not self._busy:
-            self._idle.set()
-            return
+        self._busy = True
         self._idle.clear()
         first = self._waiting[0]
         if isinstance(first, _Release):
