@@ -49,6 +49,7 @@ def test_a_closed_database_is_not_called_corrupt(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("free_bytes", [0, 4096, MIB // 2])
+@pytest.mark.medium
 def test_a_commit_on_a_full_disk_says_no_space(disk: Path, free_bytes: int) -> None:
     with closing(LmdbBackend(disk / "db")) as backend:
         leave_free(disk, free_bytes)
@@ -57,6 +58,7 @@ def test_a_commit_on_a_full_disk_says_no_space(disk: Path, free_bytes: int) -> N
             backend.commit()
 
 
+@pytest.mark.medium
 def test_a_copy_whose_disk_fills_up_says_no_space(
     disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -91,6 +93,7 @@ def test_a_disk_quota_is_told_from_a_faulty_disk(
     assert os.listdir(tmp_path) == ["db"]
 
 
+@pytest.mark.medium
 def test_a_database_without_room_for_its_lock_file_says_no_space(disk: Path) -> None:
     """In a process of its own, because the fault is SIGBUS."""
     leave_free(disk, 0)
@@ -100,6 +103,7 @@ def test_a_database_without_room_for_its_lock_file_says_no_space(disk: Path) -> 
     assert b"No space left on device" in done.stderr
 
 
+@pytest.mark.medium
 def test_the_log_asks_for_room_once_and_leaves_no_part_of_a_segment(disk: Path) -> None:
     with closing(Wal.create(disk / "wal", METADATA, segment_bytes=MIB)) as wal:
         wal.make_room = (disk / "filler").unlink

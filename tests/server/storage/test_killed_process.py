@@ -27,6 +27,7 @@ def run_and_kill(kind, path, reports):
     return int(complete[-1]) if complete else None
 
 
+@pytest.mark.medium
 def test_a_killed_process_loses_no_acknowledged_entry(tmp_path):
     """RFT-10."""
     path = tmp_path / "wal"

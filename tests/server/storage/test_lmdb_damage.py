@@ -25,6 +25,7 @@ from tests.server.storage.damaged_pages import PAGE_BYTES, row
 
 
 @pytest.mark.parametrize("damages", rest_long([40, 250]))
+@pytest.mark.medium
 def test_drawn_damage_is_refused_or_harmless(tmp_path: Path, damages: int) -> None:
     """In a process of its own: what LMDB does not expect may end one by a signal."""
     command = (
@@ -78,6 +79,7 @@ def test_a_file_that_was_cut_short_is_named_with_what_is_left(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("seed", rest_long(range(4)))
+@pytest.mark.medium
 def test_a_sound_file_is_never_refused(tmp_path: Path, seed: int) -> None:
     """Sizes about the border from which a value has pages of its own, and tables that shrink."""
     random, path = Random(seed), tmp_path / "db"

@@ -56,6 +56,7 @@ def rest_of(reader: subprocess.Popen[str]) -> dict[bytes, bytes]:
     return {bytes.fromhex(key): bytes.fromhex(value) for key, value in lines}
 
 
+@pytest.mark.medium
 def test_another_process_reads_one_commit_while_the_owner_writes_on(tmp_path: Path) -> None:
     """Twenty rewrites of everything would use its pages again several times over."""
     backend = LmdbBackend(tmp_path / "db")
@@ -72,6 +73,7 @@ def test_another_process_reads_one_commit_while_the_owner_writes_on(tmp_path: Pa
     backend.close()
 
 
+@pytest.mark.medium
 def test_another_process_reads_on_when_the_owner_gets_another_file(tmp_path: Path) -> None:
     backend = LmdbBackend(tmp_path / "db")
     expected = fill(backend, 0)

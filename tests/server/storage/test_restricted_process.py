@@ -12,7 +12,10 @@ import pytest
 from kvstore.server.storage.backend.pages import check_pages
 from kvstore.server.storage.errors import CorruptBackend
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the restrictions are Linux's")
+pytestmark = [
+    pytest.mark.medium,
+    pytest.mark.skipif(sys.platform != "linux", reason="the restrictions are Linux's"),
+]
 
 REPLACE_TWICE = """
 import sys
