@@ -6,6 +6,7 @@ import os
 import struct
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from itertools import accumulate
 from pathlib import Path
 
 from kvstore.server.storage.wal.frame import frame_bytes
@@ -13,6 +14,8 @@ from kvstore.server.storage.wal.log import Batch, Wal
 from raft import Entry, HardState
 
 METADATA = b"cluster 1, member 7"
+WORK = (None, 49, 50, 101)
+"""What a writer may be given: a release, or a batch of this size."""
 
 
 def entry(index: int, size: int = 30, term: int = 1) -> Entry:
@@ -35,6 +38,30 @@ def write_log(directory: Path, sizes: Iterable[int], segment_bytes: int) -> list
         entries.append(entry(index, size))
     wal.close()
     return entries
+
+
+def queue_work(writer, work) -> list[Entry]:
+    """Give items of `WORK` to a writer that has entry 1, and return the new entries."""
+    entries = []
+    for size in work:
+        if size is None:
+            writer.release(0)
+        else:
+            index = len(entries) + 2
+            writer.submit(index, batch(index, size=size))
+            entries.append(entry(index, size))
+    return entries
+
+
+def group_ends(work, limit: int) -> list[int]:
+    """The last token of each group, if all of `queue_work` had to wait."""
+    groups = [[]]
+    for size in work:
+        if size is None or sum(groups[-1]) >= limit:
+            groups.append([])
+        if size is not None:
+            groups[-1].append(size)
+    return [1 + count for count in accumulate(len(group) for group in groups if group)]
 
 
 def segments(directory: Path) -> list[Path]:

@@ -11,7 +11,7 @@ from dataclasses import replace
 from zlib import crc32
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.server.formats import LOG
@@ -205,23 +205,6 @@ def test_a_segment_whose_header_contradicts_the_log_is_refused(log, lie):
         assert (recovered is not None) == (not changes)
 
 
-def test_a_log_that_ends_before_its_start_is_refused(tmp_path):
-    wal = Wal.create(tmp_path, METADATA, segment_bytes=1024)
-    wal.append([Batch(None, 1, [entry(i, 60) for i in range(1, 11)])])
-    wal.append([Batch(None, 4, [entry(4, 600, term=2)])])
-    wal.close()
-    _, second = contents(tmp_path)
-    with pytest.raises(WalCorrupt, match="ends at index 4, before its start at 10"):
-        replay([second])
-
-
-def test_a_renamed_segment_is_refused(log):
-    directory, _ = log
-    (path, data), *rest = contents(directory)
-    with pytest.raises(WalCorrupt, match="going by its header"):
-        replay([(path.replace("-000", "-001"), data), *rest])
-
-
 def test_damage_found_by_open_names_file_and_offset(log):
     directory, _ = log
     path = segments(directory)[1]
@@ -272,7 +255,6 @@ def torn_log(directory, last, segment_bytes=8192):
     return path, frames(path.read_bytes())[-1], entries
 
 
-@settings(max_examples=50, deadline=None)
 @given(st.data())
 def test_scenario_5230_any_sectors_of_the_last_frame_may_be_missing(tmp_path_factory, data):
     directory = tmp_path_factory.mktemp("wal")

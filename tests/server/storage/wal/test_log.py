@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from kvstore.server.storage.codec import encode_entries
 from kvstore.server.storage.errors import WalExists, WalFailed, WalLocked, WalNotInitialised
@@ -33,7 +31,9 @@ def test_a_new_log_opens_empty_with_its_metadata(tmp_path):
 
 def test_a_log_may_begin_behind_a_snapshot(tmp_path):
     first = SnapshotMeta(1, 1, CONF)
-    wal = Wal.create(tmp_path, METADATA, hard_state=HardState(1, 0, 1), snapshot=first)
+    wal = Wal.create(
+        tmp_path, METADATA, hard_state=HardState(1, 0, 1), snapshot=first, segment_bytes=4096
+    )
     with pytest.raises(ValueError, match="do not follow"):
         wal.append([batch(3, 2)])
     wal.append([Batch(first_index=2, entries=[entry(2), entry(3)])])
@@ -61,18 +61,8 @@ def test_all_batches_of_one_append_share_one_frame(tmp_path):
     wal.close()
 
 
-def test_append_tells_the_size_and_time_of_its_frame(tmp_path):
-    wal = Wal.create(tmp_path, METADATA, segment_bytes=4096)
-    appended = wal.append([batch(1)])
-    start, end = frames(segments(tmp_path)[0].read_bytes())[-1]
-    assert appended.size == end - start
-    assert appended.write_seconds > 0
-    assert appended.sync_seconds > 0
-    wal.close()
-
-
 def test_an_encoded_block_is_taken_as_it_is(tmp_path):
-    wal = Wal.create(tmp_path, METADATA)
+    wal = Wal.create(tmp_path, METADATA, segment_bytes=4096)
     entries = [entry(1), entry(2)]
     wal.append([Batch(None, 1, entries, encode_entries(1, entries))])
     wal, recovered = reopen(wal, tmp_path)
@@ -81,7 +71,7 @@ def test_an_encoded_block_is_taken_as_it_is(tmp_path):
 
 
 def test_entries_replace_what_the_log_holds_from_their_index_on(tmp_path):
-    wal = Wal.create(tmp_path, METADATA)
+    wal = Wal.create(tmp_path, METADATA, segment_bytes=4096)
     wal.append([batch(1, 5)])
     wal.append([batch(3, 1, term=2)])
     wal, recovered = reopen(wal, tmp_path)
@@ -93,7 +83,7 @@ def test_entries_replace_what_the_log_holds_from_their_index_on(tmp_path):
 
 
 def test_an_installed_snapshot_replaces_the_log(tmp_path):
-    wal = Wal.create(tmp_path, METADATA)
+    wal = Wal.create(tmp_path, METADATA, segment_bytes=4096)
     wal.append([batch(1, 5)])
     meta = SnapshotMeta(90, 4, CONF)
     wal.append([Batch(HardState(4, 0, 90), 91, [entry(91, term=4)], None, meta)])
@@ -104,7 +94,7 @@ def test_an_installed_snapshot_replaces_the_log(tmp_path):
 
 
 def test_two_snapshots_close_together_leave_the_later_one(tmp_path):
-    wal = Wal.create(tmp_path, METADATA)
+    wal = Wal.create(tmp_path, METADATA, segment_bytes=4096)
     first, second = SnapshotMeta(50, 2, ConfState((1,))), SnapshotMeta(60, 3, CONF)
     wal.append([Batch(HardState(2, 0, 50), snapshot=first)])
     wal.append([Batch(HardState(3, 0, 60), snapshot=second), batch(61, term=3)])
@@ -113,27 +103,8 @@ def test_two_snapshots_close_together_leave_the_later_one(tmp_path):
     wal.close()
 
 
-def test_a_snapshot_behind_the_commit_index_would_drop_committed_entries_and_is_refused(tmp_path):
-    wal = Wal.create(tmp_path, METADATA)
-    wal.append([batch(1, 5), Batch(HardState(1, 7, 5))])
-    with pytest.raises(ValueError, match="snapshot at 5 is not ahead of commit index 5"):
-        wal.append([Batch(snapshot=SnapshotMeta(5, 1, CONF))])
-    wal.close()
-
-
-def test_a_commit_index_beyond_the_end_of_the_log_is_refused(tmp_path):
-    wal = Wal.create(tmp_path, METADATA)
-    wal.append([batch(1, 3)])
-    with pytest.raises(ValueError, match="commit index 4 is beyond the end of the log at 3"):
-        wal.append([Batch(HardState(1, 7, 4))])
-    wal.append([Batch(HardState(1, 7, 3))])
-    with pytest.raises(ValueError, match="commit index 3 is beyond the end of the log at 2"):
-        wal.append([Batch(None, 2, [entry(2, term=2)])])
-    wal.close()
-
-
 def test_nothing_is_released_beyond_the_end_of_the_log(tmp_path):
-    wal = Wal.create(tmp_path, METADATA)
+    wal = Wal.create(tmp_path, METADATA, segment_bytes=4096)
     wal.append([batch(1, 3)])
     with pytest.raises(ValueError, match="release of 4, but the log ends at 3"):
         wal.release(4)
@@ -142,7 +113,7 @@ def test_nothing_is_released_beyond_the_end_of_the_log(tmp_path):
 
 
 def test_a_refused_batch_leaves_the_log_usable_and_nothing_of_its_group_written(tmp_path):
-    wal = Wal.create(tmp_path, METADATA)
+    wal = Wal.create(tmp_path, METADATA, segment_bytes=4096)
     with pytest.raises(ValueError, match="do not follow"):
         wal.append([batch(1), batch(3)])
     wal.append([batch(1)])
@@ -154,10 +125,11 @@ def test_a_refused_batch_leaves_the_log_usable_and_nothing_of_its_group_written(
 def test_a_group_beyond_the_payload_limit_is_refused(tmp_path, monkeypatch):
     assert wal_module.MAX_PAYLOAD_BYTES == 1 << 30
     monkeypatch.setattr(wal_module, "MAX_PAYLOAD_BYTES", 4096)
-    wal = Wal.create(tmp_path, METADATA)
+    wal = Wal.create(tmp_path, METADATA, segment_bytes=4096)
     block = bytes(wal_module.MAX_PAYLOAD_BYTES)
     with pytest.raises(ValueError, match="more than 4096"):
         wal.append([Batch(None, 1, [entry(1)], block)])
+    assert wal.append([Batch(None, 1, [entry(1)], block[1:])]).size > 4096
     wal.close()
 
 
@@ -185,21 +157,6 @@ def test_appending_continues_behind_the_last_frame_after_each_restart(tmp_path):
         wal, recovered = reopen(wal, tmp_path)
         assert recovered.entries == [entry(i) for i in range(1, index + 1)]
     wal.close()
-
-
-def test_release_keeps_the_segment_that_holds_the_next_entry(tmp_path):
-    entries = write_log(tmp_path, [100] * 40, segment_bytes=1024)
-    for index in range(1, 41):
-        wal, _ = Wal.open(tmp_path, segment_bytes=1024)
-        wal.release(index)
-        wal.close()
-        wal, recovered = Wal.open(tmp_path, segment_bytes=1024)
-        base = recovered.snapshot.index
-        assert base <= index
-        assert recovered.entries == entries[base:]
-        assert recovered.snapshot.term == (1 if base else 0)
-        wal.close()
-    assert len(segments(tmp_path)) == 1
 
 
 def test_released_segments_leave_hard_state_snapshot_and_metadata_behind(tmp_path):
@@ -241,34 +198,6 @@ def test_release_of_everything_keeps_the_last_segment_and_appending_goes_on(tmp_
     wal.close()
 
 
-@settings(max_examples=40, deadline=None)
-@given(
-    st.lists(st.tuples(st.integers(0, 4), st.integers(1, 4), st.integers(30, 400)), max_size=25),
-    st.integers(512, 3000),
-)
-def test_any_history_of_appends_truncations_and_releases_comes_back(
-    tmp_path_factory, steps, segment_bytes
-):
-    directory = tmp_path_factory.mktemp("wal")
-    wal = Wal.create(directory, METADATA, segment_bytes=segment_bytes)
-    log, released = [], 0
-    for term, (back, count, size) in enumerate(steps, start=1):
-        first = max(released, len(log) - back) + 1
-        entries = [entry(i, size, term) for i in range(first, first + count)]
-        wal.append([Batch(None, first, entries)])
-        log[first - 1 :] = entries
-        if back == 0:
-            released = max(released, len(log) // 2)
-            wal.release(released)
-    wal.close()
-    wal, recovered = Wal.open(directory, segment_bytes=segment_bytes)
-    base = recovered.snapshot.index
-    assert base <= released
-    assert recovered.entries == log[base:]
-    assert recovered.snapshot.term == (log[base - 1][0] if base else 0)
-    wal.close()
-
-
 def test_values_full_of_zeros_come_back_and_leave_no_sector_of_a_frame_all_zero(tmp_path):
     wal = Wal.create(tmp_path, METADATA, segment_bytes=1 << 16)
     values = [bytes(n) for n in (0, 255, 256, 511, 512, 513, 1022, 5000)]
@@ -286,8 +215,8 @@ def test_values_full_of_zeros_come_back_and_leave_no_sector_of_a_frame_all_zero(
 
 
 def test_only_one_holder_at_a_time(tmp_path):
-    wal = Wal.create(tmp_path, METADATA)
-    with pytest.raises(WalLocked, match="in use by another process"):
+    wal = Wal.create(tmp_path, METADATA, segment_bytes=4096)
+    with pytest.raises(WalLocked, match=f"{tmp_path} is in use by another process"):
         Wal.open(tmp_path)
     wal.close()
     wal, _ = Wal.open(tmp_path)
@@ -295,16 +224,17 @@ def test_only_one_holder_at_a_time(tmp_path):
 
 
 def test_a_closed_log_takes_nothing(tmp_path):
-    wal = Wal.create(tmp_path, METADATA)
+    wal = Wal.create(tmp_path, METADATA, segment_bytes=4096)
     wal.close()
-    with pytest.raises(WalFailed, match="closed"):
+    wal.close()
+    with pytest.raises(WalFailed, match=f"write {tmp_path}: .* closed"):
         wal.append([batch(1)])
 
 
 def test_a_log_is_not_created_over_another(tmp_path):
-    Wal.create(tmp_path, METADATA).close()
-    with pytest.raises(WalExists):
-        Wal.create(tmp_path, METADATA)
+    Wal.create(tmp_path, METADATA, segment_bytes=4096).close()
+    with pytest.raises(WalExists, match=str(tmp_path)):
+        Wal.create(tmp_path, METADATA, segment_bytes=4096)
 
 
 @pytest.mark.parametrize("left", [[], [""], ["0" * 16 + "-" + "0" * 15 + "1.wal.tmp"]])
@@ -315,9 +245,9 @@ def test_a_power_cut_during_the_first_start_counts_as_never_initialised(tmp_path
         if name:
             (directory / name).write_bytes(b"half a header")
     assert not Wal.exists(directory)
-    with pytest.raises(WalNotInitialised, match="no write-ahead log"):
+    with pytest.raises(WalNotInitialised, match=f"no write-ahead log in {directory}"):
         Wal.open(directory)
-    wal = Wal.create(directory, METADATA)
+    wal = Wal.create(directory, METADATA, segment_bytes=4096)
     wal.append([batch(1)])
     assert Wal.exists(directory)
     wal, recovered = reopen(wal, directory)

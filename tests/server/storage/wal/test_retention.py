@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import tracemalloc
 
 import pytest
@@ -13,7 +12,7 @@ from kvstore.server.storage.errors import WalCorrupt
 from kvstore.server.storage.wal import replay
 from kvstore.server.storage.wal.log import Batch, Wal
 from kvstore.server.storage.wal.replay import APPLIED_BYTES, Retention
-from tests.server.storage.wal.files import METADATA, entry, segments
+from tests.server.storage.wal.files import METADATA, entry, segments, write_log
 
 MIB = 1 << 20
 appends = st.lists(st.tuples(st.integers(0, 9), st.integers(1, 5)), min_size=1, max_size=20)
@@ -34,7 +33,9 @@ def test_what_is_kept_is_an_end_of_the_log_with_all_that_is_not_applied(
     wal = Wal.create(directory, METADATA, segment_bytes=1024)
     for term, (replaced, count) in enumerate(steps, start=1):
         first = max(0, len(log) - replaced) + 1
-        log[first - 1 :] = [entry(index, size, term) for index in range(first, first + count)]
+        log[first - 1 :] = [
+            entry(index, size, 100 * term + index) for index in range(first, first + count)
+        ]
         wal.append([Batch(None, first, log[first - 1 :])])
     wal.close()
     applied = data.draw(st.integers(0, len(log)))
@@ -49,20 +50,14 @@ def test_what_is_kept_is_an_end_of_the_log_with_all_that_is_not_applied(
     assert applied - base == min(applied, wanted)
 
 
-@pytest.fixture
-def long_log(tmp_path):
-    """A log of 48 entries of 1 MiB in two segments."""
+def test_reading_allocates_little_more_than_what_is_kept(tmp_path):
     wal = Wal.create(tmp_path, METADATA, segment_bytes=32 * MIB)
     for index in range(1, 49):
-        wal.append([Batch(None, index, [(1, 0, os.urandom(MIB))])])
+        wal.append([Batch(None, index, [(1, 0, b"x" * MIB)])])
     wal.close()
-    return tmp_path
-
-
-def test_reading_allocates_little_more_than_what_is_kept(long_log):
     tracemalloc.start()
     try:
-        recovered = read(long_log, Retention(48, 5000))
+        recovered = read(tmp_path, Retention(48, 5000))
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -70,9 +65,10 @@ def test_reading_allocates_little_more_than_what_is_kept(long_log):
     assert peak < 2 * APPLIED_BYTES
 
 
-def test_damage_is_found_in_entries_that_are_not_kept(long_log):
-    with segments(long_log)[0].open("r+b") as file:
-        file.seek(MIB // 2)
+def test_damage_is_found_in_entries_that_are_not_kept(tmp_path):
+    write_log(tmp_path, [700] * 4, 1024)
+    with segments(tmp_path)[0].open("r+b") as file:
+        file.seek(500)
         file.write(b"damage")
     with pytest.raises(WalCorrupt, match="does not match its checksum"):
-        read(long_log, Retention(48, 0))
+        read(tmp_path, Retention(4, 0))
