@@ -3,7 +3,7 @@
 Both searches run in slices and pin nothing; anything may be written in between. That is safe for
 two reasons. A key keeps its creation revision as long as it lives, and a new key gets a higher one
 than all existing keys. So a key that is live at the end with a low creation revision existed all
-along, and the search has seen it. The result "none" is therefore correct when the search ends.
+along, and the search has seen it. The result "no older key" is therefore correct when it ends.
 
 The trade-off: a search may look at every key of the interval, but only in memory and without its
 value.
@@ -41,6 +41,7 @@ def first_created_steps(store: Store, start: bytes, end: bytes | None) -> Steps[
     The result is correct at the moment when the search ends.
     """
     while True:
+        began = store.newest
         first: tuple[int, bytes] | None = None
         cursor: bytes | None = start
         while cursor is not None:
@@ -50,8 +51,13 @@ def first_created_steps(store: Store, start: bytes, end: bytes | None) -> Steps[
                 first = found
             if cursor is not None:
                 yield
-        if first is None or created(store, first[1]) == first[0]:
-            return first[1] if first else None
+        # Keys that were created meanwhile may lie before the cursor, so only an older key is sure
+        # to be the first. There may be none: during a paused write, deleted keys fill slices too.
+        if first is None:
+            if store.newest == began or store.index.count_at(start, end, store.newest) == 0:
+                return None
+        elif first[0] <= began and created(store, first[1]) == first[0]:
+            return first[1]
 
 
 def last_created_before_steps(
