@@ -539,13 +539,6 @@ class WriteTxn:
         store.backend.put_many(REVISIONS, revisions, values)
         store.newest = main
 
-    def delete_range(self, start: bytes, end: bytes | None) -> list[bytes]:
-        """Delete all live keys of [start, end) in ascending order and return them (DEL-03)."""
-        keys = list(self._store.index.live.irange(start, end, (True, False)))
-        for key in keys:
-            self.delete(key)
-        return keys
-
     def commit(self) -> int:
         """Make the writes readable and publish them. Return the new or unchanged revision."""
         store = self._store
