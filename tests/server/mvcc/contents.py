@@ -36,3 +36,14 @@ def write(store: Store, changes: list[Put | bytes]) -> dict[bytes, int]:
             leases[change] = 0
     txn.commit()
     return leases
+
+
+def run(steps, between=lambda: None):
+    """Return the result of `steps`, and call `between` at each pause."""
+    for _ in range(500):
+        try:
+            next(steps)
+        except StopIteration as end:
+            return end.value
+        between()
+    raise AssertionError("the steps do not end")

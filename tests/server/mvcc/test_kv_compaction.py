@@ -8,9 +8,9 @@ from kvstore.api import errors
 from kvstore.api.errors import EtcdError
 from kvstore.server.mvcc.compaction import NEVER
 from kvstore.server.mvcc.keyvalue import decode_revision_key
-from kvstore.server.mvcc.steps import SLICE_KEYS
 from kvstore.server.storage.backend.contract import REVISIONS
 from tests.harness.kv_member import ALL, KvMember
+from tests.server.mvcc.limits import SHORT_SLICE
 
 
 def stored_mains(member: KvMember) -> list[int]:
@@ -197,17 +197,18 @@ def test_a_pinned_reader_holds_removal_up(member: KvMember) -> None:
     assert stored_mains(member) == [7]
 
 
+@pytest.mark.usefixtures("short_slices")
 def test_counts_of_the_past_survive_compaction(member: KvMember) -> None:
     """RNG-14, CMP-04: more changes than are remembered, and a restart, make no difference."""
-    for n in range(2 * SLICE_KEYS + 5):
+    for n in range(2 * SHORT_SLICE + 5):
         member.put(b"%05d" % n)
     at = member.revision
     member.delete(b"00000", b"00010")
     member.compact(at)
     for _ in range(2):
         response = member.range(ALL, ALL, revision=at, limit=3)
-        assert (response.count, response.more) == (2 * SLICE_KEYS + 5, True)
-        assert member.range(ALL, ALL, count_only=True).count == 2 * SLICE_KEYS - 5
+        assert (response.count, response.more) == (2 * SHORT_SLICE + 5, True)
+        assert member.range(ALL, ALL, count_only=True).count == 2 * SHORT_SLICE - 5
         member.backend.commit()
         member.crash()
 

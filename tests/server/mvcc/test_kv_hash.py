@@ -8,9 +8,10 @@ from kvstore.api import errors
 from kvstore.api.errors import EtcdError
 from kvstore.server.mvcc.compaction_hashes import MAX_HASHES
 from kvstore.server.mvcc.hash import HashKV, crc32c, hash_backend_steps, hash_kv_steps
-from kvstore.server.mvcc.steps import SLICE_KEYS, drain
+from kvstore.server.mvcc.steps import drain
 from kvstore.server.storage.backend.contract import MEMBERS, META
 from tests.harness.kv_member import ALL, KvMember, memory_member, put_op
+from tests.server.mvcc.limits import SHORT_SLICE
 
 
 def history(member: KvMember) -> None:
@@ -207,11 +208,12 @@ def test_a_single_difference_changes_the_hash() -> None:
     assert one.store.hash_kv(11).hash != other.store.hash_kv(11).hash
 
 
+@pytest.mark.usefixtures("short_slices")
 def test_a_sliced_hash_is_of_one_instant(member: KvMember) -> None:
     """MNT-21: writes and compactions between slices make no difference."""
-    for n in range(2 * SLICE_KEYS):
-        member.put(b"%d" % (n % 700), b"v")
-    member.store.compact(500)
+    for n in range(2 * SHORT_SLICE):
+        member.put(b"%d" % (n % 7), b"v")
+    member.store.compact(5)
     whole = member.store.hash_kv(0)
     steps = hash_kv_steps(member.store, 0)
     found, pauses = None, 0
@@ -224,10 +226,10 @@ def test_a_sliced_hash_is_of_one_instant(member: KvMember) -> None:
         pauses += 1
         member.delete(b"%d" % pauses)
         member.store.compact(member.revision)
-        while member.store.finished_compact_revision < 500:
-            assert member.store.compact_step(SLICE_KEYS)
-        assert member.store.compact_step(SLICE_KEYS)
-        assert member.store.finished_compact_revision == 500
+        while member.store.finished_compact_revision < 5:
+            assert member.store.compact_step(SHORT_SLICE)
+        assert member.store.compact_step(SHORT_SLICE)
+        assert member.store.finished_compact_revision == 5
     assert found == whole
     assert pauses >= 1
     member.finish_compaction()
@@ -247,3 +249,29 @@ def test_backend_hash_covers_every_table_but_meta(member: KvMember) -> None:
     hashes.append(drain(hash_backend_steps(member.backend)))
     assert len({found for found, _ in hashes}) == 4
     assert [revision for _, revision in hashes] == [1, 1, 1, 2]
+
+
+def test_the_backend_hash_is_the_checksum_of_table_names_keys_and_values():
+    backend, data = memory_member().backend, b"revisions"
+    for table in ("leases", "members", "alarms", "auth"):
+        backend.put(table, b"key", b"value")
+        data += table.encode() + b"keyvalue"
+    assert drain(hash_backend_steps(backend)) == (crc32c(0, data), 1)
+
+
+@pytest.mark.parametrize("left", [None, b"\0", b"z"])
+@pytest.mark.parametrize("restarted", [False, True])
+def test_a_deleted_value_below_the_compaction_is_hashed_only_if_no_key_is_live(left, restarted):
+    hashes = set()
+    for value in (b"one", b"other"):
+        member = memory_member()
+        member.put(b"a", value)
+        member.compact(2)
+        if left:
+            member.put(left)
+        at = member.delete(b"a").header.revision
+        member.put(b"later")
+        if restarted:
+            member.store.restore()
+        hashes.add(member.store.hash_kv(at))
+    assert len(hashes) == (1 if left else 2)

@@ -26,6 +26,8 @@ def keys_of(response: RangeResponse) -> list[bytes]:
 def test_empty_store_has_revision_one(member: KvMember) -> None:
     """GEN-03: an empty store is at 1 and the first write makes 2."""
     assert member.revision == FIRST_REVISION == 1
+    store = member.store
+    assert (store.puts, store.deletes, store.ranges, store.txns) == (0, 0, 0, 0)
     assert member.put(b"a").header.revision == 2
 
 
@@ -344,8 +346,9 @@ def test_value_that_is_missing_is_damage_and_no_empty_answer(
     member.put(b"b", b"2")
     member.backend.delete(REVISIONS, revision_key(2, 0))
     member.store.written = Written()  # as after enough other writes
-    with pytest.raises(CorruptBackend, match="the value is missing"):
+    with pytest.raises(CorruptBackend, match="the value is missing") as damage:
         member.ask(request_)
+    assert (damage.value.table, damage.value.key) == (REVISIONS, revision_key(2, 0))
 
 
 @pytest.mark.parametrize("written", [True, False], ids=["just written", "from the backend"])

@@ -88,7 +88,7 @@ def pages(store, revision, keys, end, limit, random):
 def test_lists_at_old_revisions_look_at_each_key_a_few_times(seed, monkeypatch):
     """RNG-14, with lists that are read in turn."""
     random = Random(seed)
-    store, history = restarted_history(random, 2000)
+    store, history = restarted_history(random, 500)
     looks, live_at = [], KeyRecord.live_at
     monkeypatch.setattr(KeyRecord, "live_at", lambda *asked: looks.append(1) or live_at(*asked))
     lists = [

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.api import errors
@@ -14,10 +14,10 @@ from kvstore.server.apply.checks import check_range_stream
 from kvstore.server.mvcc import index as index_module
 from kvstore.server.mvcc.counts import Counts
 from kvstore.server.mvcc.range import PART_BYTES, Part, range_parts
-from kvstore.server.mvcc.steps import SLICE_KEYS
 from tests.harness.kv_member import ALL, KvMember, memory_member
+from tests.server.mvcc.limits import SHORT_SLICE
 
-KEYS = 2 * SLICE_KEYS + 5
+KEYS = 2 * SHORT_SLICE + 5
 
 
 def everything(**fields: int) -> RangeRequest:
@@ -43,18 +43,18 @@ def at_once(member: KvMember, request: RangeRequest) -> RangeResponse:
     return answer
 
 
-@pytest.mark.parametrize("count", [0, 1, SLICE_KEYS - 1, SLICE_KEYS, SLICE_KEYS + 1, KEYS])
+@pytest.mark.parametrize("count", [0, 1, SHORT_SLICE - 1, SHORT_SLICE, SHORT_SLICE + 1, KEYS])
+@pytest.mark.usefixtures("short_slices")
 def test_the_parts_make_the_answer(member: KvMember, count: int) -> None:
     """RST-03, RST-05: kvs in all, more and count in the last alone; count whatever the limit."""
     fill(member, count)
-    for limit in (-1, 0, 1, SLICE_KEYS, SLICE_KEYS + 7, KEYS, KEYS + 1):
+    for limit in (-1, 0, 1, SHORT_SLICE, SHORT_SLICE + 7, KEYS, KEYS + 1):
         for fields in ({}, {"keys_only": True}, {"revision": max(1, count // 2)}):
             request = everything(limit=limit, **fields)
             parts = list(range_parts(member.store, request))
             assert merged(parts) == at_once(member, request), request
 
 
-@settings(max_examples=60, deadline=None)
 @given(
     history=st.lists(st.tuples(st.integers(0, 12), st.booleans()), max_size=40),
     start=st.integers(0, 13),
@@ -89,6 +89,7 @@ def test_the_parts_make_the_answer_of_any_request(
 
 
 @pytest.mark.parametrize("past", [0, 10])
+@pytest.mark.usefixtures("short_slices")
 def test_what_is_written_between_parts_is_not_seen(member: KvMember, past: int) -> None:
     """RST-04: the revision is that of the first part."""
     fill(member, KEYS)
@@ -105,12 +106,13 @@ def test_what_is_written_between_parts_is_not_seen(member: KvMember, past: int) 
     assert merged(parts) == expected
 
 
+@pytest.mark.usefixtures("short_slices")
 def test_a_compaction_past_the_revision_ends_it(member: KvMember) -> None:
     """RST-06: after what was sent; and the compaction is held up by nothing."""
     fill(member, KEYS)
     parts = range_parts(member.store, everything())
     first = next(parts)
-    assert len(first.key_values) == SLICE_KEYS
+    assert len(first.key_values) == SHORT_SLICE
     member.put(b"later", b"")
     member.compact(member.revision)
     member.finish_compaction()
@@ -121,6 +123,7 @@ def test_a_compaction_past_the_revision_ends_it(member: KvMember) -> None:
     assert list(parts) == []
 
 
+@pytest.mark.usefixtures("short_slices")
 def test_a_compaction_at_the_revision_does_not_end_it(member: KvMember) -> None:
     """RST-06, RNG-10: the compact revision itself stays readable."""
     fill(member, KEYS)
@@ -132,6 +135,7 @@ def test_a_compaction_at_the_revision_does_not_end_it(member: KvMember) -> None:
     assert merged(seen + list(parts)) == expected
 
 
+@pytest.mark.usefixtures("short_slices")
 def test_a_compaction_ends_the_count_of_what_the_limit_cut_off(
     member: KvMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -166,6 +170,7 @@ def test_a_part_holds_no_more_than_a_slice_and_one_value(member: KvMember) -> No
     assert merged(parts) == at_once(member, everything())
 
 
+@pytest.mark.usefixtures("short_slices")
 def test_count_only_is_one_part(member: KvMember) -> None:
     """RST-07: limit and keys_only change nothing."""
     fill(member, KEYS)
