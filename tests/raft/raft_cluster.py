@@ -12,6 +12,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 
+from raft_messages import check_message
+
 from raft import (
     CONF_CHANGE,
     ConfChange,
@@ -28,6 +30,7 @@ from raft import (
     Ready,
     Role,
     SnapshotMeta,
+    SoftState,
     decode_conf_change,
 )
 
@@ -83,6 +86,7 @@ class Member:
     writing: list[Batch] = field(default_factory=list)
     commit_seen: int = 0
     role_seen: Role = Role.FOLLOWER
+    soft_state: SoftState | None = None
     applied: list[bytes] = field(default_factory=list)
 
     @property
@@ -92,7 +96,10 @@ class Member:
 
 
 class Cluster:
-    """Members 1..voters form the cluster; `spares` more wait to be added."""
+    """Members 1..voters form the cluster; `spares` more wait to be added.
+
+    By default they are set up as in the server: thrifty, and with tags from the start.
+    """
 
     def __init__(
         self,
@@ -100,10 +107,11 @@ class Cluster:
         spares: int = 0,
         *,
         seed: int = 0,
-        thrifty: bool = False,
+        thrifty: bool = True,
+        tags: bool = True,
         **settings: object,
     ) -> None:
-        self.thrifty = thrifty
+        self.thrifty, self.tags = thrifty, tags
         self.random = Random(seed)
         self.on_ready: Callable[[int, Ready], None] = lambda member, ready: None
         self.on_deliver: Callable[[Message, bool], None] = lambda message, ok: None
@@ -127,7 +135,7 @@ class Cluster:
         """What members found out about disks that did not keep what they had confirmed."""
         self._disk_lied = False
         self.proposed = 0
-        settings = {"election_tick": 4, **settings}
+        settings = {"election_tick": 4, "detect_rollbacks": tags, **settings}
         self.members: dict[int, Member] = {}
         for member in range(1, voters + spares + 1):
             first = member <= voters
@@ -159,9 +167,12 @@ class Cluster:
         )
         if self.thrifty:
             m.raft.be_thrifty()
+        if self.tags:
+            m.raft.start_tagging()
         m.flushed = applied
         m.commit_seen = m.raft.commit_index
         m.role_seen = Role.FOLLOWER
+        m.soft_state = SoftState(0, Role.FOLLOWER)
         self.observe(m)
 
     def crash(self, member: int, keep: int = 0) -> None:
@@ -189,7 +200,7 @@ class Cluster:
 
     def tell_commit(self, member: int) -> None:
         m = self.members[member]
-        if m.raft is not None:
+        if m.raft is not None and m.raft.commit_due:
             m.raft.tell_commit()
             self.observe(m)
 
@@ -278,13 +289,20 @@ class Cluster:
     def take_ready(self, member: int) -> bool:
         """Carry out one Ready, except that writing waits for `finish_write`."""
         m = self.members[member]
-        if m.raft is None or not m.raft.has_ready():
+        if m.raft is None:
+            return False
+        if not m.raft.has_ready():
+            assert m.raft.ready() == Ready(), "has_ready hides an effect"
             return False
         ready = m.raft.ready()
         self.on_ready(member, ready)
         if ready.lost_entries is not None:
             assert self._disk_lied, "a disk that kept everything is accused"
             self.lost.add(ready.lost_entries)
+        assert not ready.diverged or m.id in self.deposed(), "a rollback is reported without one"
+        state = SoftState(m.raft.leader, m.raft.role)
+        assert ready.soft_state == (None if state == m.soft_state else state)
+        m.soft_state = state
         self._check_entries(m, ready)
         for message in ready.messages:
             self._send(m, message)
@@ -348,7 +366,7 @@ class Cluster:
             sender.raft.report_unreachable(message.to)
 
     def _send(self, m: Member, message: Message) -> None:
-        assert message.from_ == m.id
+        check_message(message, m.id)
         term = message.term
         if message.kind is MessageKind.VOTE:
             assert self.votes.setdefault((m.id, term), m.id) == m.id, "voted twice"
@@ -390,6 +408,10 @@ class Cluster:
         """The configuration after applying `index`."""
         return self.confs[max(at for at in self.confs if at <= index)]
 
+    def deposed(self) -> set[int]:
+        """The leaders of all terms but the latest."""
+        return {member for term, member in self.leaders.items() if term < max(self.leaders)}
+
     def _check_entries(self, m: Member, ready: Ready) -> None:
         """Log matching (5.3): an (index, term) has one content and one predecessor, ever."""
         for index, (term, kind, data) in enumerate(ready.entries, ready.first_index):
@@ -428,9 +450,9 @@ class Cluster:
 
     # -- running -------------------------------------------------------------------------------
 
-    def run(self, rounds: int = 1) -> None:
+    def run(self, rounds: int = 1, *, batches: bool = True) -> None:
         """Let everything that is due happen, in order and without faults, `rounds` times or
-        until nothing happens."""
+        until nothing happens. With `batches`, that includes what a thrifty leader has kept."""
         for _ in range(rounds):
             busy = False
             for member in self.members:
@@ -440,13 +462,18 @@ class Cluster:
                 self.deliver(0)
                 busy = True
             if not busy:
-                return
+                due = [m.id for m in self.members.values() if m.raft and m.raft.commit_due]
+                if not (batches and due):
+                    return
+                for member in due:
+                    self.tell_commit(member)
 
     def heal(self) -> None:
         """End all faults."""
         self.cut = set()
         for member in self.members:
             self.restart(member)
+            self.members[member].up.expect_proposals(False)
 
     def leader(self) -> Raft | None:
         """The leader of the latest term, if it runs."""
@@ -474,7 +501,6 @@ class Cluster:
         for _ in range(60 * self.members[1].config.election_tick):
             for member in self.members:
                 self.tick(member)
-                self.tell_commit(member)
             self.run(50)
             leader = self.leader()
             if leader is None:

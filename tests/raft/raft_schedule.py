@@ -17,7 +17,6 @@ def random_settings(random: Random) -> dict[str, object]:
     """Settings small enough that windows fill up and messages are split."""
     return {
         "pre_vote": random.random() < 0.6,
-        "check_quorum": random.random() < 0.5,
         "max_inflight_messages": random.choice([1, 2, 8]),
         "max_message_bytes": random.choice([1, 40, 1 << 20]),
         "max_uncommitted_bytes": random.choice([200, 1 << 20]),
@@ -127,25 +126,37 @@ def _fault(cluster: Cluster, random: Random, member: int) -> None:
         cluster.campaign(member)
 
 
-def run_schedule(seed: int, steps: int, *, thrifty: bool = False, tags: bool = False) -> Cluster:
-    """A whole schedule: chaos for `steps` steps, then the cluster must make progress."""
+def _drive(cluster: Cluster, random: Random) -> None:
+    """One of the calls with which the server decides when messages leave, or begins to tag."""
+    member = random.choice(list(cluster.members.values()))
+    if member.raft is None:
+        return
+    choice = random.random()
+    if choice < 0.7:
+        cluster.tell_commit(member.id)
+    elif choice < 0.85:
+        member.raft.expect_proposals(random.random() < 0.3)
+    elif choice < 0.96:
+        member.raft.eager = random.random() < 0.3
+    elif member.config.detect_rollbacks:
+        member.raft.start_tagging()  # each hears of an upgrade at its own time
+
+
+def run_schedule(seed: int, steps: int, **options: object) -> Cluster:
+    """A whole schedule: chaos for `steps` steps, then the cluster must make progress. Without
+    `options` for the `Cluster`, the members are set up as in the server."""
     random = Random(seed)
     voters = random.choice([1, 2, 3, 3, 3, 4, 5])
     spares = random.choice([0, 0, 1, 2])
-    settings = {**random_settings(random), "detect_rollbacks": tags}
-    cluster = Cluster(voters, spares, seed=seed, thrifty=thrifty, **settings)
+    cluster = Cluster(voters, spares, seed=seed, **random_settings(random) | options)
     reconfigure = spares > 0 or random.random() < 0.5
     mood = Mood()
     for number in range(steps):
         if number % 80 == 0:
             mood = change_mood(cluster, random, reconfigure=reconfigure)
         step(cluster, random, mood)
-        if thrifty and random.random() < 0.1:
-            cluster.tell_commit(random.choice(list(cluster.members)))
-        if tags and random.random() < 0.005:  # each hears of the upgrade at its own time
-            raft = random.choice(list(cluster.members.values())).raft
-            if raft is not None:
-                raft.start_tagging()
+        if random.random() < 0.15:
+            _drive(cluster, random)
         while len(cluster.network) > 200:
             cluster.drop(0)
     cluster.assert_progress()

@@ -15,6 +15,8 @@ begin with # are comments. Commands (M, N are member ids):
     run               ready, persist and deliver, everything, until nothing happens; prints it
     quietly COMMAND   print nothing
     state             print each member and, of the leader, everyone's progress
+
+Entries have tags, which are random and so not printed. Leaders are not thrifty.
 """
 
 from raft_cluster import Cluster
@@ -30,6 +32,7 @@ from raft import (
     Ready,
     Transition,
     decode_conf_change,
+    untagged,
 )
 
 _CHANGES = {
@@ -61,15 +64,16 @@ def describe_entries(first: int, entries: list[Entry]) -> str:
             return f"<{describe_change(decode_conf_change(entry[2]))}>"
         return entry[2].decode() or '""'
 
-    return " ".join(f"{index}/{e[0]}:{one(e)}" for index, e in enumerate(entries, first))
+    return " ".join(f"{index}/{untagged(e[0])}:{one(e)}" for index, e in enumerate(entries, first))
 
 
 def describe_message(m: Message) -> str:
     parts = [f"{m.from_}>{m.to} {m.kind.name}"]
+    log_term = untagged(m.log_term)
     if m.term:
         parts.append(f"term={m.term}")
     if m.kind in (MessageKind.APPEND, MessageKind.VOTE, MessageKind.PRE_VOTE):
-        parts.append(f"{'prev' if m.kind is MessageKind.APPEND else 'last'}={m.index}/{m.log_term}")
+        parts.append(f"{'prev' if m.kind is MessageKind.APPEND else 'last'}={m.index}/{log_term}")
     elif m.index:
         parts.append(f"index={m.index}")
     if m.entries:
@@ -82,10 +86,10 @@ def describe_message(m: Message) -> str:
     if m.reject:
         parts.append("REJECT")
         if m.kind is MessageKind.APPEND_RESPONSE:
-            parts.append(f"hint={m.reject_hint}/{m.log_term}")
+            parts.append(f"hint={m.reject_hint}/{log_term}")
     if m.snapshot is not None:
         conf = describe_conf(m.snapshot.conf_state)
-        parts.append(f"snapshot={m.snapshot.index}/{m.snapshot.term} {conf}")
+        parts.append(f"snapshot={m.snapshot.index}/{untagged(m.snapshot.term)} {conf}")
     return " ".join(parts)
 
 
@@ -147,7 +151,7 @@ class Script:
             self._member(command, *map(int, args))
 
     def _begin(self, args: list[str]) -> None:
-        settings: dict[str, object] = {"election_tick": 10}
+        settings: dict[str, object] = {"election_tick": 10, "thrifty": False}
         numbers = []
         for arg in args:
             name, _, value = arg.partition("=")

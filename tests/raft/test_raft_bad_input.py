@@ -1,10 +1,10 @@
 """`step` takes whatever a network brings: strangers, removed members, nonsense. It never raises,
 and nothing that is committed gives way."""
 
+from random import Random
+
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
-from raft_builder import ack, append, elected, make, settle, terms_of
+from raft_builder import ack, append, elected, in_role, make, settle, tagged, terms_of
 from raft_cluster import Cluster
 
 from raft import (
@@ -21,53 +21,48 @@ from raft.types import MAX_TERM_GROWTH
 K = MessageKind
 LAST = 2**63 - 1
 """The highest term and index that the peer protocol carries."""
-small = st.integers(-1, 8) | st.just(LAST)
-entries = st.lists(
-    st.tuples(st.integers(0, 8), st.integers(0, 2), st.binary(max_size=12)), max_size=3
-)
-snapshots = st.none() | st.builds(
-    SnapshotMeta,
-    small,
-    small,
-    st.builds(ConfState, st.sampled_from([(), (1, 2, 3), (4,)]), st.sampled_from([(), (1,)])),
-)
-messages = st.builds(
-    Message,
-    st.sampled_from(MessageKind),
-    st.sampled_from([1, 1, 1, 2]),
-    st.integers(-1, 5),
-    term=small,
-    log_term=small,
-    index=small,
-    entries=entries,
-    commit=small,
-    reject=st.booleans(),
-    reject_hint=small,
-    context=small,
-    snapshot=snapshots,
-)
+
+
+def any_message(random: Random, term: int) -> Message:
+    """Nonsense, but mostly near enough to `term` and to the log to get past the first checks."""
+
+    def number() -> int:
+        return random.choice((-1, 0, 0, 0, 1, 2, 3, 4, 5, 8, LAST))
+
+    def entry_term() -> int:
+        return random.choice((tagged(1), tagged(2), tagged(term), tagged(2, branch=1), number()))
+
+    conf = ConfState(random.choice([(), (1, 2, 3), (4,)]), random.choice([(), (1,)]))
+    return Message(
+        random.choice(list(K)),
+        random.choice((1, 1, 1, 1, 2)),
+        random.choice((-1, 0, 1, 2, 2, 2, 3, 3, 9)),
+        term=term if random.random() < 0.8 else number(),
+        log_term=entry_term(),
+        index=number(),
+        entries=[
+            (entry_term(), random.randrange(3), random.randbytes(random.randrange(13)))
+            for _ in range(random.randrange(4))
+        ],
+        commit=number(),
+        reject=random.random() < 0.5,
+        reject_hint=number(),
+        context=number(),
+        snapshot=random.choice([None, SnapshotMeta(number(), entry_term(), conf)]),
+    )
 
 
 @pytest.mark.parametrize("role", list(Role))
-@settings(max_examples=settings().max_examples // 2)
-@given(st.lists(messages, max_size=12))
-def test_no_message_whatsoever_raises_or_undoes_a_commit(
-    role: Role, received: list[Message]
-) -> None:
-    raft = make(log=(1, 1, 2), commit=2, applied=2, pre_vote=role is Role.PRE_CANDIDATE)
-    if role is Role.LEADER:
-        elected(raft)
-    elif role is not Role.FOLLOWER:
-        raft.campaign()
-    assert raft.role is role
-    commit = raft.commit_index
-    for message in received:
-        raft.step(message)
-        settle(raft)
-        assert raft.commit_index >= commit
-        commit = raft.commit_index
-        if raft.first_index == 1:
-            assert terms_of(raft)[:2] == [1, 1]
+def test_no_message_whatsoever_raises_or_undoes_a_commit(role: Role) -> None:
+    for seed in range(200):
+        random = Random(seed)
+        raft = in_role(role, log=(1, 1, 2), commit=2, applied=2, tags=seed % 4 != 0)
+        for _ in range(12):
+            commit = raft.commit_index
+            raft.step(any_message(random, raft.term))
+            settle(raft)
+            assert raft.commit_index >= commit, seed
+            assert raft.first_index > 1 or terms_of(raft)[:2] == [1, 1], seed
 
 
 def test_the_last_term_there_is_leaves_terms_for_later_elections() -> None:
@@ -111,7 +106,8 @@ def test_an_unknown_kind_is_ignored() -> None:
 def test_a_message_for_another_or_from_oneself_is_ignored() -> None:
     raft = make()
     raft.step(Message(K.HEARTBEAT, 2, 3, term=5))
-    raft.step(Message(K.HEARTBEAT, 1, 1, term=5))
+    for sender in (-1, 0, 1):
+        raft.step(Message(K.HEARTBEAT, 1, sender, term=5))
     assert raft.term == 0
 
 

@@ -1,8 +1,13 @@
 """A lazy leader tells the commit index at once only to followers that wait for it."""
 
-from raft_builder import ack, elected, make, of_kind, settle
+from itertools import product
+from random import Random
 
-from raft import Message, MessageKind, Raft
+import pytest
+from raft_builder import ack, elected, make, of_kind, settle
+from raft_cluster import Cluster
+
+from raft import ConfChange, ConfChangeType, Message, MessageKind, Raft
 from raft.types import AWAITS_COMMIT
 
 K = MessageKind
@@ -41,3 +46,67 @@ def test_a_forwarded_read_gets_the_commit_index_that_it_needs_once() -> None:
     assert told(leader, accepted(leader, 2)) == []
     assert told(leader, Message(K.READ_INDEX, leader.id, 2, context=1)) == [2]
     assert told(leader, Message(K.READ_INDEX, leader.id, 2, context=2)) == []
+
+
+def test_a_commit_waits_while_proposals_are_expected_or_a_lazy_leader_is_not_told():
+    for lazy, calls in product((False, True), product(("expect", "stop", "tell"), repeat=3)):
+        leader = with_an_entry_under_way()
+        leader.lazy = lazy
+        leader.expect_proposals(True)
+        assert told(leader, accepted(leader, 2)) == []
+        expected = owed = True
+        for call in calls:
+            if call == "tell":
+                leader.tell_commit()
+            else:
+                expected = call == "expect"
+                leader.expect_proposals(expected)
+            leaves = owed and not expected and (call == "tell" or not lazy)
+            assert [m.to for m in settle(leader)] == ([2, 3] if leaves else [])
+            owed = owed and not leaves
+            assert leader.lazy == lazy and (leader.commit_due or not owed)
+
+
+def test_a_commit_that_travels_with_entries_is_not_sent_again():
+    leader = with_an_entry_under_way()
+    ack(leader, 2)
+    leader.propose([b"b"])
+    assert [m.commit for m in settle(leader)] == [2, 2]
+    leader.tell_commit()
+    assert (settle(leader), leader.commit_due) == ([], False)
+
+
+def test_a_deposed_leader_owes_no_commit():
+    for call in (Raft.tell_commit, lambda raft: raft.expect_proposals(True)):
+        leader = with_an_entry_under_way()
+        ack(leader, 2)
+        leader.step(Message(K.APPEND_RESPONSE, 1, 2, leader.term + 1, reject=True))
+        call(leader)
+        assert (settle(leader), leader.commit_due) == ([], False)
+
+
+def test_all_hear_at_once_that_a_conf_change_is_committed():
+    leader = with_an_entry_under_way()
+    leader.propose_conf_change(ConfChange(((ConfChangeType.REMOVE, 3),)))
+    settle(leader)
+    assert told(leader, accepted(leader, 2)) == [2, 3]
+
+
+@pytest.mark.parametrize("voters", [2, 3, 4, 5])
+def test_no_client_waits_for_a_batch_and_no_member_for_a_heartbeat(voters):
+    random, cluster = Random(voters), Cluster(voters)
+    leader = cluster.elect(1)
+    members = list(cluster.members.values())
+    for _ in range(40):
+        member = random.choice(members)
+        member.up.eager = random.random() < 0.2
+        if random.random() < 0.6:
+            cluster.propose(member.id, random.randint(1, 2))
+        else:
+            cluster.read(member.id)
+        cluster.run(20, batches=False)
+        assert (len(member.applied), cluster.reads_served) == (cluster.proposed, len(cluster.reads))
+        if random.random() < 0.3:
+            cluster.run(20)
+            assert {each.up.applied_index for each in members} == {leader.last_index}
+            assert not leader.commit_due

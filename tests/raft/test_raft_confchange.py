@@ -1,9 +1,11 @@
 """Membership changes: the arithmetic, its bytes, and the rules around it (section 6, thesis 4)."""
 
+from itertools import product
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from raft_builder import ack, elected, make, of_kind, settle
+from raft_builder import ack, elected, entries_in, make, of_kind, settle, streaming_leader, tagged
 from raft_cluster import Cluster
 
 from raft import (
@@ -51,13 +53,21 @@ def test_the_bytes_are_the_documented_ones() -> None:
     assert encode_conf_change(item) == bytes.fromhex("02 0001 01 0000000000000102") + b"ctx"
 
 
-@given(st.binary(max_size=40))
-def test_any_other_bytes_raise_value_error_or_are_an_encoding(data: bytes) -> None:
-    try:
-        item = decode_conf_change(data)
-    except ValueError:
-        return
-    assert encode_conf_change(item) == data
+def test_any_other_bytes_raise_value_error_or_are_an_encoding() -> None:
+    whole = encode_conf_change(change((VOTER, 1), (REMOVE, 2)))
+    for at, byte in product(range(len(whole)), (0, 1, 2, 3, 255)):
+        with pytest.raises(ValueError, match="conf change"):
+            decode_conf_change(whole[:at])
+        data = whole[:at] + bytes([byte]) + whole[at + 1 :]
+        try:
+            item = decode_conf_change(data)
+        except ValueError:
+            continue
+        assert encode_conf_change(item) == data
+    with pytest.raises(ValueError, match="id 0"):
+        decode_conf_change(whole[:-1] + b"\0")
+    with pytest.raises(ValueError, match="1025 changes"):
+        decode_conf_change(b"\0\4\1" + whole[-9:] * 1025)
 
 
 @pytest.mark.parametrize("member", [0, -1, 1 << 64])
@@ -76,35 +86,21 @@ def test_a_change_names_at_most_max_changes_members() -> None:
 # -- arithmetic ----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
-    ("item", "after"),
-    [
-        (change((VOTER, 3)), ConfState((1, 2, 3))),
-        (change((LEARNER, 3)), ConfState((1, 2), learners=(3,))),
-        (change((LEARNER, 2)), ConfState((1,), learners=(2,))),
-        (change((REMOVE, 2)), ConfState((1,))),
-        (change((REMOVE, 9)), ConfState((1, 2))),
-        (change((VOTER, 2)), ConfState((1, 2))),
-        (
-            change((VOTER, 3), (REMOVE, 1)),
-            ConfState((2, 3), (1, 2), auto_leave=True),
-        ),
-        (
-            change((VOTER, 3), how=Transition.JOINT_EXPLICIT),
-            ConfState((1, 2, 3), (1, 2)),
-        ),
-        (
-            change((VOTER, 3), (LEARNER, 2), how=Transition.JOINT_IMPLICIT),
-            ConfState((1, 3), (1, 2), (), (2,), True),
-        ),
-        (
-            change((REMOVE, 2), (LEARNER, 2), (VOTER, 2)),
-            ConfState((1, 2), (1, 2), auto_leave=True),
-        ),
-    ],
-)
-def test_a_change_leads_to(item: ConfChange, after: ConfState) -> None:
-    assert confchange.changed(ConfState((1, 2)), item) == after
+def test_each_member_ends_as_its_last_change_says_and_several_changes_are_joint() -> None:
+    before = ConfState((1, 2, 8), learners=(3,))
+    single = list(product(ConfChangeType, (2, 3, 16)))
+    for parts, how in product([*product(single), *product(single, single)], Transition):
+        last = {1: VOTER, 2: VOTER, 8: VOTER, 3: LEARNER} | {member: kind for kind, member in parts}
+        voters = tuple(member for member in sorted(last) if last[member] is VOTER)
+        learners = tuple(member for member in sorted(last) if last[member] is LEARNER)
+        after = confchange.changed(before, ConfChange(parts, how))
+        if len(parts) > 1 or how is not Transition.AUTO:
+            now = tuple(member for member in learners if member not in before.voters)
+            later = tuple(member for member in learners if member in before.voters)
+            auto_leave = how is not Transition.JOINT_EXPLICIT
+            assert after == ConfState(voters, before.voters, now, later, auto_leave)
+            after = confchange.changed(after, ConfChange())
+        assert after == ConfState(voters, learners=learners)
 
 
 def test_a_demoted_voter_is_a_learner_once_the_joint_configuration_is_left() -> None:
@@ -123,7 +119,7 @@ def test_a_demoted_voter_is_a_learner_once_the_joint_configuration_is_left() -> 
     ],
 )
 def test_a_change_that_does_not_fit_is_an_error(conf: ConfState, item: ConfChange) -> None:
-    with pytest.raises(ConfChangeError):
+    with pytest.raises(ConfChangeError, match=r"no voter|joint"):
         confchange.changed(conf, item)
 
 
@@ -150,13 +146,6 @@ def test_majorities_before_and_after_a_change_overlap(
 # -- the rules around it -------------------------------------------------------------------------
 
 
-def _settled_leader(**settings: object) -> Raft:
-    leader = elected(make(**settings))  # type: ignore[arg-type]
-    for member in leader.tracker.peers:
-        ack(leader, member)
-    return leader
-
-
 def _refused(leader: Raft, item: ConfChange) -> DropReason:
     with pytest.raises(ProposalDropped) as refusal:
         leader.propose_conf_change(item)
@@ -172,7 +161,7 @@ def test_a_new_leader_commits_in_its_term_before_it_changes_the_configuration() 
 
 
 def test_scenario_7625_one_change_at_a_time_until_it_is_applied() -> None:
-    leader = _settled_leader()
+    leader = streaming_leader()
     leader.propose_conf_change(change((VOTER, 4)))
     assert _refused(leader, change((VOTER, 5))) is DropReason.CONF_CHANGE_PENDING
     settle(leader)
@@ -204,7 +193,7 @@ def test_a_change_inherited_from_an_earlier_leader_blocks_another_one() -> None:
 
 @pytest.mark.parametrize("item", [ConfChange(), change((REMOVE, 1), (REMOVE, 2), (REMOVE, 3))])
 def test_a_change_that_does_not_fit_is_refused_before_it_is_logged(item: ConfChange) -> None:
-    assert _refused(_settled_leader(), item) is DropReason.CONF_CHANGE_INVALID
+    assert _refused(streaming_leader(), item) is DropReason.CONF_CHANGE_INVALID
 
 
 @pytest.mark.parametrize("item", [ConfChange(), change((REMOVE, 1), (REMOVE, 2), (REMOVE, 3))])
@@ -357,7 +346,7 @@ def test_scenario_38_an_answer_to_a_vote_commits_only_the_very_entry_it_names(
     candidate = make(log=(1, 1), term=3)
     candidate.campaign()
     settle(candidate)
-    candidate.step(Message(K.VOTE_RESPONSE, 1, 2, 4, log_term=commit_term, commit=2, reject=True))
+    candidate.step(Message(K.VOTE_RESPONSE, 1, 2, 4, tagged(commit_term), commit=2, reject=True))
     assert candidate.commit_index == commit
 
 
@@ -378,7 +367,7 @@ def test_shrinking_the_quorum_commits_what_waited_for_it() -> None:
 
 
 def test_a_transfer_to_a_member_that_is_removed_ends() -> None:
-    leader = _settled_leader()
+    leader = streaming_leader()
     leader.transfer_leadership(3)
     leader.apply_conf_change(change((REMOVE, 3)))
     assert leader.transferee == 0
@@ -415,3 +404,41 @@ def test_a_member_promoted_and_restarted_knows_its_configuration() -> None:
     cluster.assert_progress()
     confs = {m.up.conf_state for m in cluster.members.values()}
     assert confs == {ConfState((1, 2, 3, 4))}
+
+
+def test_a_smaller_quorum_releases_the_entries_and_reads_that_it_has_confirmed() -> None:
+    leader = streaming_leader(voters=(1, 2))
+    leader.propose([b"a"])
+    leader.read_index(7)
+    settle(leader)
+    leader.apply_conf_change(change((REMOVE, 2)))
+    assert (leader.commit_index, leader.ready().read_states) == (2, [(7, 1)])
+
+
+def test_a_leader_and_its_transfer_last_while_their_members_vote_in_either_half() -> None:
+    for kind, member, how in product(ConfChangeType, (1, 2, 3), Transition):
+        leader = streaming_leader()
+        leader.transfer_leadership(2)
+        conf = leader.apply_conf_change(change((kind, member), how=how))
+        voters = {*conf.voters, *conf.voters_outgoing}
+        assert leader.leader == (1 if 1 in voters else 0)
+        assert leader.transferee == (2 if voters >= {1, 2} else 0)
+
+
+def test_a_new_leader_leaves_a_joint_configuration_once_after_its_first_commit() -> None:
+    leader = elected(make(conf=ConfState((1, 2), (1, 2, 3), auto_leave=True)))
+    assert leader.last_index == 1
+    ack(leader, 2)
+    assert [e[1:] for e in entries_in(leader)[1:]] == [(CONF_CHANGE, encode_conf_change(change()))]
+
+
+def test_a_candidate_gives_up_when_it_learns_that_a_change_is_committed() -> None:
+    for campaigns in (True, False):
+        raft = make()
+        entry = (tagged(1), CONF_CHANGE, encode_conf_change(change((VOTER, 4))))
+        raft.step(Message(K.APPEND, 1, 2, 1, entries=[entry]))
+        if campaigns:
+            raft.campaign()
+        settle(raft)
+        raft.step(Message(K.VOTE_RESPONSE, 1, 3, raft.term, tagged(1), commit=1))
+        assert (raft.role, raft.leader) == (Role.FOLLOWER, 0 if campaigns else 2)

@@ -2,7 +2,7 @@
 limits of the package, each reached once."""
 
 import pytest
-from raft_builder import ack, answer, elected, make, of_kind, settle
+from raft_builder import ack, answer, elected, make, of_kind, settle, streaming_leader
 
 from raft import (
     ENTRY_OVERHEAD,
@@ -21,14 +21,6 @@ from raft import (
 )
 
 K = MessageKind
-
-
-def streaming_leader(**options: object) -> Raft:
-    """A leader whose two followers are in step."""
-    leader = elected(make(**options))  # type: ignore[arg-type]
-    ack(leader, 2)
-    ack(leader, 3)
-    return leader
 
 
 def state_of(leader: Raft, member: int) -> ProgressState:
@@ -64,7 +56,7 @@ def test_a_commit_notice_asks_for_no_answer_and_gets_none() -> None:
     settle(leader)
     (notice,) = [m for m in ack(leader, 3) if m.to == 2]
     assert (notice.kind, notice.entries, notice.context) == (K.APPEND, (), NO_ANSWER)
-    follower = make(2, log=(1, 1))
+    follower = make(2, log=(notice.log_term,) * 2)
     follower.step(notice)
     assert (settle(follower), follower.commit_index) == ([], 2)
     gap = make(3, log=(1,))
@@ -221,12 +213,21 @@ def test_max_pending_reads_bounds_reads_at_a_leader_and_at_a_follower() -> None:
             raft.read_index(0)
 
 
-def test_reads_served_make_room_for_others() -> None:
-    leader = elected(make(voters=(1,)))
-    for _ in range(3):
-        for context in range(MAX_PENDING_READS):
+def test_reads_that_are_served_or_dropped_make_room_for_as_many_others(monkeypatch) -> None:
+    monkeypatch.setattr("raft.read_only.MAX_PENDING_READS", 3)
+    leader = streaming_leader()
+    for deposed in (False, True, False, False):
+        for context in range(3):
             leader.read_index(context)
-        assert len(leader.ready().read_states) == MAX_PENDING_READS
+            request = settle(leader)[0]
+        with pytest.raises(ReadIndexDropped):
+            leader.read_index(3)
+        if deposed:
+            leader.step(Message(K.HEARTBEAT, 1, 2, leader.term + 1))
+            ack(elected(leader), 2)
+        else:
+            leader.step(answer(request, K.HEARTBEAT_RESPONSE, context=request.context))
+            assert leader.ready().read_states == [(n, leader.commit_index) for n in range(3)]
 
 
 def test_max_forwarded_batches_forgets_the_oldest() -> None:
@@ -258,10 +259,3 @@ def test_max_forwarded_batches_forgets_the_oldest() -> None:
 def test_a_setting_out_of_range_is_named(options: dict[str, int], named: str) -> None:
     with pytest.raises(ValueError, match=named):
         Config(**options)  # type: ignore[arg-type]
-
-
-def test_a_start_state_that_contradicts_itself_is_refused() -> None:
-    with pytest.raises(ValueError, match="applied 4"):
-        make(log=(1,), applied=4)
-    with pytest.raises(ValueError, match="commit 4"):
-        make(log=(1,), commit=4)

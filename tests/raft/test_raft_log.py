@@ -1,9 +1,11 @@
 """The in-memory log against a plain model of it, and its answers about terms."""
 
+from contextlib import nullcontext
 from dataclasses import dataclass, field
+from itertools import combinations_with_replacement, product
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import (
     RuleBasedStateMachine,
@@ -12,69 +14,85 @@ from hypothesis.stateful import (
     precondition,
     rule,
 )
-from raft_builder import entries_of
+from raft_builder import entries_of, tagged
 
-from raft import ENTRY_OVERHEAD, NORMAL, Entry, Log, SnapshotMeta
+from raft import CONF_CHANGE, ENTRY_OVERHEAD, NORMAL, Entry, HardState, Log, SnapshotMeta
+from raft.types import TERM_MASK
 
-
-def log_of(*terms: int, after: int = 0, after_term: int = 0) -> Log:
-    return Log(SnapshotMeta(after, after_term), entries_of(*terms), after, after)
-
-
-terms = st.lists(st.integers(1, 5), max_size=12).map(sorted)
+LOGS = [log for n in range(4) for log in combinations_with_replacement((2, 3, 4), n)]
 
 
-@given(terms, st.integers(0, 14), st.integers(0, 6))
-def test_find_conflict_by_term_is_the_last_index_that_could_agree(
-    log: list[int], index: int, term: int
-) -> None:
-    found = log_of(*log).find_conflict_by_term(index, term)
-    could = [i for i in range(min(index, len(log)) + 1) if ([0, *log])[i] <= term]
-    assert found == max(could)
+def log_of(*terms: int, commit: int = 5, applied: int = 5) -> Log:
+    """Tagged entries after a snapshot at index 5 and term 2."""
+    entries = entries_of(*map(tagged, terms))
+    return Log(SnapshotMeta(5, tagged(2)), entries, commit, applied, TERM_MASK)
 
 
-@pytest.mark.parametrize(
-    ("index", "term", "found"), [(3, 9, 9), (10, 2, 9), (10, 3, 10), (12, 3, 11)]
-)
-def test_find_conflict_by_term_says_when_only_a_snapshot_helps(
-    index: int, term: int, found: int
-) -> None:
-    assert log_of(3, 4, after=10, after_term=3).find_conflict_by_term(index, term) == found
+def test_find_conflict_by_term_is_the_last_index_that_could_agree() -> None:
+    for log, index, term in product(LOGS, range(3, 10), range(1, 6)):
+        could = [i for i, here in enumerate((2, *log), 5) if i <= index and here <= term]
+        assert log_of(*log).find_conflict_by_term(index, tagged(term)) == max(could, default=4)
 
 
-@given(terms, st.data())
-def test_find_conflict_is_the_first_entry_that_differs_or_is_missing(
-    log: list[int], data: st.DataObject
-) -> None:
-    first = data.draw(st.integers(1, len(log) + 1))
-    new = data.draw(st.lists(st.integers(1, 5), max_size=8).map(sorted))
-    found = log_of(*log).find_conflict(first, [(term, NORMAL, b"") for term in new])
-    same = 0
-    while same < len(new) and log[first - 1 :][same : same + 1] == [new[same]]:
-        same += 1
-    assert found == same
+def test_find_conflict_is_the_first_entry_that_differs_or_is_missing() -> None:
+    for log, new, skip in product(LOGS, LOGS, range(5)):
+        same = max(n for n in range(len(new) + 1) if log[skip : skip + n] == new[:n])
+        assert log_of(*log).find_conflict(6 + skip, entries_of(*map(tagged, new))) == same
 
 
-@given(
-    st.lists(st.integers(0, 60), min_size=1, max_size=20),
-    st.integers(0, 20),
-    st.integers(0, 20),
-    st.integers(1, 300),
-)
-def test_slice_is_the_longest_prefix_within_both_limits(
-    sizes: list[int], a: int, b: int, limit: int
-) -> None:
-    entries = [(1, NORMAL, bytes(size)) for size in sizes]
-    log = Log(SnapshotMeta(5, 1), entries, 5, 5)
-    lo, hi = sorted((min(a, len(sizes)), min(b, len(sizes))))
-    got = log.slice(lo + 6, hi + 6, limit)
-    wanted = sizes[lo:hi]
-    fits = [
-        n
-        for n in range(len(wanted) + 1)
-        if sum(wanted[:n]) <= limit and n * ENTRY_OVERHEAD <= limit
+def test_slice_is_the_longest_prefix_within_both_limits() -> None:
+    for sizes in product((0, 2 * ENTRY_OVERHEAD + 1), repeat=4):
+        entries = [(term, NORMAL, bytes(size)) for term, size in enumerate(sizes, 1)]
+        log = Log(SnapshotMeta(5, 1), entries, 5, 5)
+        for lo, hi in combinations_with_replacement(range(5), 2):
+            costs = [max(sum(sizes[lo : lo + n]), n * ENTRY_OVERHEAD) for n in range(1, 5)]
+            for limit in (*costs, *(cost - 1 for cost in costs)):
+                count = max(1, sum(cost <= limit for cost in costs))
+                assert log.slice(lo + 6, hi + 6, limit) == entries[lo:hi][:count]
+
+
+def test_a_conf_change_is_unapplied_from_its_commit_until_it_is_applied() -> None:
+    for at, applied, commit in product(range(5, 9), repeat=3):
+        entries = [(1, CONF_CHANGE if index == at else NORMAL, b"") for index in (6, 7, 8)]
+        log = Log(SnapshotMeta(5, 1), entries, commit, applied)
+        assert log.has_unapplied_conf_change() == (applied < at <= commit)
+
+
+def test_the_log_refuses_exactly_the_indexes_that_would_break_it() -> None:
+    allowed = [
+        (Log.truncate, range(8, 10)),
+        (Log.commit_to, range(7, 10)),
+        (Log.applied_to, range(7)),
+        (Log.compact, range(7)),
+        (lambda log, index: log.restore(SnapshotMeta(index, 3)), range(8, 12)),
+        (lambda log, index: log.slice(index, 8, 1), range(6, 9)),
+        (lambda log, index: log.slice(8, index, 1), range(8, 11)),
+        (lambda log, index: log.find_conflict(index, []), range(6, 12)),
     ]
-    assert [len(entry[2]) for entry in got] == wanted[: max(max(fits), min(1, len(wanted)))]
+    for (call, indexes), index in product(allowed, range(4, 12)):
+        with nullcontext() if index in indexes else pytest.raises(AssertionError):
+            call(log_of(2, 2, 2, 2, commit=7, applied=6), index)
+    with pytest.raises(AssertionError):
+        log_of(2).take_committed(1)
+
+
+def test_an_appended_list_is_shared_until_its_entries_are_replaced() -> None:
+    """The driver recognises the list, and does not encode it again."""
+    log, entries = log_of(2), entries_of(3, 3)
+    assert log.append(entries) == 8 and log.slice(7, 9, 100) is entries
+    log.truncate(7)
+    log.append(tuple(entries_of(4, 4)))
+    assert log.slice(7, 9, 100) == entries_of(4, 4)
+    assert log.slice(6, 8, 100) is log.slice(6, 8, 100)
+
+
+def test_the_names_of_the_first_release_still_write_the_log() -> None:
+    log, entries = log_of(), entries_of(3, 3, 3)
+    log.append(entries)
+    log.saved_index = 6
+    assert log.has_unsaved and log.take_unsaved(1, HardState(3, 2, 5)) == (7, entries[1:])
+    batch = log.saved(1)
+    assert (batch.term, batch.vote, log.saved_index, log.stable_index) == (3, 2, 8, 8)
 
 
 @dataclass

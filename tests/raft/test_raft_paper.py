@@ -12,9 +12,11 @@ from raft_builder import (
     append,
     carry_out,
     elected,
+    entries_in,
     make,
     of_kind,
     settle,
+    tagged,
     terms_of,
 )
 
@@ -180,12 +182,12 @@ def test_5_3_a_proposal_is_appended_and_sent_in_parallel_with_its_predecessor() 
     leader = elected(make())
     ack(leader, 2)
     ack(leader, 3)
+    term = leader.log.last_term
     leader.propose([b"a", b"b"])
     ready = leader.ready()
     assert (ready.first_index, [e[2] for e in ready.entries]) == (2, [b"a", b"b"])
     assert [(m.to, m.index, m.log_term, list(m.entries)) for m in ready.messages] == [
-        (2, 1, 1, [(1, 0, b"a"), (1, 0, b"b")]),
-        (3, 1, 1, [(1, 0, b"a"), (1, 0, b"b")]),
+        (to, 1, term, [(term, 0, b"a"), (term, 0, b"b")]) for to in (2, 3)
     ]
 
 
@@ -325,11 +327,11 @@ def test_5_3_a_refusal_skips_a_whole_term() -> None:
             index=101,
             reject=True,
             reject_hint=101,
-            log_term=2,
+            log_term=tagged(2),
         )
     )
     trips = 0
-    while follower.last_index != leader.last_index or follower.log.last_term != leader.term:
+    while entries_in(follower) != entries_in(leader):
         trips += 1
         for message in settle(leader):
             follower.step(message)
@@ -367,7 +369,7 @@ def test_5_4_1_a_vote_goes_only_to_a_log_at_least_as_up_to_date(
     log: tuple[int, ...], index: int, log_term: int, granted: bool
 ) -> None:
     raft = make(log=log)
-    raft.step(Message(K.VOTE, 1, 2, term=3, index=index, log_term=log_term))
+    raft.step(Message(K.VOTE, 1, 2, term=3, index=index, log_term=tagged(log_term)))
     (response,) = settle(raft)
     assert (response.kind, response.reject, response.term) == (K.VOTE_RESPONSE, not granted, 3)
 
@@ -375,7 +377,7 @@ def test_5_4_1_a_vote_goes_only_to_a_log_at_least_as_up_to_date(
 def test_5_4_1_a_candidate_shows_its_last_entry() -> None:
     raft = make(log=(1, 3, 4))
     raft.campaign()
-    assert {(m.index, m.log_term, m.term) for m in settle(raft)} == {(3, 4, 5)}
+    assert {(m.index, m.log_term, m.term) for m in settle(raft)} == {(3, tagged(4), 5)}
 
 
 def test_5_4_2_entries_of_earlier_terms_are_not_committed_by_counting() -> None:
@@ -436,7 +438,7 @@ def test_7_a_follower_that_needs_compacted_entries_gets_a_snapshot() -> None:
     leader.step(Message(K.APPEND_RESPONSE, 1, 3, leader.term, index=3, reject=True))
     (message,) = settle(leader)
     assert message.kind is K.SNAPSHOT and message.snapshot is not None
-    assert (message.snapshot.index, message.snapshot.term) == (leader.applied_index, leader.term)
+    assert message.snapshot[:2] == (leader.applied_index, leader.log.last_term)
     assert message.snapshot.conf_state == leader.conf_state
 
 
@@ -477,7 +479,7 @@ def test_7_a_follower_with_the_snapshots_file_is_streamed_to_again() -> None:
 
 def test_7_a_snapshot_replaces_the_whole_log() -> None:
     raft = make(log=(1, 1, 1), commit=1)
-    meta = SnapshotMeta(9, 2, ConfState((1, 2, 3), learners=(4,)))
+    meta = SnapshotMeta(9, tagged(2), ConfState((1, 2, 3), learners=(4,)))
     raft.step(Message(K.SNAPSHOT, 1, 2, term=2, snapshot=meta))
     ready = raft.ready()
     assert (ready.snapshot, ready.entries, ready.messages) == (meta, [], [])
@@ -492,7 +494,7 @@ def test_7_a_snapshot_of_a_prefix_keeps_the_entries_after_it() -> None:
     """ "If the follower receives a snapshot that describes a prefix of its log [...] entries
     following the snapshot are still valid and must be retained." """
     raft = make(log=(1, 2, 2, 2), commit=1)
-    meta = SnapshotMeta(3, 2, ConfState((1, 2, 3)))
+    meta = SnapshotMeta(3, tagged(2), ConfState((1, 2, 3)))
     raft.step(Message(K.SNAPSHOT, 1, 2, term=2, snapshot=meta))
     messages = settle(raft)
     assert terms_of(raft) == [1, 2, 2, 2] and raft.commit_index == 3
@@ -501,7 +503,7 @@ def test_7_a_snapshot_of_a_prefix_keeps_the_entries_after_it() -> None:
 
 def test_7_an_old_snapshot_is_answered_with_what_is_committed() -> None:
     raft = make(log=(1, 1, 1), commit=3)
-    meta = SnapshotMeta(2, 1, ConfState((1, 2, 3)))
+    meta = SnapshotMeta(2, tagged(1), ConfState((1, 2, 3)))
     raft.step(Message(K.SNAPSHOT, 1, 2, term=1, snapshot=meta))
     ready = raft.ready()
     assert ready.snapshot is None
@@ -513,7 +515,7 @@ def test_7_an_old_snapshot_is_answered_with_what_is_committed() -> None:
 
 def test_8_a_leader_begins_its_term_with_an_empty_entry() -> None:
     leader = elected(make(log=(1,), term=3))
-    assert leader.log.slice(2, 3, 1) == [(4, 0, b"")]
+    assert (terms_of(leader), entries_in(leader)[-1][1:]) == ([1, 4], (0, b""))
 
 
 def test_8_a_read_waits_until_the_leader_has_committed_in_its_term() -> None:

@@ -4,9 +4,9 @@ Rules: `raft/__init__.py`. The paper (figure 2, "updated on stable storage befor
 responding to RPCs") writes before it speaks; here only messages that depend on a batch wait.
 """
 
-from raft_builder import ack, append, carry_out, elected, make, settle, terms_of
+from raft_builder import ack, append, carry_out, elected, make, settle, tagged, terms_of
 
-from raft import ConfState, HardState, Message, MessageKind, Raft, Role, SnapshotMeta
+from raft import ConfState, HardState, Message, MessageKind, Raft, Role, SnapshotMeta, untagged
 
 K = MessageKind
 
@@ -31,7 +31,7 @@ def test_followers_alone_can_commit_but_nothing_is_applied_before_it_is_durable_
     assert leader.commit_index == 2
     assert [e[2] for e in leader.ready().committed] == [b""]
     leader.persisted(token)
-    assert leader.ready().committed == [(leader.term, 0, b"a")]
+    assert leader.ready().committed == [(leader.log.last_term, 0, b"a")]
 
 
 def test_a_leaders_own_entries_count_only_once_they_are_durable() -> None:
@@ -54,7 +54,7 @@ def test_a_single_member_leads_and_commits_only_once_it_is_durable() -> None:
     entry = raft.ready()
     assert (raft.commit_index, entry.committed) == (0, [])
     raft.persisted(entry.token)
-    assert raft.ready().committed == [(1, 0, b"")]
+    assert raft.ready().committed == [(raft.log.last_term, 0, b"")]
 
 
 def test_a_candidate_waits_for_its_own_vote_even_if_the_others_suffice() -> None:
@@ -118,7 +118,7 @@ def _replaced_while_writing() -> tuple[Raft, int, int]:
     first = follower.ready()
     follower.step(append(follower, 1, 1, 2, 2, leader=3, commit=3))
     second = follower.ready()
-    assert (second.first_index, [e[0] for e in second.entries]) == (2, [2, 2])
+    assert (second.first_index, [untagged(e[0]) for e in second.entries]) == (2, [2, 2])
     return follower, first.token, second.token
 
 
@@ -126,11 +126,11 @@ def test_an_old_token_does_not_make_replaced_entries_stable() -> None:
     follower, first, second = _replaced_while_writing()
     follower.persisted(first)
     assert follower.log.stable_index == 1
-    assert [e[0] for e in follower.ready().committed] == [1]
+    assert [untagged(e[0]) for e in follower.ready().committed] == [1]
     follower.persisted(second)
     assert follower.log.stable_index == 3
     ready = follower.ready()
-    assert (ready.committed_first, [e[0] for e in ready.committed]) == (2, [2, 2])
+    assert (ready.committed_first, [untagged(e[0]) for e in ready.committed]) == (2, [2, 2])
     assert terms_of(follower) == [1, 2, 2]
 
 
@@ -139,14 +139,14 @@ def test_a_replacement_handed_out_before_anything_was_durable_restarts_at_its_in
     follower.step(append(follower, 0, 0, 1, 1, 1))
     follower.step(append(follower, 1, 1, 2, leader=3))
     ready = follower.ready()
-    assert (ready.first_index, [e[0] for e in ready.entries]) == (1, [1, 2])
+    assert (ready.first_index, [untagged(e[0]) for e in ready.entries]) == (1, [1, 2])
 
 
 def test_a_snapshot_outdates_batches_under_way() -> None:
     follower = make()
     follower.step(append(follower, 0, 0, *[1] * 9))
     first = follower.ready()
-    meta = SnapshotMeta(5, 2, ConfState((1, 2, 3)))
+    meta = SnapshotMeta(5, tagged(2), ConfState((1, 2, 3)))
     follower.step(Message(K.SNAPSHOT, 1, 3, 2, snapshot=meta))
     follower.step(append(follower, 5, 2, 2, 2, leader=3, commit=7))
     second = follower.ready()
@@ -201,3 +201,12 @@ def test_what_was_not_durable_at_a_crash_is_never_acknowledged() -> None:
     restarted.step(append(restarted, 2, 1, 1))
     (refusal,) = settle(restarted)
     assert lost.messages_after and (refusal.reject, refusal.reject_hint) == (True, 1)
+
+
+def test_a_write_in_parts_commits_no_more_than_it_holds_and_is_acknowledged_last(monkeypatch):
+    monkeypatch.setattr("raft.raft.MAX_WRITTEN_BYTES", 1)
+    follower = make()
+    follower.step(append(follower, 0, 0, 1, 1, 1, commit=2))
+    parts = [follower.ready() for _ in range(3)]
+    assert [part.hard_state for part in parts] == [(1, 0, 1), (1, 0, 2), None]
+    assert [len(part.messages + part.messages_after) for part in parts] == [0, 0, 1]

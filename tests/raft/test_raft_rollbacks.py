@@ -1,25 +1,25 @@
 """Any members go back to copies of their disks, and no log or read mixes two branches."""
 
 from collections import Counter
-from copy import deepcopy
+from dataclasses import replace
 from random import Random
 
 import pytest
-from raft_builder import ack, elected, make, settle
 from raft_cluster import Disk
-from raft_schedule import run_schedule
 
 from raft import (
     Config,
     ConfState,
     HardState,
-    Message,
     MessageKind,
     Raft,
     Role,
     SnapshotMeta,
-    untagged,
 )
+
+
+def copy_of(disk):
+    return replace(disk, entries=list(disk.entries))
 
 
 class Rollbacks:
@@ -30,8 +30,8 @@ class Rollbacks:
         voters = tuple(range(1, self.random.choice((3, 3, 5)) + 1))
         self.pre_vote = self.random.random() < 0.5
         first = Disk(HardState(1, 0, 1), SnapshotMeta(1, 1, ConfState(voters)))
-        self.disks = {member: deepcopy(first) for member in voters}
-        self.copies = {member: [deepcopy(first)] for member in voters}
+        self.disks = {member: copy_of(first) for member in voters}
+        self.copies = {member: [copy_of(first)] for member in voters}
         self.members, self.network, self.cut_off = {}, [], set()
         self.before = {}
         """Data of an entry -> all data before it in the log of the leader that appended it."""
@@ -49,6 +49,7 @@ class Rollbacks:
             applied=1,
             random=Random(self.random.random()),
         )
+        raft.be_thrifty()
         if self.detect:
             raft.start_tagging()
         self.network = [m for m in self.network if member not in (m.to, m.from_)]
@@ -94,6 +95,7 @@ class Rollbacks:
         if self.network and event < 0.7:
             self.deliver()
         elif event < 0.88:
+            raft.tell_commit()
             raft.tick()
         elif event < 0.93 and raft.role is Role.LEADER:
             self.seen["proposed"] += 1
@@ -101,12 +103,12 @@ class Rollbacks:
         elif event < 0.97 and raft.leader:
             raft.read_index(1)
         elif 0.97 <= event < 0.992:
-            self.copies[member].append(deepcopy(self.disks[member]))
+            self.copies[member].append(copy_of(self.disks[member]))
         elif 0.992 <= event < 0.997:
             self.cut_off = {each for each in self.members if random.random() < 0.3}
         elif event >= 0.997:
             for each in random.sample(list(self.members), random.randint(1, len(self.members))):
-                self.disks[each] = deepcopy(random.choice(self.copies[each]))
+                self.disks[each] = copy_of(random.choice(self.copies[each]))
                 self.start(each)
         self.carry_out(member)
 
@@ -124,40 +126,3 @@ def test_no_rollback_mixes_the_entries_of_two_branches():
 def test_without_tags_the_same_rollbacks_do_mix_them():
     with pytest.raises(AssertionError, match="a mixed"):
         sum((Rollbacks(seed, detect=False).run() for seed in range(60)), Counter())
-
-
-def test_ordinary_schedules_keep_every_property_while_members_begin_to_tag():
-    clusters = [run_schedule(seed, 2000, tags=True) for seed in range(20)]
-    terms = {term for cluster in clusters for term in cluster.committed_terms.values()}
-    assert {untagged(term) == term for term in terms} == {True, False}
-
-
-def test_a_leader_that_begins_to_tag_keeps_its_term_and_appends_an_empty_entry():
-    leader = elected(make(detect_rollbacks=True))
-    term = leader.term
-    leader.start_tagging()
-    [(tagged, _, data)] = leader.log.slice(leader.last_index, leader.last_index + 1, 100)
-    assert (leader.term, untagged(tagged), data) == (term, term, b"") and term < tagged < 2**63
-
-
-def test_a_program_that_does_not_ask_gets_no_tags_and_no_new_fields():
-    with pytest.raises(ValueError, match="detect_rollbacks"):
-        make().start_tagging()
-    leader = elected(make())
-    ack(leader, 2)
-    leader.tick()
-    heartbeats = [m for m in settle(leader) if m.kind is MessageKind.HEARTBEAT]
-    assert leader.log.last_term == leader.term and {m.log_term for m in heartbeats} == {0}
-    follower = make(2)
-    follower.step(Message(MessageKind.HEARTBEAT, 2, 1, leader.term))
-    assert [(m.commit, m.log_term) for m in settle(follower)] == [(0, 0)]
-
-
-@pytest.mark.parametrize(("commit", "wins"), [(1, True), (9, False)])
-def test_a_vote_does_not_count_for_a_candidate_that_lacks_the_voters_commit(commit, wins):
-    candidate = make(log=(1, 3), detect_rollbacks=True)
-    candidate.campaign()
-    settle(candidate)
-    vote = Message(MessageKind.VOTE_RESPONSE, 1, 2, candidate.term, log_term=1, commit=commit)
-    candidate.step(vote)
-    assert (candidate.role is Role.LEADER) == wins

@@ -16,22 +16,40 @@ from hypothesis.stateful import (
 from raft_cluster import Cluster
 from raft_schedule import run_schedule
 
-from raft import ConfChange, ConfChangeType, Transition
+from raft import ConfChange, ConfChangeType, Transition, untagged
 
 SEEDS = 60
 STEPS = 2000
+VARIANTS = {
+    "upgrading": {"tags": False, "detect_rollbacks": True},
+    "defaults of the library": {"tags": False, "thrifty": False},
+    # Without the leader's lease, far more elections overlap.
+    "no lease": {"check_quorum": False},
+    "no lease, not thrifty": {"check_quorum": False, "thrifty": False},
+}
+
+
+def run_ten(first: int, **options: object) -> set[bool]:
+    """Run ten schedules. Returns, for the entries that they commit, whether they have a tag."""
+    clusters = [run_schedule(seed, STEPS, **options) for seed in range(first, first + 10)]
+    # Chaos in which nothing happens proves nothing.
+    assert sum(each.max_commit for each in clusters) > 100
+    assert sum(each.reads_served for each in clusters) > 20
+    assert sum(len(each.leaders) for each in clusters) > 15
+    return {term != untagged(term) for each in clusters for term, _, _ in each.committed.values()}
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, 10))
 def test_long_schedules_keep_every_safety_property_and_end_in_progress(first: int) -> None:
-    commits = served = leaders = 0
-    for seed in range(first, first + 10):
-        cluster = run_schedule(seed, STEPS)
-        commits += cluster.max_commit
-        served += cluster.reads_served
-        leaders += len(cluster.leaders)
-    # Chaos in which nothing happens proves nothing.
-    assert commits > 100 and served > 20 and leaders > 15
+    assert run_ten(first) == {True}
+
+
+@pytest.mark.parametrize("first", [100, 110])
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_schedules_also_hold_with_other_options_than_the_servers(variant: str, first: int) -> None:
+    options = VARIANTS[variant]
+    tags = {False, True} if variant == "upgrading" else {options.get("tags", True)}
+    assert run_ten(first, **options) == tags
 
 
 def test_schedules_hold_when_the_log_is_written_entry_by_entry(
@@ -98,6 +116,10 @@ class ChaosMachine(RuleBasedStateMachine):
         self, member: int, changes: list[tuple[ConfChangeType, int]], how: Transition
     ) -> None:
         self.cluster.change_conf(member, ConfChange(tuple(changes), how))
+
+    @rule(member=some_member)
+    def tell_commit(self, member: int) -> None:
+        self.cluster.tell_commit(member)
 
     @rule(member=some_member)
     def take_ready(self, member: int) -> None:

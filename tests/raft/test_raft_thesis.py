@@ -2,7 +2,7 @@
 clients and CheckQuorum (6.2), ReadIndex (6.4), PreVote (9.6)."""
 
 import pytest
-from raft_builder import ELECTION_TICK, ack, answer, append, elected, make, of_kind, settle
+from raft_builder import ELECTION_TICK, ack, answer, append, elected, make, of_kind, settle, tagged
 from raft_cluster import Cluster
 
 from raft import (
@@ -405,7 +405,7 @@ def test_9_6_a_pre_vote_won_in_an_earlier_term_does_not_count() -> None:
 @pytest.mark.parametrize(("index", "log_term"), [(1, 2), (9, 1)])
 def test_9_6_a_pre_vote_needs_an_up_to_date_log(index: int, log_term: int) -> None:
     voter = make(log=(1, 2))
-    voter.step(Message(K.PRE_VOTE, 1, 2, term=9, index=index, log_term=log_term))
+    voter.step(Message(K.PRE_VOTE, 1, 2, term=9, index=index, log_term=tagged(log_term)))
     (response,) = settle(voter)
     assert (response.reject, response.term) == (True, 2)
 

@@ -1,10 +1,20 @@
 """A thrifty leader asks at once only the followers that a quorum or a client needs."""
 
+from itertools import product
+
 import pytest
 from raft_builder import ack, elected, make, of_kind, settle
-from raft_schedule import run_schedule
 
-from raft import ConfChange, ConfChangeType, ConfState, Message, MessageKind, Role
+from raft import (
+    ENTRY_OVERHEAD,
+    ConfChange,
+    ConfChangeType,
+    ConfState,
+    Message,
+    MessageKind,
+    Role,
+    Transition,
+)
 from raft.thrifty import MAX_BATCH_BYTES
 from raft.types import AWAITS_COMMIT
 
@@ -170,14 +180,46 @@ def test_a_successor_does_not_wait_out_the_turn_of_one_that_lacks_entries(thrift
     assert (member.role is Role.PRE_CANDIDATE) == thrifty
 
 
-def test_random_schedules_keep_every_safety_property_and_end_in_progress():
-    clusters = [run_schedule(seed, 2000, thrifty=True) for seed in range(20)]
-    assert sum(each.max_commit for each in clusters) > 200
-    assert sum(each.reads_served for each in clusters) > 40
-
-
 def test_a_follower_that_has_read_gets_the_next_entries_at_once():
     leader = leading()
     leader.step(Message(K.READ_INDEX, 1, 3, context=1))
     settle(leader)
     assert write(leader) == [2, 3]
+
+
+def test_a_batch_leaves_with_the_byte_that_fills_it():
+    for size, asked in ((MAX_BATCH_BYTES - 1, [2]), (MAX_BATCH_BYTES, [2, 3])):
+        assert write(leading(), bytes(size - ENTRY_OVERHEAD)) == asked
+
+
+def test_a_joint_configuration_asks_all():
+    leader = leading()
+    leader.apply_conf_change(ConfChange(((ConfChangeType.REMOVE, 2),), Transition.JOINT_EXPLICIT))
+    assert (write(leader), read(leader)) == ([2, 3], [2, 3])
+
+
+def test_a_read_is_repeated_at_most_once_and_only_to_voters_while_it_waits():
+    for confirmed, removed in product((False, True), repeat=2):
+        leader = leading()
+        leader.tell_commit()
+        read(leader)
+        if confirmed:
+            confirm(leader, 2)
+        if removed:
+            leader.apply_conf_change(ConfChange(((ConfChangeType.REMOVE, 3),)))
+        assert len(of_kind(batch(leader), K.HEARTBEAT)) == (0 if confirmed or removed else 1)
+        write(leader)
+        ack(leader, 2)
+        assert not of_kind(batch(leader), K.HEARTBEAT)
+
+
+def test_a_batch_is_due_exactly_while_a_follower_lacks_an_entry_or_a_commit():
+    leader = leading()
+    leader.tell_commit()
+    ack(leader, 2)
+    assert not leader.commit_due
+    write(leader)
+    assert with_entries(batch(leader)) == [3]
+    leader.step(Message(K.APPEND_RESPONSE, 1, 2, leader.term, index=2, context=AWAITS_COMMIT))
+    assert [m.to for m in settle(leader)] == [2]
+    assert [(m.to, m.commit) for m in batch(leader)] == [(3, 2)]
