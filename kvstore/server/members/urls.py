@@ -33,16 +33,18 @@ def check_url(text: str) -> str:
     scheme, separator, rest = text.partition("://")
     if not separator or scheme not in _SCHEMES:
         raise UrlError(f"URL scheme must be http, https, unix, or unixs: {text}")
+    # `urlsplit` would skip a newline, but the peer handshake separates URLs by it.
+    if any(c < " " or c == "\x7f" for c in rest):
+        raise UrlError(f"invalid control character in URL: {text}")
     if scheme in ("unix", "unixs"):
         return text
-    authority, slash, path = rest.partition("/")
     try:
         host, port = split_host_port(text)
     except ValueError:
         raise UrlError(f'URL address does not have the form "host:port": {text}') from None
-    if slash or path or urlsplit(text).query or urlsplit(text).fragment:
+    if "/" in rest or urlsplit(text).query or urlsplit(text).fragment:
         raise UrlError(f"URL must not contain a path: {text}")
-    if "@" in authority or not _is_host(host):
+    if "@" in rest or not _is_host(host):
         raise UrlError(f"URL host is not valid: {text}")
     if port > _MAX_PORT:
         raise UrlError(f"URL port is above {_MAX_PORT}: {text}")
@@ -55,7 +57,7 @@ def _is_host(host: str) -> bool:
         host.encode("idna")
     except UnicodeError:
         return False
-    return not any(ord(c) <= 32 or ord(c) == 127 for c in host)
+    return " " not in host
 
 
 def split_host_port(url: str) -> tuple[str, int]:
