@@ -60,10 +60,6 @@ class Permissions:
         known = self._known.get(user)
         return known if known is not None else self._build(user)
 
-    def is_root(self, user: str) -> bool:
-        """Return whether a user has role root."""
-        return self.of(user).root
-
     def _build(self, name: str) -> Grants:
         user = self._users.get(name)
         if user is None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kvstore.api.errors import EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.pb.auth_pb2 import Permission
 from kvstore.server.auth.store import AuthStore
@@ -49,3 +50,12 @@ def enabled_store(*grants: Grant, backend: MemoryBackend | None = None) -> AuthS
 def as_user(store: AuthStore, name: str) -> Identity:
     """Return who a user is at this moment."""
     return Identity(name, store.revision)
+
+
+def error_of(call, *arguments):
+    """Return the status with which a call fails, or None."""
+    try:
+        call(*arguments)
+    except EtcdError as error:
+        return error.status
+    return None

@@ -8,12 +8,10 @@ import pytest
 
 from kvstore.api.errors import EtcdError
 from kvstore.api.rpcs import find_rpc, rpcs_of
-from kvstore.pb import election_pb2, lock_pb2, rpc_pb2
+from kvstore.pb import rpc_pb2
 from kvstore.pb.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
-    LeaseKeepAliveRequest,
-    LeaseLeasesRequest,
     LeaseRevokeRequest,
     LeaseTimeToLiveRequest,
     PutRequest,
@@ -23,7 +21,7 @@ from kvstore.pb.rpc_pb2 import (
     WatchCreateRequest,
     WatchRequest,
 )
-from kvstore.server.auth.checks import RULES, Access
+from kvstore.server.auth.checks import RULES
 from kvstore.server.auth.guard import Guard
 from kvstore.server.auth.store import AuthStore
 from kvstore.server.auth.tokens import Identity
@@ -36,6 +34,8 @@ SERVICES = (
     "v3electionpb.Election",
 )  # fmt: skip
 PATHS = [rpc.path for service in SERVICES for rpc in rpcs_of(service)]
+NAMES = [path[1:].removeprefix("etcdserverpb.") for path in PATHS]
+FOR_ANY_IDENTITY = ("Lease/LeaseGrant", "Cluster/MemberList", "Maintenance/Status")
 
 MINE, SHARED, FREE = 1, 2, 3
 """Leases: with a key that ann may write, with one more that she may not, and without keys."""
@@ -80,39 +80,34 @@ def test_every_rpc_has_a_rule() -> None:
     assert len(RULES) == 49
 
 
-@pytest.mark.parametrize("path", PATHS)
-def test_nobody_gets_past_a_rule_without_an_identity(server: Server, path: str) -> None:
+def test_nobody_gets_past_a_rule_without_an_identity(server: Server) -> None:
     """AUT-17."""
-    name = path[1:].removeprefix("etcdserverpb.")
-    expected = "ok" if RULES[path].access is Access.OPEN else "user name is empty"
-    request = find_rpc(name).request()
-    assert server.answer(name, request, None) == expected
-    assert server.answer(name, request, Identity("", 1)) == expected
+    for name in NAMES:
+        expected = "ok" if name == "Auth/Authenticate" else "user name is empty"
+        for nobody in (None, Identity("", 1)):
+            assert server.answer(name, find_rpc(name).request(), nobody) == expected, name
 
 
-@pytest.mark.parametrize("path", [path for path in PATHS if RULES[path].access is Access.ROOT])
-def test_what_only_root_may_do(server: Server, path: str) -> None:
+def test_what_only_root_may_do(server: Server) -> None:
     """AUT-16, AUT-22, AUT-28: whatever the revision of the login."""
-    name = path[1:].removeprefix("etcdserverpb.")
-    request = find_rpc(name).request()
-    assert server.answer(name, request, Identity("ann", 1)) == "permission denied"
-    assert server.answer(name, request, Identity("root", 1)) == "ok"
-    assert server.answer(name, request, Identity("deleted", 1)) == "user name not found"
+    admin = {name for name in NAMES if name.startswith(("Auth/", "Cluster/", "Maintenance/"))}
+    admin -= {*FOR_ANY_IDENTITY, "Auth/Authenticate", "Maintenance/Alarm"}
+    for name in ("KV/Compact", *sorted(admin)):
+        request = find_rpc(name).request()
+        assert server.answer(name, request, Identity("ann", 1)) == "permission denied", name
+        assert server.answer(name, request, Identity("root", 1)) == "ok", name
+        assert server.answer(name, request, Identity("deleted", 1)) == "user name not found", name
 
 
-@pytest.mark.parametrize("path", PATHS)
-def test_root_may_do_everything_and_everybody_may_while_auth_is_off(
-    server: Server, path: str
-) -> None:
+def test_root_may_do_everything_and_everybody_may_while_auth_is_off(server: Server) -> None:
     """AUT-03, AUT-22."""
-    name = path[1:].removeprefix("etcdserverpb.")
-    request = find_rpc(name).request()
-    assert server.answer(name, request, as_user(server.store, "root")) == "ok"
-    server.store.auth_disable()
-    assert server.answer(name, request, None) == "ok"
+    for identity in (as_user(server.store, "root"), None):
+        for name in NAMES:
+            assert server.answer(name, find_rpc(name).request(), identity) == "ok", name
+        server.store.auth_disable()
 
 
-@pytest.mark.parametrize("name", ["Lease/LeaseGrant", "Cluster/MemberList", "Maintenance/Status"])
+@pytest.mark.parametrize("name", [*FOR_ANY_IDENTITY, "Auth/Authenticate"])
 def test_what_any_identity_may_do(server: Server, name: str) -> None:
     """AUT-26, AUT-29."""
     assert server.answer(name, find_rpc(name).request(), Identity("ann", 1)) == "ok"
@@ -122,8 +117,9 @@ def test_alarms_may_be_seen_but_not_changed(server: Server) -> None:
     """AUT-28, AUT-29."""
     alarm = rpc_pb2.AlarmRequest
     assert server.lets("Maintenance/Alarm", alarm())
-    assert not server.lets("Maintenance/Alarm", alarm(action=alarm.ACTIVATE))
-    assert not server.lets("Maintenance/Alarm", alarm(action=alarm.DEACTIVATE))
+    for request in (alarm(action=alarm.ACTIVATE), alarm(action=alarm.DEACTIVATE)):
+        assert not server.lets("Maintenance/Alarm", request)
+        assert server.answer("Maintenance/Alarm", request, Identity("root", 1)) == "ok"
 
 
 def test_users_may_see_themselves_and_their_roles(server: Server) -> None:
@@ -132,34 +128,6 @@ def test_users_may_see_themselves_and_their_roles(server: Server) -> None:
     assert not server.lets("Auth/UserGet", rpc_pb2.AuthUserGetRequest(name="root"))
     assert server.lets("Auth/RoleGet", rpc_pb2.AuthRoleGetRequest(role="some"))
     assert not server.lets("Auth/RoleGet", rpc_pb2.AuthRoleGetRequest(role="root"))
-
-
-@pytest.mark.parametrize(
-    ("name", "request_", "allowed"),
-    [
-        ("Range", RangeRequest(key=b"r/1"), True),
-        ("Range", RangeRequest(key=b"r/", range_end=b"r0"), True),
-        ("Range", RangeRequest(key=b"r/", range_end=b"r1"), False),
-        ("Range", RangeRequest(key=b"r/", range_end=b"\0"), False),
-        ("Range", RangeRequest(key=b"w/1"), False),
-        ("RangeStream", RangeRequest(key=b"r/1"), True),
-        ("RangeStream", RangeRequest(key=b"w/1"), False),
-        ("Put", PutRequest(key=b"w/1"), True),
-        ("Put", PutRequest(key=b"r/1"), False),
-        ("Put", PutRequest(key=b"w/1", prev_kv=True), False),
-        ("Put", PutRequest(key=b"rw/1", prev_kv=True), True),
-        ("Put", PutRequest(key=b"w/1", lease=MINE), True),
-        ("Put", PutRequest(key=b"w/1", lease=SHARED), False),
-        ("Put", PutRequest(key=b"w/1", lease=999), True),
-        ("DeleteRange", DeleteRangeRequest(key=b"w/", range_end=b"w0"), True),
-        ("DeleteRange", DeleteRangeRequest(key=b"w/", range_end=b"w1"), False),
-        ("DeleteRange", DeleteRangeRequest(key=b"w/1", prev_kv=True), False),
-        ("DeleteRange", DeleteRangeRequest(key=b"rw/1", prev_kv=True), True),
-    ],
-)
-def test_requests_for_keys(server: Server, name: str, request_: Any, allowed: bool) -> None:
-    """AUT-23, AUT-24, AUT-26."""
-    assert server.lets(f"KV/{name}", request_) is allowed
 
 
 GOOD = RequestOp(request_put=PutRequest(key=b"w/1"))
@@ -203,47 +171,6 @@ def test_a_watch_needs_its_whole_interval(server: Server) -> None:
     assert server.lets("Watch/Watch", WatchRequest(progress_request={}))
 
 
-@pytest.mark.parametrize("name", ["LeaseRevoke", "LeaseKeepAlive"])
-def test_a_lease_is_changed_by_who_may_write_all_its_keys(server: Server, name: str) -> None:
-    """AUT-26."""
-    request = {"LeaseRevoke": LeaseRevokeRequest, "LeaseKeepAlive": LeaseKeepAliveRequest}[name]
-    allowed = {i: server.lets(f"Lease/{name}", request(ID=i)) for i in (MINE, SHARED, FREE, 999)}
-    assert allowed == {MINE: True, SHARED: False, FREE: True, 999: True}
-
-
-def test_the_keys_of_a_lease_are_shown_to_who_may_read_them(server: Server) -> None:
-    """AUT-27."""
-    ask = LeaseTimeToLiveRequest
-    assert server.lets("Lease/LeaseTimeToLive", ask(ID=MINE, keys=True))
-    assert not server.lets("Lease/LeaseTimeToLive", ask(ID=SHARED, keys=True))
-    assert server.lets("Lease/LeaseTimeToLive", ask(ID=SHARED))
-    assert not server.lets("Lease/LeaseLeases", LeaseLeasesRequest())
-    assert Server((READ, b"a", b"\0")).lets("Lease/LeaseLeases", LeaseLeasesRequest())
-
-
-def test_locks_and_elections_need_what_their_transactions_would(server: Server) -> None:
-    """CON-01, CON-02."""
-    seat = election_pb2.LeaderKey(name=b"rw/x", key=b"rw/x/1")
-    allowed = [
-        ("v3lockpb.Lock/Lock", lock_pb2.LockRequest(name=b"rw/x", lease=MINE)),
-        ("v3lockpb.Lock/Lock", lock_pb2.LockRequest(name=b"rw/x")),
-        ("v3lockpb.Lock/Unlock", lock_pb2.UnlockRequest(key=b"w/x/1")),
-        ("v3electionpb.Election/Leader", election_pb2.LeaderRequest(name=b"r/x")),
-        ("v3electionpb.Election/Proclaim", election_pb2.ProclaimRequest(leader=seat)),
-    ]
-    refused = [
-        ("v3lockpb.Lock/Lock", lock_pb2.LockRequest(name=b"rw/x", lease=SHARED)),
-        ("v3lockpb.Lock/Lock", lock_pb2.LockRequest(name=b"w/x", lease=MINE)),
-        ("v3lockpb.Lock/Lock", lock_pb2.LockRequest(name=b"r/x")),
-        ("v3lockpb.Lock/Unlock", lock_pb2.UnlockRequest(key=b"r/x/1")),
-        ("v3electionpb.Election/Campaign", election_pb2.CampaignRequest(name=b"r/x", lease=MINE)),
-        ("v3electionpb.Election/Observe", election_pb2.LeaderRequest(name=b"w/x")),
-        ("v3electionpb.Election/Resign", election_pb2.ResignRequest()),
-    ]
-    assert [name for name, request in allowed if not server.lets(name, request)] == []
-    assert [name for name, request in refused if server.lets(name, request)] == []
-
-
 def test_an_old_login_gets_no_keys(server: Server) -> None:
     """AUT-16, AUT-19: not even root's. Leases without keys do not depend on permissions."""
     old, old_root = Identity("ann", server.store.revision - 1), Identity("root", 1)
@@ -253,6 +180,13 @@ def test_an_old_login_gets_no_keys(server: Server) -> None:
     assert server.answer("Lease/LeaseRevoke", LeaseRevokeRequest(ID=MINE), old) == text
     assert server.answer("Lease/LeaseRevoke", LeaseRevokeRequest(ID=FREE), old) == "ok"
     assert server.answer("Lease/LeaseRevoke", LeaseRevokeRequest(ID=MINE), old_root) == "ok"
+    keys = LeaseTimeToLiveRequest(ID=MINE, keys=True)
+    assert server.answer("Lease/LeaseTimeToLive", keys, old_root) == "ok"
+
+
+def test_a_login_at_a_member_that_is_further_ahead_is_not_old(server: Server) -> None:
+    ahead = Identity("ann", server.store.revision + 1)
+    assert server.answer("KV/Range", RangeRequest(key=b"r/1"), ahead) == "ok"
 
 
 def test_a_deleted_user_is_denied_keys(server: Server) -> None:

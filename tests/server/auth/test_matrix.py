@@ -62,11 +62,13 @@ def test_without_authentication_all_callers_get_what_etcd_gives(world: World) ->
     assert differences(world, questions(), OFF) == []
 
 
+@pytest.mark.medium
 def test_with_authentication_each_caller_gets_what_etcd_gives(world: World) -> None:
     """AUT-07, AUT-11, AUT-17, AUT-22..30, WCH-52, WCH-53, CLU-17."""
     assert differences(world, questions(), ON) == []
 
 
+@pytest.mark.medium
 def test_users_and_roles_make_no_revisions(world: World) -> None:
     """AUT-10."""
     before = world.root("KV/Range", key=b"in/a").header.revision

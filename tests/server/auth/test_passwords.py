@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+import bcrypt
 import pytest
 
 from kvstore.api.errors import EtcdError
 from kvstore.pb.auth_pb2 import UserAddOptions
 from kvstore.pb.rpc_pb2 import AuthUserAddRequest, AuthUserChangePasswordRequest
 from kvstore.server.auth.passwords import (
-    DEFAULT_COST,
-    MAX_PASSWORD_BYTES,
     MIN_COST,
     hash_password,
     is_right,
@@ -29,13 +28,14 @@ def test_only_the_same_password_is_right(password: str) -> None:
 
 
 def test_a_password_of_73_bytes_cannot_be_set_but_logs_in_by_its_first_72() -> None:
-    longest = "p" * MAX_PASSWORD_BYTES
-    with pytest.raises(EtcdError, match=r"^bcrypt: password length exceeds 72 bytes$"):
-        hash_password(longest + "p", MIN_COST)
+    longest = "p" * 72
+    for password in (longest + "p", longest[1:] + "ü"):
+        with pytest.raises(EtcdError, match=r"^bcrypt: password length exceeds 72 bytes$"):
+            hash_password(password, MIN_COST)
     assert is_right(longest + "p", hash_password(longest, MIN_COST).encode())
 
 
-@pytest.mark.parametrize("hashed", [b"", b"no hash", b"$2b$04$short"])
+@pytest.mark.parametrize("hashed", [b"", b"no hash", b"$2b$04$short", b"x" * 60])
 def test_no_password_is_right_without_a_hash(hashed: bytes) -> None:
     """AUT-06: unknown users and users without password."""
     assert not is_right("", hashed, MIN_COST)
@@ -54,12 +54,34 @@ def test_the_log_gets_the_hash_only(kind: Any) -> None:
 def test_a_user_without_password_gets_no_hash() -> None:
     """AUT-06."""
     options = UserAddOptions(no_password=True)
-    entry = without_password(AuthUserAddRequest(name="cn", password="x", options=options))
+    request = AuthUserAddRequest(name="cn", password="x", hashedPassword="y", options=options)
+    entry = without_password(request)
     assert entry == AuthUserAddRequest(name="cn", options=options)
 
 
-@pytest.mark.parametrize(
-    ("flag", "cost"), [(3, DEFAULT_COST), (4, 4), (31, 31), (32, DEFAULT_COST)]
-)
+@pytest.mark.parametrize(("flag", "cost"), [(3, 10), (4, 4), (31, 31), (32, 10)])
 def test_an_unknown_cost_becomes_the_default(flag: int, cost: int) -> None:
     assert usable_cost(flag) == cost
+
+
+def test_a_hash_has_the_given_cost_and_a_salt_of_its_own():
+    request = AuthUserAddRequest(name="ann", password="secret")
+    for cost in (4, 5):
+        hashes = {without_password(request, cost).hashedPassword for _ in range(2)}
+        assert [each[:7] for each in hashes] == [f"$2b$0{cost}$"] * 2
+
+
+def test_an_unknown_user_costs_a_whole_comparison_and_is_refused_even_if_it_matches(monkeypatch):
+    """The time of a refusal must not tell which users exist."""
+    compare, compared = bcrypt.checkpw, []
+
+    def matches(secret, hashed):
+        compared.append((hashed[:7], len(hashed), compare(secret, hashed)))
+        return True
+
+    monkeypatch.setattr(bcrypt, "checkpw", matches)
+    assert not is_right("secret", b"", 5)
+    # bcrypt 4.0 would panic on these.
+    whole = hash_password("secret", MIN_COST).encode()
+    assert not any(is_right("secret", whole[:cut]) for cut in range(1, len(whole)))
+    assert compared == [(b"$2b$05$", len(whole), False)]

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-import pytest
+from itertools import combinations_with_replacement, product
+
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
@@ -53,25 +54,6 @@ def test_an_interval_is_covered_if_permissions_lead_through_it_without_a_gap(
     assert Ranges(granted).covers(start, end) == covered_step_by_step(granted, start, end)
 
 
-@pytest.mark.parametrize(
-    ("granted", "asked", "covered"),
-    [
-        ([(b"a", b"b"), (b"b", b"c")], (b"a", b"c"), True),
-        ([(b"a", b"c"), (b"b", b"d")], (b"a", b"d"), True),
-        ([(b"a", b""), (b"a\0", b"b")], (b"a", b"b"), True),
-        ([(b"a", b"b"), (b"b\0", b"c")], (b"a", b"c"), False),
-        ([(b"a", b"z")], (b"a", FROM_KEY), False),
-        ([(b"a", b"c"), (b"b", FROM_KEY)], (b"a", FROM_KEY), True),
-        ([(b"b", FROM_KEY)], (b"a", FROM_KEY), False),
-    ],
-)
-def test_neighbours_are_joined_and_gaps_are_not(
-    granted: list[tuple[bytes, bytes]], asked: tuple[bytes, bytes], covered: bool
-) -> None:
-    """AUT-23: a request from a key on needs an open-ended permission."""
-    assert Ranges(granted).covers(*asked) is covered
-
-
 def test_a_permission_for_the_empty_key_gives_no_other() -> None:
     """Its end would read as the mark for all keys."""
     assert not Ranges([(b"", b"")]).covers(b"a")
@@ -81,3 +63,16 @@ def test_a_request_for_an_empty_interval_needs_its_first_key() -> None:
     ranges = Ranges([(b"b", b"d")])
     assert ranges.covers(b"c", b"a")
     assert not ranges.covers(b"d", b"a")
+
+
+def test_any_three_permissions_on_neighbouring_keys_cover_exactly_their_union():
+    """AUT-23."""
+    keys = (b"a", b"a\0", b"b", b"c")
+    every = list(product(keys, (b"", FROM_KEY, *keys[1:])))
+    # With one key from each gap, these stand for all keys.
+    probes = (*keys, b"ax", b"bx", b"cx")
+    members = {one: {each for each in probes if contains(one, each)} for one in every}
+    for granted in combinations_with_replacement(reversed(every), 3):
+        ranges, union = Ranges(granted), set().union(*map(members.get, granted))
+        for asked, wanted in members.items():
+            assert ranges.covers(*asked) == ({asked[0], *wanted} <= union), (granted, asked)

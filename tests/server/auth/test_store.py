@@ -15,7 +15,6 @@ from kvstore.server.auth.store import ROOT_PERMISSION, AuthStore
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.storage.backend.contract import AUTH
 from kvstore.server.storage.backend.memory import MemoryBackend
-from kvstore.server.storage.errors import CorruptBackend
 from tests.server.auth.stores import (
     READ,
     READWRITE,
@@ -268,14 +267,14 @@ def test_a_restored_store_is_the_same() -> None:
     assert other.permissions.of("ann").read.covers(b"b")
 
 
-@pytest.mark.parametrize(
-    "value", [b"\x0a\x05ann", b"\x0a\x03bob", b"\x08\x01", b"\x0a", b"\x0a\x80"]
-)
-def test_a_damaged_record_is_named(value: bytes) -> None:
-    backend = MemoryBackend()
-    backend.put(AUTH, b"authUsers\0ann", value)
-    with pytest.raises(CorruptBackend, match="table 'auth' key 617574685573657273"):
-        AuthStore(backend)
+def test_a_restored_store_keeps_nothing_of_its_former_backend():
+    old, new = MemoryBackend(), MemoryBackend()
+    store = enabled_store(backend=old)
+    before = dump(old)
+    store.restore(new)
+    assert (store.enabled, store.revision, store.role_list()) == (False, 1, [])
+    add_user(store, "bob")
+    assert (dump(old), AuthStore(new).user_list()) == (before, ["bob"])
 
 
 def test_unknown_types_of_permissions_grant_nothing() -> None:

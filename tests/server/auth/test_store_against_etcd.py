@@ -154,6 +154,7 @@ def without_hash(stored: dict[bytes, bytes]) -> dict[bytes, bytes]:
     return plain
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 def test_users_and_roles_change_as_in_etcd(etcd: Etcd, tmp_path: Path, seed: int) -> None:
     """AUT-01, AUT-02, AUT-04, AUT-05, AUT-07, AUT-08, AUT-09, AUT-21: errors, revision, records."""

@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from kvstore.api.errors import EtcdError
+from kvstore.api.errors import INVALID_AUTH_TOKEN, EtcdError
 from kvstore.server.auth.tokens import (
     TTL_S,
     Identity,
@@ -15,6 +15,7 @@ from kvstore.server.auth.tokens import (
     may_come,
     pick_letters,
 )
+from tests.server.auth.stores import error_of
 
 ANN = Identity("ann", 5)
 
@@ -57,26 +58,6 @@ def test_unknown_tokens_are_refused_whatever_their_index() -> None:
     assert not any(is_known(tokens, token, 0.0) for token in ("", "x", "x.1", "x.99999999"))
 
 
-def test_the_token_unused_for_longest_makes_room() -> None:
-    tokens = SimpleTokens(limit=2)
-    first, second = (tokens.issue(ANN, letter * 16, 1, 0.0) for letter in "ab")
-    assert is_known(tokens, first, 10.0)
-    third = tokens.issue(ANN, "c" * 16, 1, 11.0)
-    assert [is_known(tokens, token, 12.0) for token in (first, second, third)] == [
-        True,
-        False,
-        True,
-    ]
-
-
-def test_expired_tokens_leave_the_memory() -> None:
-    tokens = SimpleTokens()
-    for index in range(10):
-        tokens.issue(ANN, "a" * 16, index, 0.0)
-    tokens.issue(ANN, "a" * 16, 10, TTL_S)
-    assert len(tokens) == 1
-
-
 def test_only_the_tokens_of_one_user_are_forgotten() -> None:
     """AUT-14."""
     tokens = SimpleTokens()
@@ -89,8 +70,31 @@ def test_only_the_tokens_of_one_user_are_forgotten() -> None:
 @pytest.mark.parametrize(
     ("token", "coming"),
     [("x.11", True), ("x.10", False), ("x." + "9" * 19, True), ("x." + "9" * 20, False),
-     ("x", False), ("x.", False), ("x.-1", False), ("x.²", False), ("x." + "9" * 9999, False)],
+     ("x", False), ("x.", False), ("x.-1", False), ("x.²", False), ("x." + "9" * 9999, False),
+     ("x.٢٢", False), ("x.1.11", True)],
 )  # fmt: skip
 def test_waiting_is_worthwhile_for_later_entries_only(token: str, coming: bool) -> None:
     """AUT-13."""
     assert may_come(token, applied=10) is coming
+
+
+@pytest.mark.parametrize("limit", [1, 3, 100])
+def test_the_valid_tokens_are_the_most_recently_used_that_have_not_expired(limit):
+    """AUT-14, AUT-16."""
+    draw, ttl_s = random.Random(limit), 12
+    tokens, owners, used = SimpleTokens(ttl_s, limit), {}, {}
+    for now in range(1000):
+        used = {token: at for token, at in used.items() if now < at + ttl_s}
+        revision = draw.choice((5, 5, 5, 6))
+        if not owners or draw.random() < 0.3:
+            user = draw.choice(("ann", "bob"))
+            token = tokens.issue(Identity(user, revision), "x", now, now)
+            owners[token], used[token] = user, now
+            if len(used) > limit:
+                del used[min(used, key=used.get)]
+            assert len(tokens) == len(used)
+        elif (token := draw.choice(list(owners)[-6:])) in used:
+            assert tokens.identify(token, revision, now) == (owners[token], revision)
+            used[token] = now
+        else:
+            assert error_of(tokens.identify, token, revision, now) == INVALID_AUTH_TOKEN
