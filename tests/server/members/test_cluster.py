@@ -1,12 +1,12 @@
 """Member and cluster ids, the member list in the backend, and its changes."""
 
 from dataclasses import replace
+from hashlib import sha1
+from itertools import product
 
 import pytest
 
 from kvstore.api.errors import (
-    MEMBER_EXIST,
-    MEMBER_NOT_ENOUGH_STARTED,
     MEMBER_NOT_FOUND,
     MEMBER_NOT_LEARNER,
     PEER_URL_EXIST,
@@ -14,9 +14,12 @@ from kvstore.api.errors import (
     EtcdError,
 )
 from kvstore.api.version import VERSION
+from kvstore.pb.rpc_pb2 import Member
 from kvstore.server.formats import FIRST_LEVEL, LEVEL, LEVELS
 from kvstore.server.members.cluster import Cluster, MemberInfo
-from kvstore.server.members.ids import compute_cluster_id, compute_member_id
+from kvstore.server.members.identity import Claim
+from kvstore.server.members.ids import compute_cluster_id, compute_member_id, fresh_member_id
+from kvstore.server.storage.backend.contract import MEMBERS, META
 from kvstore.server.storage.backend.memory import MemoryBackend
 
 THREE = {f"m{i}": (f"http://127.0.0.1:{2380 + i}",) for i in range(3)}
@@ -32,7 +35,8 @@ def test_ids_are_those_that_etcd_computes_from_the_same_flags() -> None:
 def test_ids_do_not_depend_on_the_order_of_urls_and_members() -> None:
     urls = ["http://10.0.0.1:2380", "http://10.0.0.2:2380"]
     assert compute_member_id(urls, "t") == compute_member_id(urls[::-1], "t")
-    assert compute_cluster_id([1, 2, 3]) == compute_cluster_id([3, 1, 2])
+    digest = sha1(bytes(7) + b"\1" + bytes(7) + b"\2").hexdigest()
+    assert compute_cluster_id([1, 2]) == compute_cluster_id([2, 1]) == int(digest[:16], 16)
 
 
 def test_another_token_makes_another_cluster() -> None:
@@ -61,13 +65,6 @@ def test_member_list_survives_a_restart() -> None:
     assert not listed[1].clientURLs
 
 
-def test_publication_of_an_unknown_member_changes_nothing() -> None:
-    cluster = Cluster.bootstrap(MemoryBackend(), THREE, "token")
-    before = dict(cluster.members)
-    cluster.publish(12345, "stranger", ())
-    assert cluster.members == before
-
-
 def test_an_empty_backend_holds_no_cluster() -> None:
     assert Cluster.load(MemoryBackend()) is None
 
@@ -86,7 +83,8 @@ def test_a_new_cluster_forgets_the_members_of_a_restored_one() -> None:
 
 def test_the_level_is_the_lowest_of_all_members_and_never_goes_back() -> None:
     """HTP-06. Learners count, and so does a member that is away: it may come back older."""
-    cluster = three()
+    backend = MemoryBackend()
+    cluster = Cluster.bootstrap(backend, THREE, "token")
     one, two, learner = sorted(cluster.members)
     cluster.members[learner] = replace(cluster.members[learner], is_learner=True)
     assert cluster.level_due({one: 5}) == FIRST_LEVEL, "a first decision needs nobody"
@@ -96,7 +94,7 @@ def test_the_level_is_the_lowest_of_all_members_and_never_goes_back() -> None:
     cluster.raise_level(4)
     assert cluster.level_due({one: 5, two: 3, learner: 4}) is None
     cluster.raise_level(3)
-    assert cluster.level == 4
+    assert cluster.level == Cluster.load(backend).level == 4
 
 
 def test_the_cluster_version_is_that_of_the_announced_release() -> None:
@@ -180,15 +178,6 @@ def test_id_of_a_refused_addition_is_barred() -> None:
     added(cluster, 78, *first.peer_urls)
 
 
-def test_an_existing_id_is_refused_and_stays_a_member() -> None:
-    cluster = three()
-    added(cluster, 77, "http://127.0.0.1:1")
-    with pytest.raises(EtcdError) as caught:
-        added(cluster, 77, "http://127.0.0.1:2")
-    assert caught.value.status is MEMBER_EXIST
-    assert cluster.members[77].peer_urls == ("http://127.0.0.1:1",)
-
-
 def test_learners_are_limited_and_only_learners_are_promoted() -> None:
     """CLU-06, CLU-13: the limit is that of the member which proposed the addition."""
     cluster = three()
@@ -204,12 +193,83 @@ def test_learners_are_limited_and_only_learners_are_promoted() -> None:
     assert caught.value.status is MEMBER_NOT_LEARNER
 
 
-def test_the_last_voter_cannot_be_removed() -> None:
-    cluster = Cluster.bootstrap(MemoryBackend(), {"m": ("http://127.0.0.1:1",)}, "token")
-    [only] = cluster.members
-    added(cluster, 77, "http://127.0.0.1:2", learner=True)
-    with pytest.raises(EtcdError) as caught:
-        cluster.remove(only)
-    assert caught.value.status is MEMBER_NOT_ENOUGH_STARTED
-    cluster.remove(77)
-    assert list(cluster.members) == [only]
+def test_the_id_of_an_added_member_hashes_its_sorted_urls_and_all_bits_of_the_salt():
+    salt = int.from_bytes(b"12345678", "big")
+    for urls in (["http://a:1", "http://b:1"], ["http://b:1", "http://a:1"]):
+        expected = int(sha1(b"http://a:1http://b:112345678").hexdigest()[:16], 16)
+        assert fresh_member_id(urls, salt) == compute_member_id(urls, "12345678") == expected
+
+
+def rows(backend):
+    return {table: dict(backend.scan(table, b"", None)) for table in (META, MEMBERS)}
+
+
+def state(cluster):
+    public = {name: value for name, value in vars(cluster).items() if not name.startswith("_")}
+    return public | {"terms": cluster.terms.at(9)}
+
+
+def change_everything(cluster):
+    added(cluster, 1, "p", learner=True)
+    added(cluster, 3, "q")
+    cluster.remove(3)
+    cluster.publish(1, "one", ("c",))
+    cluster.record_claim(1, Claim(6, 70), new=False)
+    cluster.raise_level(4)
+    cluster.terms.begin(5, (1 << 40) + 2)
+
+
+def only_member_two(backend):
+    return Cluster.write(backend, 0x102, [MemberInfo(2, "", ("a", "b"))])
+
+
+def test_the_stored_rows_are_those_that_other_releases_write():
+    backend = MemoryBackend()
+    before = rows(backend)[META]
+    change_everything(only_member_two(backend))
+    assert rows(backend)[META] == before | {
+        b"cluster_id": bytes(6) + b"\1\2",
+        b"cluster_level": b"4",
+        b"first_token": b"70",
+        b"term/" + bytes(7) + b"\5": b"\0\0\1\0\0\0\0\2",
+    }
+    values = (
+        b'{"name": "one", "peer_urls": ["p"], "client_urls": ["c"], "is_learner": true,'
+        b' "claim": [6, 70]}',
+        b'{"name": "", "peer_urls": ["a", "b"], "client_urls": [], "is_learner": false}',
+        b'{"removed": true}',
+    )
+    assert rows(backend)[MEMBERS] == {i.to_bytes(8, "big"): row for i, row in enumerate(values, 1)}
+
+
+def test_a_new_member_list_leaves_no_row_of_the_old_one_and_all_rows_of_others():
+    used, fresh = MemoryBackend(), MemoryBackend()
+    others = {b"term": b"x", b"term0": b"y"}
+    for backend, (key, value) in product((used, fresh), others.items()):
+        backend.put(META, key, value)
+    change_everything(Cluster.bootstrap(used, THREE, "old"))
+    assert Cluster.load(used).terms.at(4) == 0
+    assert (
+        state(only_member_two(used)) == state(only_member_two(fresh)) == state(Cluster.load(used))
+    )
+    assert rows(used) == rows(fresh) and rows(used)[META].items() >= others.items()
+
+
+def test_after_a_snapshot_the_list_is_that_of_the_new_backend_and_is_written_there():
+    old, new = MemoryBackend(), MemoryBackend()
+    cluster, expected = only_member_two(old), only_member_two(new)
+    change_everything(cluster)
+    cluster.restore(new)
+    assert state(cluster) == state(expected)
+    change_everything(cluster)
+    assert rows(new) == rows(old) and state(Cluster.load(new)) == state(cluster)
+
+
+def test_clients_see_every_field_of_each_member_in_the_order_of_ids():
+    """CLU-01."""
+    cluster = only_member_two(MemoryBackend())
+    change_everything(cluster)
+    assert cluster.to_pb() == [
+        Member(ID=1, name="one", peerURLs=["p"], clientURLs=["c"], isLearner=True),
+        Member(ID=2, peerURLs=["a", "b"]),
+    ]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import combinations_with_replacement, product
 
 import pytest
 
@@ -16,7 +17,6 @@ from kvstore.api.errors import (
 )
 from kvstore.server.members.cluster import Cluster, MemberInfo
 from kvstore.server.members.rules import (
-    HEALTH_INTERVAL_S,
     MAX_PEER_URLS_BYTES,
     check_add,
     check_peer_urls,
@@ -27,133 +27,79 @@ from kvstore.server.members.rules import (
 from kvstore.server.storage.backend.memory import MemoryBackend
 
 NOW = 1000.0
-LONG = NOW - HEALTH_INTERVAL_S - 0.1
-SHORT = NOW - HEALTH_INTERVAL_S
-OWN = 1
+LONG, SHORT = NOW - 5.1, NOW - 5
+"""A connection counts after more than five seconds."""
+OWN, LEARNER, STRANGER = 1, 8, 9
 
 
-def cluster_of(started: int, unstarted: int = 0, learners: int = 0) -> Cluster:
-    """Members with ids from 1 on: voters that have started, voters that have not, learners."""
-    count = started + unstarted + learners
-    infos = [
-        MemberInfo(
-            i, f"m{i}" if i <= started else "", (f"http://{i}",), (), i > started + unstarted
-        )
-        for i in range(1, count + 1)
-    ]
-    return Cluster.write(MemoryBackend(), 1, infos)
+def situations():
+    """Yield each cluster of up to five voters and a learner, as member `OWN` sees it.
+
+    With it come the arguments of a check, and the voters: all, the started and the healthy ones.
+    """
+    kinds = list(product(("", "m"), (None, SHORT, LONG)))
+    for own_name, count in product(("", "m"), range(5)):
+        for peers in combinations_with_replacement(kinds, count):
+            voters = dict(enumerate([(own_name, None), *peers], OWN))
+            infos = [MemberInfo(i, name, ()) for i, (name, _) in voters.items()]
+            infos.append(MemberInfo(LEARNER, "m", (), is_learner=True))
+            connected = {i: since for i, (_, since) in voters.items() if since}
+            yield (
+                Cluster.write(MemoryBackend(), 1, infos),
+                {"own_id": OWN, "connected": connected | {LEARNER: LONG}, "now": NOW},
+                set(voters),
+                {i for i, (name, _) in voters.items() if name},
+                {OWN} | {i for i, since in connected.items() if since == LONG},
+            )
 
 
-def connected(*peers: int, since: float = LONG) -> dict[int, float]:
-    return dict.fromkeys(peers, since)
+def is_quorum(some, voters):
+    return len(some & voters) > len(voters - some)
 
 
-def outcome(check: Callable[[], None]) -> Status | None:
+def outcome(check: Callable[..., None], *arguments, **options) -> Status | None:
     try:
-        check()
+        check(*arguments, **options)
     except EtcdError as error:
         return error.status
     return None
 
 
-@pytest.mark.parametrize(
-    ("started", "unstarted", "expected"),
-    [
-        (1, 0, None),
-        (0, 1, MEMBER_NOT_ENOUGH_STARTED),
-        (1, 1, MEMBER_NOT_ENOUGH_STARTED),
-        (2, 0, None),
-        (3, 0, None),
-        (3, 1, None),
-        (3, 2, MEMBER_NOT_ENOUGH_STARTED),
-        (4, 2, None),
-    ],
-)
-def test_started_voters_are_a_quorum_of_one_more(
-    started: int, unstarted: int, expected: Status | None
-) -> None:
+def test_started_voters_are_a_quorum_of_one_more() -> None:
     """CLU-06, CLU-07: one may become two; an addition of a learner does not ask for it."""
-    cluster = cluster_of(started, unstarted, learners=3)
-    others = connected(*range(2, started + unstarted + 1))
-
-    def add(*, learner: bool) -> Status | None:
-        return outcome(
-            lambda: check_add(cluster, learner=learner, own_id=OWN, connected=others, now=NOW)
-        )
-
-    assert add(learner=False) is expected
-    assert add(learner=True) is None
+    for cluster, view, voters, started, _ in situations():
+        enough = is_quorum(started, voters | {STRANGER}) or started == voters == {OWN}
+        as_learner = outcome(check_add, cluster, learner=True, **view)
+        expected = as_learner if enough else MEMBER_NOT_ENOUGH_STARTED
+        assert outcome(check_add, cluster, learner=False, **view) is expected, (started, view)
 
 
-@pytest.mark.parametrize(
-    ("voters", "peers", "expected"),
-    [
-        (1, {}, None),
-        (2, connected(2), None),
-        (2, {}, UNHEALTHY),
-        (2, connected(2, since=SHORT), UNHEALTHY),
-        (3, connected(2, 3), None),
-        (3, connected(2), UNHEALTHY),
-        (3, connected(2, 9), UNHEALTHY),
-        (4, connected(2, 3), None),
-        (5, connected(2, 3, 4), None),
-        (5, connected(2, 3), UNHEALTHY),
-    ],
-)
-def test_this_member_is_connected_to_a_quorum_of_one_more(
-    voters: int, peers: dict[int, float], expected: Status | None
-) -> None:
+def test_this_member_is_connected_to_a_quorum_of_one_more() -> None:
     """CLU-08: for learners too; for five seconds."""
-    cluster = cluster_of(voters)
-    for learner in (False, True):
-        found = outcome(
-            lambda learner=learner: check_add(  # type: ignore[misc]
-                cluster, learner=learner, own_id=OWN, connected=peers, now=NOW
-            )
-        )
-        assert found is expected
+    for cluster, view, voters, _, healthy in situations():
+        expected = None if is_quorum(healthy, voters | {STRANGER}) or voters == {OWN} else UNHEALTHY
+        assert outcome(check_add, cluster, learner=True, **view) is expected, (voters, view)
 
 
-@pytest.mark.parametrize(
-    ("cluster", "member_id", "peers", "expected"),
-    [
-        (cluster_of(1), 1, {}, MEMBER_NOT_ENOUGH_STARTED),
-        (cluster_of(2), 2, connected(2), None),
-        (cluster_of(2), 2, {}, None),
-        (cluster_of(2), 1, connected(2), None),
-        (cluster_of(2), 1, {}, UNHEALTHY),
-        (cluster_of(3), 2, connected(2, 3), None),
-        (cluster_of(3), 2, connected(2), UNHEALTHY),
-        (cluster_of(3), 2, connected(3), None),
-        (cluster_of(3), 1, connected(2), UNHEALTHY),
-        (cluster_of(3), 9, connected(2), None),
-        (cluster_of(3), 2, {2: SHORT, 3: LONG}, UNHEALTHY),
-        (cluster_of(5), 2, connected(2, 3, 4), None),
-        (cluster_of(5), 2, connected(2, 3), UNHEALTHY),
-        (cluster_of(2, 2), 1, connected(2), MEMBER_NOT_ENOUGH_STARTED),
-        (cluster_of(2, 1), 3, {}, None),
-        (cluster_of(1, 1), 1, {}, MEMBER_NOT_ENOUGH_STARTED),
-        (cluster_of(1, 0, learners=1), 2, {}, None),
-    ],
-)
-def test_those_who_stay_are_a_quorum(
-    cluster: Cluster, member_id: int, peers: dict[int, float], expected: Status | None
-) -> None:
+def test_those_who_stay_are_a_quorum() -> None:
     """CLU-09, CLU-10: what is down may go, a learner always."""
-    found = outcome(lambda: check_remove(cluster, member_id, own_id=OWN, connected=peers, now=NOW))
-    assert found is expected
+    for cluster, view, voters, started, healthy in situations():
+        assert outcome(check_remove, cluster, LEARNER, **view) is None
+        for member in (*voters, STRANGER):
+            staying, expected = voters - {member}, None
+            if not is_quorum(started, staying):
+                expected = MEMBER_NOT_ENOUGH_STARTED
+            # One healthy voter is subtracted, even if the removed one has only just connected.
+            elif member in (OWN, *view["connected"]) and 2 * (len(healthy) - 1) <= len(staying):
+                expected = UNHEALTHY
+            assert outcome(check_remove, cluster, member, **view) is expected, (member, view)
 
 
-@pytest.mark.parametrize(
-    ("started", "unstarted", "expected"),
-    [(1, 0, None), (1, 1, None), (1, 2, MEMBER_NOT_ENOUGH_STARTED), (2, 2, None)],
-)
-def test_promoted_learner_counts_as_started(
-    started: int, unstarted: int, expected: Status | None
-) -> None:
+def test_promoted_learner_counts_as_started() -> None:
     """CLU-13."""
-    cluster = cluster_of(started, unstarted, learners=1)
-    assert outcome(lambda: check_promote(cluster)) is expected
+    for cluster, _, voters, started, _ in situations():
+        enough = is_quorum(started | {LEARNER}, voters | {LEARNER})
+        assert outcome(check_promote, cluster) is (None if enough else MEMBER_NOT_ENOUGH_STARTED)
 
 
 @pytest.mark.parametrize(
@@ -178,11 +124,11 @@ def test_peer_urls_are_checked_and_sorted() -> None:
 
 
 def test_length_of_peer_urls_is_bounded() -> None:
-    url = "unix://" + "x" * (MAX_PEER_URLS_BYTES - len("unix://"))
-    assert check_peer_urls([url]) == (url,)
-    with pytest.raises(EtcdError) as caught:
-        check_peer_urls([url, "http://a:1"])
-    assert caught.value.status is MEMBER_BAD_URLS
+    for others in ([], ["http://a:1"], ["http://a:1", "http://ü:1"]):
+        room = MAX_PEER_URLS_BYTES - sum(len(each.encode()) + 1 for each in others)
+        url = "unix://".ljust(room, "x")
+        assert check_peer_urls([*others, url]) == (*others, url)
+        assert outcome(check_peer_urls, [*others, url + "x"]) is MEMBER_BAD_URLS
 
 
 class Unread(str):

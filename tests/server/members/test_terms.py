@@ -1,5 +1,7 @@
 """The terms of applied entries tell branches apart at any age."""
 
+from itertools import combinations
+
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -27,8 +29,8 @@ def test_each_entry_from_the_first_tag_on_keeps_its_term_over_a_restart(leaders)
 
 
 def test_a_compacted_entry_without_a_tag_differs_only_from_tagged_ones():
-    assert differ(SOME_UNTAGGED, TAG + 2) and not differ(SOME_UNTAGGED, 2)
-    assert differ(2, 3) and differ(TAG + 2, 2 * TAG + 2)
+    for one, other in combinations((SOME_UNTAGGED, 1, 2, TAG + 2, 2 * TAG + 2), 2):
+        assert differ(one, other) == differ(other, one) == (one != SOME_UNTAGGED or other > TAG)
 
 
 def test_a_restored_database_forgets_the_terms_of_its_former_log():

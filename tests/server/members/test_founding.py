@@ -1,0 +1,123 @@
+"""The founders' agreement on a history."""
+
+from dataclasses import replace
+from itertools import count, permutations, product
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvstore.server.members.founding import SEEN_S, Founding
+from kvstore.server.members.identity import NO_DATA, Claim, History, Identity
+
+NOW = 100.0
+
+
+def founder(member, **fields):
+    return replace(Identity(9, Claim(1, 100 + member), None, "s"), **fields)
+
+
+def pledge_to(member):
+    return member, 100 + member
+
+
+def draw():
+    return 7
+
+
+class Founders:
+    """Founders that meet one pair at a time. A member of a history admits those that it names."""
+
+    def __init__(self, size):
+        self.ids = range(1, size + 1)
+        self.own = {i: founder(i, seed=NO_DATA) for i in self.ids}
+        self.views = {i: Founding(i, self.ids) for i in self.ids}
+        self.draws = count(1)
+
+    def hear(self, one, other):
+        own, theirs = self.own[one], self.own[other]
+        if own.history is not None:
+            return
+        if theirs.history is not None:
+            if (one, own.claim.token) in theirs.history.founders:
+                self.own[one] = replace(own, history=theirs.history)
+                return
+            self.views[one].put_off(0.0)
+        self.views[one].see(other, theirs, 0.0)
+        self.own[one] = self.views[one].step(own, 0.0, self.draws.__next__)
+
+
+@given(st.data(), st.integers(2, 7))
+def test_founders_draw_one_history_whatever_the_order_of_meetings_and_crashes(data, size):
+    founders = Founders(size)
+    pairs = list(permutations(founders.ids, 2))
+    meetings = st.lists(st.tuples(st.sampled_from(pairs), st.booleans()))
+    for (one, other), crash in data.draw(meetings):
+        founders.hear(one, other)
+        if crash:
+            founders.views[one] = Founding(one, founders.ids)
+    for pair in data.draw(st.permutations(pairs)) * size * 2:
+        founders.hear(*pair)
+    histories = [own.history.id for own in founders.own.values() if own.history]
+    assert set(histories) == {1} and len(histories) > size // 2
+
+
+@pytest.mark.parametrize("size", range(1, 6))
+def test_a_founder_that_sees_a_majority_pledges_to_the_lowest_or_founds_with_their_pledges(size):
+    ids, own_id = range(1, size + 1), size // 2 + 1
+    own, others = founder(own_id), [each for each in ids if each != own_id]
+    free, loyal = {}, {"pledge": pledge_to(own_id)}
+    counted = (free, loyal, {"pledge": (own_id, 999)})
+    ignored = (None, loyal | {"seed": NO_DATA}, loyal | {"history": History(3)})
+    for states in product(counted + ignored, repeat=len(others)):
+        view, present = Founding(own_id, ids), {own_id: free}
+        view.see(9, founder(9, **loyal), NOW)
+        for peer, state in zip(others, states, strict=True):
+            if state is not None:
+                view.see(peer, founder(peer, **state), NOW)
+            if state in counted:
+                present[peer] = state
+        lowest = min(member for member, state in present.items() if state is free)
+        expected = own
+        if lowest < own_id and 2 * len(present) > size:
+            expected = replace(own, pledge=pledge_to(lowest))
+        elif 2 * (1 + states.count(loyal)) > size:
+            named = tuple(map(pledge_to, sorted(present)))
+            expected = replace(own, history=History(7, seed="s", founders=named))
+        assert view.step(own, NOW, draw) == expected, states
+
+
+def test_a_member_that_joins_founds_nothing():
+    joiner = founder(1, seed=None)
+    assert Founding(1, [1]).step(joiner, NOW, draw) == joiner
+
+
+def test_an_introduction_counts_and_a_founding_is_put_off_only_for_a_while():
+    for age_s in (0, SEEN_S - 0.25, SEEN_S, SEEN_S + 1):
+        recent = age_s < SEEN_S
+        seeing, waiting = Founding(1, (1, 2, 3)), Founding(1, [1])
+        seeing.see(2, founder(2, pledge=pledge_to(1)), NOW)
+        waiting.put_off(NOW)
+        assert bool(seeing.step(founder(1), NOW + age_s, draw).history) == recent
+        assert bool(waiting.step(founder(1), NOW + age_s, draw).history) != recent
+        assert waiting.is_put_off(NOW + age_s) == recent
+
+
+def test_a_pledge_ends_only_when_its_receiver_is_seen_to_have_given_up_or_finished():
+    own = founder(3, pledge=pledge_to(2))
+    endings = ({"claim": Claim(1, 999)}, {"pledge": pledge_to(1)}, {"history": History(3)})
+    for state, age_s, size in product(({}, *endings), (0, SEEN_S), (3, 7)):
+        view = Founding(3, range(1, size + 1))
+        view.see(1, founder(1), NOW)
+        view.see(2, founder(2, **state), NOW - age_s)
+        released = founder(3, pledge=pledge_to(1) if size == 3 else None)
+        assert view.step(own, NOW, draw) == (released if state and not age_s else own)
+
+
+def test_a_founder_that_has_pledged_no_longer_counts_on_the_pledges_that_it_had():
+    view = Founding(2, (1, 2, 3))
+    view.see(3, founder(3, pledge=pledge_to(2)), NOW)
+    view.see(1, founder(1), NOW)
+    pledged = view.step(founder(2), NOW, draw)
+    view.see(1, founder(1, history=History(3)), NOW)
+    assert view.step(pledged, NOW, draw) == founder(2)

@@ -1,0 +1,99 @@
+"""The JSON of identities and introductions, which data directories and other releases hold."""
+
+import json
+from dataclasses import replace
+from itertools import product
+
+import pytest
+
+from kvstore.server.members.identity import (
+    FORCED,
+    UNNAMED,
+    Claim,
+    History,
+    Identity,
+    Introduction,
+    decode_identity,
+    decode_introduction,
+    encode,
+)
+from kvstore.server.members.terms import Position
+
+HISTORY = History(104, True, FORCED, ((105, 106),), 107)
+IDENTITY = Identity(101, Claim(102, 103), HISTORY, "s", (108, 109), ("u", "v"), True, (110, 111))
+STORED = (
+    b'{"directory":101,"claim":[102,103],"history":{"id":104,"inherited":true,"seed":"forced",'
+    b'"founders":[[105,106]],"level":107},"seed":"s","pledge":[108,109],"urls":["u","v"],'
+    b'"moved":true,"earlier":[110,111]}'
+)
+INTRODUCTION = Introduction(
+    IDENTITY,
+    process=112,
+    recorded=Claim(113, 114),
+    granted=115,
+    voters=116,
+    started=True,
+    removed=True,
+    connected=117,
+    committed=Position(118, 119),
+    answer=Position(120, 121),
+    has_quorum=True,
+    elsewhere=((122, "w"),),
+)
+SENT = (
+    b'{"identity":%s,"process":112,"recorded":[113,114],"granted":115,"voters":116,"started":true,'
+    b'"removed":true,"connected":117,"committed":[118,119],"answer":[120,121],"has_quorum":true,'
+    b'"elsewhere":[[122,"w"]]}' % STORED
+)
+OPTIONAL = {"committed": None, "answer": None, "has_quorum": None, "elsewhere": ()}
+
+
+def test_every_field_keeps_its_name_and_form():
+    assert (encode(IDENTITY), encode(INTRODUCTION)) == (STORED, SENT)
+    assert (decode_identity(STORED), decode_introduction(SENT)) == (IDENTITY, INTRODUCTION)
+
+
+def test_absent_empty_and_false_values_stay_apart():
+    for history, seed, started, has_quorum in product(
+        (None, History(1)), (None, ""), (False, True), (None, False)
+    ):
+        identity = Identity(0, Claim(0, 0), history, seed)
+        sent = Introduction(identity, 0, started=started, has_quorum=has_quorum)
+        assert decode_introduction(encode(sent)) == sent
+
+
+def test_a_directory_of_an_earlier_release_keeps_its_unnamed_history():
+    history = {"id": 0, "inherited": True, "seed": "", "founders": []}
+    found = decode_identity(json.dumps(json.loads(STORED) | {"history": history}).encode())
+    assert (found.history, found.history.level) == (UNNAMED, 4)
+
+
+def test_only_the_fields_that_earlier_releases_do_not_send_may_be_missing():
+    for decode, data in ((decode_identity, STORED), (decode_introduction, SENT)):
+        for name in json.loads(data):
+            record = json.loads(data)
+            record["unknown"] = record.pop(name)
+            without = json.dumps(record).encode()
+            if name in OPTIONAL:
+                assert decode(without) == replace(INTRODUCTION, **{name: OPTIONAL[name]})
+            else:
+                with pytest.raises(ValueError, match=name):
+                    decode(without)
+
+
+def test_every_number_is_an_unsigned_integer_of_64_bits():
+    for number in range(101, 123):
+        for good in (0, 2**64 - 1):
+            data = SENT.replace(b"%d" % number, b"%d" % good)
+            assert encode(decode_introduction(data)) == data
+        for bad in (-7, 2**64, 1.0, True, None, "7" * 1000):
+            with pytest.raises(ValueError, match=str(bad)[:20]) as caught:
+                decode_introduction(SENT.replace(b"%d" % number, json.dumps(bad).encode()))
+            assert len(str(caught.value)) < 200
+
+
+def test_anything_but_an_object_is_refused():
+    others = (b"", b"\xff", b"[]", b"null", b"[" * 100_000)
+    for decode, data in product((decode_identity, decode_introduction), others):
+        with pytest.raises(ValueError):  # noqa: PT011 - the texts are those of the parser
+            decode(data)
