@@ -43,7 +43,7 @@ class Replica:
         sent: messages that `PEER` has not answered.
     """
 
-    def __init__(self, *, clock=lambda: 0.0, checkpoint_s=math.inf, **limits):
+    def __init__(self, *, following=True, clock=lambda: 0.0, checkpoint_s=math.inf, **limits):
         self.late, self.sent = False, []
         self._due, self._jobs, self._processor_s = deque(), deque(), 0.0
         self.backend = backend = MemoryBackend()
@@ -80,8 +80,9 @@ class Replica:
             scheduler=Scheduler(self._processor_time, self._jobs.append),
         )
         self.machine = self.member.machine
-        self.follow()
-        self.commit(*self.forwarded())  # begins its life
+        if following:
+            self.follow()
+            self.commit(*self.forwarded())  # begins its life
 
     def _processor_time(self):
         self._processor_s += self.late

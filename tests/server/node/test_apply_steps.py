@@ -11,6 +11,7 @@ from kvstore.pb import rpc_pb2 as pb
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.mvcc.steps import SLICE_BYTES
 from kvstore.server.node.as_user import UNCHECKED
+from kvstore.server.node.request import encode
 from kvstore.server.node.state_machine import BATCH_BYTES, BATCH_ENTRIES, OP_BYTES, SHORT_S
 from tests.server.node.replica import (
     Replica,
@@ -174,3 +175,15 @@ def test_a_large_response_is_assembled_in_steps_and_its_caller_is_not_forgotten(
         replica.catch_up()
         responses = pb.TxnResponse.FromString(*results).responses
         assert [r.response_range.kvs[0].value == value for r in responses[:-1]] == [True] * 9
+
+
+def test_a_member_that_has_applied_nothing_is_between_entries():
+    machine, seen = Replica(following=False).machine, []
+    machine.between_entries(lambda: seen.append(machine.applied_index))
+    assert seen == [1]
+
+
+def test_a_skipped_copy_does_not_end_a_batch(replica):
+    replica.late = True
+    replica.commit(*[encode(*put(), replica.member.proposals.life, 1)] * 4)
+    assert replica.step() == 4

@@ -87,8 +87,8 @@ def test_the_short_way_finds_the_same_request(
 @pytest.mark.parametrize("name", ["", "a", "alice", "é", "aé"])
 def test_an_entry_is_readable_from_its_inner_kind_on(name):
     identity = Identity(name, 7)
-    whole = encode(Kind.AS_USER, encode_as(identity, Kind.PUT, b"body"), 3, 4, level=5)
-    start = whole.index(b"body")
+    whole = encode(Kind.AS_USER, encode_as(identity, Kind.PUT, b"\xffbody"), 3, 4, level=5)
+    start = whole.index(b"\xffbody")
     for size in range(HEADER_SIZE, start):
         assert find_request(whole[:size], 7) == 0
         assert refusal(decode_as, whole[:size]) is UNREADABLE_ENTRY

@@ -151,3 +151,19 @@ def test_a_missing_request_is_forgotten_as_later_ones_move_the_window():
     numbers = (WINDOW, WINDOW + 1, 1, 2)
     replica.commit(*(encode(*put(b"%d" % number), life, number) for number in numbers))
     assert [number for number in numbers if replica.store.get(b"%d" % number) is None] == [1]
+
+
+@pytest.mark.parametrize("parse", [parse_simple, pb.TxnRequest.FromString])
+@pytest.mark.parametrize("prev_kv", [False, True])
+def test_a_parsed_transaction_stands_in_for_its_own_entry_and_no_other(parse, prev_kv):
+    replica = Replica()
+    alice = replica.enable_auth()
+    replica.replay((Kind.BEGIN_LIFE, encode_begin(PEER, 7, 1)))
+    other = sent_by(alice, txn([], [put_op(b"b", prev_kv=prev_kv)]))
+    parsed = parse(txn([], [put_op(b"a")])[1])
+    # Parsing this body a second time would fail.
+    own, results = propose(replica, [(alice, (Kind.TXN, b"\xff"))], lambda body: parsed)
+    replica.commit(encode(*other, life=replica.raft.last_index, number=1))
+    assert replica.store.get(b"b") and not replica.store.get(b"a") and not results
+    replica.commit(*own)
+    assert replica.store.get(b"a") and results
