@@ -205,7 +205,7 @@ class _Trials:
         return code == 0, results
 
     def _confine(self) -> None:
-        os.setsid()
+        os.setpgid(0, 0)
         os.chdir(self._scratch)  # a mutant may write or delete at a relative path
         os.environ["PYTHONPATH"] = str(self._root)
         resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES, MEMORY_BYTES))
