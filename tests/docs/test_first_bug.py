@@ -22,7 +22,8 @@ def test_the_whole_page_works_given_only_a_clone(terminal, tmp_path_factory):
     assert "first-bug/.venv" in terminal.shell("python -c 'import kvstore; print(kvstore)'")
 
 
+@pytest.mark.medium
 def test_the_steps_after_the_install_work(terminal):
-    """A change to the simulation can change the page's output, and `make test` should say so."""
+    """A change to the simulation can change the page's output, and CI should always say so."""
     terminal.use_default_timeouts()
     terminal.follow(blocks(PAGE)[len(blocks(PAGE, "Install")) :])

@@ -25,6 +25,7 @@ def test_without_omissions_any_other_words_are_noticed(shown, printed):
     [
         ("infra1 leader 13995 9.7 ms", "infra3 follower 412 11.0 ms", True),
         ("Member 539976d9d8b28f1b at revision 4", "Member 166637cb86af70 at revision 10", True),
+        ("1 passed in 10.60s", "1 passed in 149.02s (0:02:29)", True),
         ("3 of 3 members serve", "2 of 3 members serve", False),
         ("assert '13' == '10'", "assert '12' == '10'", False),
         ("second … first", "first second", False),
@@ -41,6 +42,7 @@ def test_a_command_may_span_lines_and_show_no_output():
     assert commands(block) == [Command("a \\\n  b", ""), Command("c", "one\n\ntwo\n")]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "text", ["$ echo a\nb\n", "$ echo a; false\na\n", "$ echo Error: a\nError: a\n"]
 )
@@ -49,6 +51,7 @@ def test_wrong_output_or_an_exit_code_that_contradicts_it_is_noticed(terminal, t
         terminal.follow([Block("console", text)])
 
 
+@pytest.mark.medium
 def test_a_command_has_the_variables_and_the_directory_of_the_one_before(terminal):
     text = "$ mkdir a; cd a; name=b\n$ touch $name\n$ ls ../a\nb\n"
     terminal.follow([Block("console", text)])

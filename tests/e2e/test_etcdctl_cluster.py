@@ -151,14 +151,13 @@ def test_lease_keep_alive_once_through_every_member(cluster: Cluster) -> None:
 
 @BOTH_ETCDCTLS
 def test_lease_keep_alive_holds_the_key_and_expiry_takes_it(cluster: Cluster) -> None:
-    lease = grant(cluster, 2)
-    ok(cluster.etcdctl("put", "expiry/a", "x", f"--lease={lease}"))
-    start = cluster.revision("expiry/a")
-
+    lease = grant(cluster, 5)  # it has to last until the next etcdctl has started
     with cluster.etcdctl_stream("lease", "keep-alive", lease) as keeper:
+        ok(cluster.etcdctl("put", "expiry/a", "x", f"--lease={lease}"))
+        start = cluster.revision("expiry/a")
         # Etcdctl renews at a third of the TTL: five answers span more than one whole TTL.
         for line in keeper.read(5):
-            assert line == f"lease {lease} keepalived with TTL(2)"
+            assert line == f"lease {lease} keepalived with TTL(5)"
         assert ok(cluster.etcdctl("get", "expiry/a")) == "expiry/a\nx\n"
 
     with cluster.etcdctl_stream("watch", "expiry/a", f"--rev={start + 1}") as watch:

@@ -465,6 +465,11 @@ def test_a_client_whose_certificate_has_ended_is_refused(
     for old, new in zip(cluster.folder.files("ca"), mine.files("ca"), strict=True):
         new.write_bytes(old.read_bytes())
     issue_expired(mine, "client-app")
-    refused = cluster.etcdctl(*mine.client_flags("app"), "get", "app/one", "--command-timeout=1s")
-    assert refused.returncode != 0
-    assert "certificate has expired" in "".join(m.log_path.read_text() for m in cluster.members)
+
+    def refusal_is_logged() -> bool:
+        """etcdctl tries until its timeout, which on a busy machine may pass before a handshake."""
+        done = cluster.etcdctl(*mine.client_flags("app"), "get", "app/one", "--command-timeout=1s")
+        assert done.returncode != 0
+        return any("certificate has expired" in m.log_path.read_text() for m in cluster.members)
+
+    wait_until(refusal_is_logged, 60, "a member says why it refuses")

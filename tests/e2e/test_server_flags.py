@@ -300,7 +300,8 @@ def test_memory_is_locked_or_the_start_says_why_not(tmp_path: Path) -> None:
             if process.poll() is not None:
                 return True
             status = Path(f"/proc/{process.pid}/status").read_text()
-            return int(status.partition("VmLck:")[2].split()[0]) > 0
+            # A process that is ending has no memory, and so no such line.
+            return "VmLck:" in status and int(status.partition("VmLck:")[2].split()[0]) > 0
 
         wait_until(locked, PATIENCE_S, "memory is locked, or the process ended")
         if process.poll() is None:

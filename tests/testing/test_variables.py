@@ -1,9 +1,11 @@
 """A test that holds a fixture cluster cannot reach the developer's own cluster by accident."""
 
+import pytest
+
 from tests.harness.etcdctl import distro_binary
 
 SUITE = """
-import os, subprocess, pytest
+import os, shlex, subprocess, pytest
 from kvstore.client import Client, Unreachable
 
 def etcdctl(*words):
@@ -19,7 +21,7 @@ def test_the_default_client_and_child_processes_reach_the_fixture(shared_etcd):
 def test_etcdctl_may_still_be_given_the_flag(shared_etcd):
     flag = "--endpoints=" + shared_etcd.endpoints[0]
     assert etcdctl(flag, "put", "a", "1").stdout == "OK\\n"
-    subprocess.run({etcdctl!r} + f" {{flag}} get a | grep a", shell=True, check=True)
+    subprocess.run(shlex.quote({etcdctl!r}) + f" {{flag}} get a | grep a", shell=True, check=True)
     subprocess.run([{etcdctl!r}, *flag.split("="), "get", "a"], env=dict(os.environ), check=True)
 
 @pytest.mark.etcd(tls="mutual", users={{"app": "pw"}}, links=False)
@@ -63,6 +65,7 @@ def test_afterwards_the_variables_are_back():
 """
 
 
+@pytest.mark.medium
 def test_the_variables_lead_to_the_fixture_while_a_test_holds_it(
     pytester, monkeypatch, shared_etcd
 ):
