@@ -14,6 +14,10 @@ def kvstore(cluster, line, stdin=b"", **variables):
     words = shlex.split(line) if isinstance(line, str) else list(map(str, line))
     patient = {"ETCDCTL_COMMAND_TIMEOUT": "60s", "ETCDCTL_DIAL_TIMEOUT": "60s"}
     given = {"ETCDCTL_ENDPOINTS": cluster.endpoints[0], **patient, **variables}
+    return run_here(words, given, stdin)
+
+
+def run_here(words, variables, stdin=b""):
     out, err = (io.TextIOWrapper(io.BytesIO(), "utf-8", "surrogateescape", "") for _ in "12")
     with (
         contextlib.redirect_stdout(out),
@@ -21,7 +25,7 @@ def kvstore(cluster, line, stdin=b"", **variables):
         mock.patch("sys.stdin", io.TextIOWrapper(io.BytesIO(stdin))),
     ):
         try:
-            code = main(words, given)
+            code = main(words, variables)
         except SystemExit as end:
             code = end.code
     out.seek(0)

@@ -1,35 +1,35 @@
-"""The real command: exit codes, and on which stream what is told."""
+"""The command: exit codes, and on which stream what is told."""
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import re
 import subprocess
 import sys
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from kvstore.cli.main import main
 from kvstore.server.flags.reasons import REASONS
+from tests.cli.here import run_here
 
 USAGE_EXIT = 2
 CONFIG_EXIT = 1
 
 
 def kvstore(*arguments: str, cwd: Path, **environment: str) -> subprocess.CompletedProcess[str]:
-    """Run ``python -m kvstore`` in an empty directory and without variables of etcd."""
-    kept = {k: v for k, v in os.environ.items() if not k.startswith("ETCD_")}
-    root = str(Path(__file__).parents[2])
-    return subprocess.run(
-        [sys.executable, "-m", "kvstore", *arguments],
-        cwd=cwd,
-        env={**kept, "PYTHONPATH": root, **environment},
-        capture_output=True,
-        text=True,
-        timeout=30,
-    )
+    """Run a command that starts no member, in `cwd` and with only these variables."""
+    refusal = AssertionError("a member would have started")
+    with (
+        contextlib.chdir(cwd),
+        mock.patch.dict(os.environ, environment, clear=True),
+        mock.patch("kvstore.server.main.process.run", side_effect=refusal),
+    ):
+        return run_here(list(arguments), environment)
 
 
 @pytest.mark.parametrize("arguments", [["version"], ["--version"], ["-v"], ["server", "--version"]])
@@ -149,6 +149,17 @@ def test_all_problems_of_a_config_file_are_reported_once(tmp_path: Path) -> None
     ]
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("flag", "code"), [("--nope", USAGE_EXIT), ("--heartbeat-interval=0", CONFIG_EXIT)]
+)
+def test_the_process_ends_with_the_code_of_its_command(tmp_path, flag, code):
+    command = [sys.executable, "-m", "kvstore", "server", flag]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, timeout=60)
+    assert (done.returncode, done.stdout) == (code, b"")
+
+
+@pytest.mark.medium
 def test_a_link_named_etcd_is_the_server(tmp_path: Path) -> None:
     """envtest runs one program without a subcommand, and looks for this flag in its help."""
     link = tmp_path / "etcd"

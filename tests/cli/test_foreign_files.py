@@ -14,8 +14,10 @@ from kvstore.cli.main import main
 from kvstore.testing.processes import PROGRAM
 from tests.harness.cluster import Cluster
 from tests.harness.snapshots import run
+from tests.jepsen.programs import chaos_here
 
 
+@pytest.mark.medium
 def test_saving_replaces_only_the_file_that_was_named(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -56,8 +58,8 @@ def test_local_refuses_a_description_that_it_did_not_write(tmp_path: Path) -> No
 )
 def test_chaos_does_not_overwrite_results(tmp_path: Path, name: str) -> None:
     (tmp_path / name).write_text("mine")
-    done = run(sys.executable, "-m", "jepsen", "chaos", f"--out={tmp_path}")
-    assert (done.returncode, name in done.stderr) == (2, True)
+    code, output = chaos_here(tmp_path)
+    assert (code, name in output) == (2, True)
     assert (tmp_path / name).read_text() == "mine"
 
 

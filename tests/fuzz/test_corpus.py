@@ -5,8 +5,6 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 import tracemalloc
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,6 +14,7 @@ import pytest
 from jepsen.fuzz.attempt import MOST_BYTES, Target, TooLarge, TooSlow, attempt
 from jepsen.fuzz.inputs import joined, pieces
 from jepsen.fuzz.table import TARGETS
+from tests.jepsen.programs import jepsen_here
 
 FOUND = Path(__file__).parent / "found"
 FINDS = sorted(path for path in FOUND.glob("*/*") if path.is_file())
@@ -70,8 +69,6 @@ def test_pieces_come_back_as_they_were_joined() -> None:
     assert pieces(joined(parts)) == parts
 
 
-def test_an_unknown_target_is_refused_with_the_known_ones() -> None:
-    command = [sys.executable, "-m", "jepsen", "fuzz", "http3"]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == 2
-    assert "'http3' is not one of http2-frames, " in done.stderr
+def test_an_unknown_target_is_refused_with_the_known_ones(capsys) -> None:
+    assert jepsen_here("fuzz", "http3") == 2
+    assert "'http3' is not one of http2-frames, " in capsys.readouterr().err
