@@ -15,7 +15,7 @@ from tests.cli.here import kvstore, output
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment
 from tests.client.peers import etcdctl
 
-pytestmark = pytest.mark.etcd(links=False)
+pytestmark = [pytest.mark.medium, pytest.mark.etcd(links=False)]
 
 
 @contextlib.contextmanager

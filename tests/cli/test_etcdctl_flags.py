@@ -24,6 +24,7 @@ def help_of_etcdctl(*words):
     return done.stdout + done.stderr
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", [n for n in IN_ETCDCTL if n in COMMANDS and COMMANDS[n].connects])
 def test_every_flag_in_the_help_of_etcdctl_is_known(name):
     parser = parser_of(name)
@@ -37,6 +38,7 @@ def test_every_flag_in_the_help_of_etcdctl_is_known(name):
             assert not short or short in action.option_strings
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("line", "code", "said"),
     [
@@ -76,6 +78,7 @@ def test_a_refusal_has_its_reason_and_no_effect(shared_etcd, line, code, said):
     assert (client.value("refused"), len(client.members())) == (None, len(shared_etcd.numbers))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("variable", "value", "said"),
     [
@@ -92,6 +95,7 @@ def test_a_variable_is_refused_with_the_reason(shared_etcd, variable, value, sai
     assert (done.returncode in (2, 128), said in done.stderr) == (True, True), done.stderr
 
 
+@pytest.mark.medium
 def test_lines_that_earlier_releases_took_still_work_although_etcdctl_refuses_them(shared_etcd):
     done = kvstore(shared_etcd, "put old 1 --cacert= --key=", ETCDCTL_API="2")
     assert (done.returncode, "ETCDCTL_API=2 is ignored" in done.stderr) == (0, True)
@@ -99,18 +103,21 @@ def test_lines_that_earlier_releases_took_still_work_although_etcdctl_refuses_th
     assert '"count":1' in output(shared_etcd, "get old --print-value-only -w json")
 
 
+@pytest.mark.medium
 def test_a_switch_has_a_variable_which_the_flag_overrides(shared_etcd):
     output(shared_etcd, "put h 1")
     assert output(shared_etcd, "get h", ETCDCTL_HEX="1") == "\\x68\n\\x31\n"
     assert output(shared_etcd, "get h --hex=false", ETCDCTL_HEX="1") == "h\n1\n"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("value", ["-1", "-.5", "- item", "--name=a b"])
 def test_a_value_that_cannot_be_a_flag_needs_no_separator(shared_etcd, value):
     output(shared_etcd, ["put", "dashed", value])
     assert output(shared_etcd, "--print-value-only get dashed") == f"{value}\n"
 
 
+@pytest.mark.medium
 def test_repeated_endpoints_add_up(shared_etcd):
     live, dead = shared_etcd.endpoints[0], f"127.0.0.1:{free_ports(1)[0]}"
     words = [f"--endpoints={dead}", "endpoint", "health", "--endpoints", f'"{live}",{live}']
@@ -119,6 +126,7 @@ def test_repeated_endpoints_add_up(shared_etcd):
     assert (done.returncode, found) == (1, [(dead, False), (live, True), (live, True)])
 
 
+@pytest.mark.medium
 def test_the_flags_of_newer_versions_select_keys(shared_etcd):
     client = shared_etcd.client(timeout_s=HANGS_S)
     a, b, _ = (client.put(key, "").header.revision for key in ("n/a", "n/b", "n/a"))
@@ -147,6 +155,7 @@ def test_the_keepalive_flags_reach_the_channel(flags, period_ms, timeout_ms):
     assert found == (period_ms, timeout_ms)
 
 
+@pytest.mark.medium
 def test_debugging_shows_no_password(shared_etcd):
     flags = (f"--endpoints={shared_etcd.endpoints[0]}", "--user=a:secret", "--password=secret")
     command = [*KVSTORE, "--debug", *flags, "--command-timeout=60s", "get", "none"]
@@ -155,6 +164,7 @@ def test_debugging_shows_no_password(shared_etcd):
     assert f"endpoints: {shared_etcd.endpoints[0]}\n" in done.stderr
 
 
+@pytest.mark.medium
 def test_the_snapshot_commands_take_global_flags_anywhere(shared_etcd, tmp_path):
     file, flags = tmp_path / "file", f"--endpoints {shared_etcd.endpoints[0]} --debug=0"
     output(shared_etcd, f"{flags} snap sa {file} -w json")

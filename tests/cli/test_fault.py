@@ -158,6 +158,7 @@ def test_a_cluster_outlives_the_kill_of_all_members_and_keeps_its_directory() ->
     assert not (data_dir / SOCKET_FILE).exists()
 
 
+@pytest.mark.medium
 def test_a_partition_and_a_lost_answer_reach_the_users_client() -> None:
     with serving("--faults") as cluster:
         old, _ = first_leader(cluster)

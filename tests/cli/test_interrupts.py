@@ -22,6 +22,7 @@ sys.exit(main())
 """
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("line", "code", "error"),
     [

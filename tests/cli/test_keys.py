@@ -21,6 +21,8 @@ from kvstore.client import Client
 from kvstore.testing.cluster import Cluster
 from tests.harness.etcdctl import distro_binary
 
+pytestmark = pytest.mark.medium
+
 ROOT = Path(__file__).parents[2]
 KVSTORE = (sys.executable, "-m", "kvstore")
 ETCDCTL = (distro_binary("etcdctl"),)

@@ -13,6 +13,8 @@ from tests.cli.here import kvstore
 from tests.client.peers import etcd_binary
 from tests.harness.etcdctl import run_etcdctl
 
+pytestmark = pytest.mark.medium
+
 VARYING = {
     r" *\b[0-9a-f]{12,20}\b": " ID",
     r"127\.0\.0\.1:\d+": "ENDPOINT",

@@ -148,6 +148,7 @@ def test_lines_are_coloured_only_where_that_is_wanted(
     assert out.getvalue() == line
 
 
+@pytest.mark.medium
 def test_the_lines_shown_work_when_pasted_and_no_log_stands_between_them(tmp_path: Path) -> None:
     with local(tmp_path, "--size=1", "--data-dir=data") as cluster:
         row = cluster.read_until(r"^infra1 +(\S+) +(\S+) +(\d+) +leader$")
@@ -294,6 +295,7 @@ def test_the_next_leader_is_named(tmp_path: Path) -> None:
         assert cluster.end() == 0
 
 
+@pytest.mark.medium
 def test_the_log_of_a_member_that_cannot_start_is_shown(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "infra1.etcd").write_text("in the way")

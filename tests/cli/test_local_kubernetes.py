@@ -33,6 +33,7 @@ def test_a_missing_apiserver_is_explained_before_anything_is_written(tmp_path, m
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.medium
 def test_an_apiserver_that_ends_shows_its_log(tmp_path, apiserver):
     apiserver("echo unknown flag; exit 1")
     with local(tmp_path, "--kubernetes", "--size=1", "--no-ui") as running:
@@ -41,6 +42,7 @@ def test_an_apiserver_that_ends_shows_its_log(tmp_path, apiserver):
     assert running.printed.endswith("  unknown flag\n")
 
 
+@pytest.mark.medium
 def test_ctrl_c_ends_an_apiserver_that_is_still_starting(tmp_path, apiserver):
     apiserver("echo $$ > new; mv new pid; exec sleep 600")
     with local(tmp_path, "--kubernetes", "--size=1", "--no-ui", "--data-dir=data") as running:

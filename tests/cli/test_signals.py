@@ -15,6 +15,8 @@ from kvstore.testing.processes import free_ports
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment
 from tests.harness.ports import free_base_port
 
+pytestmark = pytest.mark.medium
+
 UNSHARE = ("unshare", "--map-root-user", "--pid", "--fork", "--kill-child")
 LONG = pytest.mark.long
 

@@ -169,6 +169,7 @@ for parse, words in [
 """
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("python", ["python3.11", "python3.12", "python3.13", "python3.14"])
 def test_each_python_suggests_the_same(python: str) -> None:
     """The parser overrides parts of argparse, and needs only the standard library."""

@@ -11,7 +11,7 @@ from tests.cli.here import kvstore
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment
 from tests.client.peers import etcd_binary
 
-pytestmark = pytest.mark.etcd(links=False)
+pytestmark = [pytest.mark.medium, pytest.mark.etcd(links=False)]
 
 UNTIL_DELETED = (
     *("sh", "-c"),

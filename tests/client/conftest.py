@@ -19,7 +19,10 @@ from tests.client.peers import WAIT_S, etcd_binary
 
 def pytest_generate_tests(metafunc):
     if "program" in metafunc.fixturenames:
-        programs = ["kvstore", pytest.param("etcd", marks=pytest.mark.long)]
+        programs = [
+            pytest.param("kvstore", marks=pytest.mark.medium),
+            pytest.param("etcd", marks=pytest.mark.long),
+        ]
         if simulated.suits(metafunc):
             programs.append(pytest.param("simulated", marks=pytest.mark.long))
         metafunc.parametrize("program", programs, indirect=True)

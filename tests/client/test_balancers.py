@@ -62,6 +62,7 @@ def test_a_write_after_a_quiet_time_is_not_sent_to_a_frozen_backend(
     assert client.entry("k").version == 2
 
 
+@pytest.mark.medium
 def test_calls_and_streams_finish_on_a_channel_that_is_replaced(shared_etcd, connect, background):
     client = connect(shared_etcd.endpoints)
     held = background(client.lock, "job", ttl=60).result(WAIT_S)
@@ -96,6 +97,7 @@ def test_a_healthy_endpoint_keeps_its_connections_under_load(
     assert balancer.accepted == 1
 
 
+@pytest.mark.medium
 @pytest.mark.etcd(call_faults=True)
 def test_a_read_that_is_slower_than_the_dial_timeout_succeeds(shared_etcd, connect):
     client = connect(shared_etcd.endpoints, dial_timeout_s=1)

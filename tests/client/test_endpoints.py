@@ -57,6 +57,7 @@ def test_a_malformed_endpoint_is_named(text, cause):
         Client(text)
 
 
+@pytest.mark.medium
 def test_the_commands_use_the_same_parser(shared_etcd, capsys, tmp_path):
     endpoint, file = shared_etcd.endpoints[0], str(tmp_path / "backup")
     assert main(["put", "k", "v", f"--endpoints=:{free_ports(1)[0]}, {endpoint}/"], {}) == 0
@@ -66,12 +67,14 @@ def test_the_commands_use_the_same_parser(shared_etcd, capsys, tmp_path):
     assert capsys.readouterr().err.count("unknown scheme 'htps'") == 2
 
 
+@pytest.mark.medium
 def test_https_is_never_plain_text(shared_etcd, connect):
     endpoints = f"https://:{free_ports(1)[0]}, https://{shared_etcd.endpoints[0]}"
     with pytest.raises(Unreachable):
         connect(endpoints, dial_timeout_s=0.2).put("k")
 
 
+@pytest.mark.medium
 def test_a_unix_socket(tmp_path):
     with tempfile.TemporaryDirectory(dir="/tmp") as short, Cluster(1, tmp_path) as cluster:
         cluster.flags += (f"--listen-client-urls=http://{cluster.endpoints[0]},unix://{short}/s",)

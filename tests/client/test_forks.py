@@ -14,6 +14,8 @@ import pytest
 from tests.client.peers import WAIT_S, eventually
 from tests.clients.install import EVENTLET
 
+pytestmark = pytest.mark.medium
+
 GEVENT = "from gevent import monkey; monkey.patch_all()\n"
 START = """
 import asyncio, gc, multiprocessing, os, sys, threading, time

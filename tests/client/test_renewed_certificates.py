@@ -32,6 +32,7 @@ def files(authority, tmp_path):
     return tls
 
 
+@pytest.mark.medium
 def test_a_watch_resumes_after_the_authority_and_all_certificates_changed(connect, etcd_with_tls):
     cluster = etcd_with_tls
     client = connect(cluster.client_urls, tls=cluster.tls)
@@ -59,6 +60,7 @@ def etcd_with_tls(tmp_path):
         yield cluster
 
 
+@pytest.mark.medium
 @pytest.mark.etcd(tls="mutual", users={"old": User("pw"), "new": "pw"}, links=False)
 def test_an_idle_client_takes_up_a_new_certificate(shared_etcd, connect, files, monkeypatch):
     for module in ("connection", "dialer"):

@@ -27,6 +27,7 @@ def test_both_variants_have_the_same_methods_and_parameters(name):
     assert methods(blocking) == methods(getattr(kvstore.client, name))
 
 
+@pytest.mark.medium
 def test_importing_the_client_loads_nothing_of_the_server():
     script = "import sys, kvstore.client; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", script], text=True).split()
@@ -35,6 +36,7 @@ def test_importing_the_client_loads_nothing_of_the_server():
     assert not {"raft", "jepsen", "lmdb", "cryptography"} & set(modules)
 
 
+@pytest.mark.medium
 def test_cancelled_tasks_lose_no_event_and_leave_no_key_or_task(shared_etcd):
     client = AsyncClient(shared_etcd.endpoints, timeout_s=WAIT_S)
 
@@ -54,6 +56,7 @@ def test_cancelled_tasks_lose_no_event_and_leave_no_key_or_task(shared_etcd):
     asyncio.run(main())
 
 
+@pytest.mark.medium
 def test_an_async_client_names_the_mistake_of_a_second_loop(shared_etcd):
     client = AsyncClient(shared_etcd.endpoints)
     asyncio.run(client.get("k"))
@@ -62,6 +65,7 @@ def test_an_async_client_names_the_mistake_of_a_second_loop(shared_etcd):
     asyncio.run(client.close())
 
 
+@pytest.mark.medium
 def test_a_blocking_watch_outlives_an_event_loop_in_its_thread(shared_etcd):
     client = shared_etcd.client()
     responses = client.watch("k")
@@ -74,6 +78,7 @@ def test_a_blocking_watch_outlives_an_event_loop_in_its_thread(shared_etcd):
     assert next(responses).events[0].kv.value == b"v"
 
 
+@pytest.mark.medium
 def test_finished_and_abandoned_work_leaves_no_thread_but_the_worker(shared_etcd):
     client = shared_etcd.client()
     before = set(threading.enumerate())
@@ -84,6 +89,7 @@ def test_finished_and_abandoned_work_leaves_no_thread_but_the_worker(shared_etcd
     eventually(lambda: [t.name for t in set(threading.enumerate()) - before] in ([], [worker.NAME]))
 
 
+@pytest.mark.medium
 def test_calls_of_the_first_client_still_work(shared_etcd):
     with Client(tuple(shared_etcd.endpoints), timeout_s=None, dial_timeout_s=0) as client:
         client.put(key=b"k", value=None, lease=0)
@@ -94,6 +100,7 @@ def test_calls_of_the_first_client_still_work(shared_etcd):
         client.get(b"k")
 
 
+@pytest.mark.medium
 def test_a_task_that_is_cancelled_while_it_releases_still_releases(shared_etcd):
     async def hold(client):
         async with client.lock("job", ttl=600, timeout_s=WAIT_S):
@@ -114,6 +121,7 @@ def run_script(cluster, script):
     return subprocess.check_output([sys.executable, "-c", start + script], timeout=WAIT_S)
 
 
+@pytest.mark.medium
 def test_the_first_calls_import_nothing_because_an_import_can_lose_ctrl_c(shared_etcd):
     script = """
         before = set(sys.modules)
@@ -124,6 +132,7 @@ def test_the_first_calls_import_nothing_because_an_import_can_lose_ctrl_c(shared
     assert run_script(shared_etcd, script).split() == []
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("count", [6, pytest.param(40, marks=pytest.mark.long)])
 @pytest.mark.parametrize("name", interrupted.PROGRAMS)
 def test_ctrl_c_at_drawn_points_hangs_neither_the_program_nor_its_other_watch(
@@ -137,6 +146,7 @@ def test_ctrl_c_at_drawn_points_hangs_neither_the_program_nor_its_other_watch(
     assert int(reached) >= count // 2
 
 
+@pytest.mark.medium
 def test_the_interpreter_ends_although_a_stopped_thread_holds_the_lock_of_a_stream(shared_etcd):
     script = """
         import gc, threading
@@ -154,6 +164,7 @@ def test_the_interpreter_ends_although_a_stopped_thread_holds_the_lock_of_a_stre
     assert run_script(shared_etcd, script).split() == [b"ends"]
 
 
+@pytest.mark.medium
 def test_a_forked_child_leaves_its_parents_lock_alone(shared_etcd):
     script = """
         try:
@@ -168,6 +179,7 @@ def test_a_forked_child_leaves_its_parents_lock_alone(shared_etcd):
     assert run_script(shared_etcd, script) == b"1\n"
 
 
+@pytest.mark.medium
 def test_a_subclass_sees_puts_gets_and_deletes_in_call(shared_etcd):
     names = []
 

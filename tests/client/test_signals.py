@@ -12,7 +12,7 @@ from tests.client import signalled
 from tests.client.peers import WAIT_S
 from tests.harness.sampling import rest_long
 
-pytestmark = pytest.mark.usefixtures("shared_etcd")
+pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("shared_etcd")]
 
 START = """
 import atexit, logging, os, signal, sys, threading, time

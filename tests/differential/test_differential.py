@@ -20,6 +20,8 @@ from tests.differential.seeds import run_seed
 from tests.differential.sides import Failure
 from tests.harness.fixtures import seeds
 
+pytestmark = pytest.mark.medium
+
 SEEDS = seeds(1, 12, short=2)
 
 

@@ -12,7 +12,10 @@ from kvstore.testing import Cluster, MemberEnded
 from kvstore.testing.processes import PROGRAM, STOP_S, wait_until
 from tests.harness.launcher import ForkedGroup
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="members are forked on Linux only")
+pytestmark = [
+    pytest.mark.medium,
+    pytest.mark.skipif(sys.platform != "linux", reason="members are forked on Linux only"),
+]
 
 
 def state(pid):

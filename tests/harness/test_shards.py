@@ -22,6 +22,7 @@ def run(pytester, monkeypatch):
     return lambda *words: pytester.runpytest_subprocess(*options, *words, timeout=120)
 
 
+@pytest.mark.medium
 def test_each_module_is_imported_and_run_once(run):
     result = run()
     result.assert_outcomes(passed=6)

@@ -83,6 +83,7 @@ def answer(port, context=None, sock=None, request=("GET", "/version")):
             return None
 
 
+@pytest.mark.medium
 def test_the_variable_has_no_scheme_and_all_urls_are_plain(run):
     _, urls, variables = run
     assert urls == [f"http://{each}" for each in variables["ETCDCTL_ENDPOINTS"].split(",")]
@@ -91,6 +92,7 @@ def test_the_variable_has_no_scheme_and_all_urls_are_plain(run):
         assert urls[:1] in [member.get("clientURLs") for member in listed["members"]]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("unread", [(), FILES[1:], FILES], ids=["certificate", "TLS", "plain"])
 def test_clients_work_with_or_without_the_certificate_variables(run, monkeypatch, unread):
     for name in {"ETCDCTL_ENDPOINTS", *FILES}.difference(unread):
@@ -102,6 +104,7 @@ def test_clients_work_with_or_without_the_certificate_variables(run, monkeypatch
     subprocess.run([*etcdctl, "endpoint", "status", "--cluster"], check=True)
 
 
+@pytest.mark.medium
 def test_every_port_demands_the_runs_certificate_from_other_users(run, foreign_socket, tmp_path):
     cluster, urls, variables = run
     place = cluster.members[0].place
@@ -117,6 +120,7 @@ def test_every_port_demands_the_runs_certificate_from_other_users(run, foreign_s
             assert answer(port, context, foreign_socket()) is None
 
 
+@pytest.mark.medium
 def test_a_process_of_the_run_may_belong_to_another_user(run, foreign_socket):
     sock = foreign_socket()
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=[sock.fileno()]):
@@ -131,6 +135,7 @@ def test_a_closed_socket_is_not_taken_for_one_of_root():
         assert not own_user._is_ours(*ends)
 
 
+@pytest.mark.medium
 def test_a_table_that_becomes_unreadable_lets_nobody_in(run, foreign_socket, monkeypatch):
     monkeypatch.setattr(procfs, "_read", lambda path: "")
     assert answer(port_of(run[1][0]), sock=foreign_socket()) is None

@@ -35,6 +35,7 @@ assert pickle.loads(pickle.dumps(response)) == response
 """
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("implementation", ["python", "upb"])
 def test_others_may_use_the_same_names_and_all_messages_survive_pickling(implementation):
     variables = os.environ | {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": implementation}

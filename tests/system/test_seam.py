@@ -44,6 +44,7 @@ def unportable(source: str) -> set[str]:
     return {*filter(NAMES.fullmatch, names), *filter(TEXTS.fullmatch, texts)}
 
 
+@pytest.mark.medium
 def test_nothing_else_depends_on_the_system() -> None:
     found = {
         path.relative_to(ROOT).as_posix(): uses

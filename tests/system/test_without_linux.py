@@ -13,6 +13,8 @@ import pytest
 from tests.harness.ports import free_base_port
 from tests.system.without_linux import python, run
 
+pytestmark = pytest.mark.medium
+
 LINUX_FAULTS = {"wall-clock", "clock-drift", "slow-sync", "failing-sync", "full-disk"}
 
 

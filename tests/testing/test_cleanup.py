@@ -15,6 +15,8 @@ from kvstore.testing import Cluster, wait_until
 from kvstore.testing.processes import PROGRAM
 from tests.harness.etcdctl import distro_binary
 
+pytestmark = pytest.mark.medium
+
 DEADLINE_S = 90.0
 WRAPPER = ("sh", "-c", '"$@"; exit $?', "wrapper")
 HANGING_TEST = """

@@ -32,6 +32,7 @@ def put(cluster: Cluster, number: int, value: bytes, timeout_s: float = 2.0) -> 
     return True
 
 
+@pytest.mark.medium
 def test_a_leader_cut_off_is_replaced_and_joins_again(cluster: Cluster) -> None:
     old = cluster.leader()
     others = cluster.followers()
@@ -44,6 +45,7 @@ def test_a_leader_cut_off_is_replaced_and_joins_again(cluster: Cluster) -> None:
     assert sum(cluster.links.held().values()) > 0
 
 
+@pytest.mark.medium
 def test_a_killed_member_comes_back_with_its_data(cluster: Cluster) -> None:
     victim = cluster.followers()[0]
     cluster.kill(victim)
@@ -53,6 +55,7 @@ def test_a_killed_member_comes_back_with_its_data(cluster: Cluster) -> None:
     assert cluster.status(victim).raftAppliedIndex > 1
 
 
+@pytest.mark.medium
 def test_a_paused_member_answers_again_when_it_is_resumed(cluster: Cluster) -> None:
     victim = cluster.followers()[0]
     with cluster.paused(victim), pytest.raises(grpc.RpcError):
@@ -60,6 +63,7 @@ def test_a_paused_member_answers_again_when_it_is_resumed(cluster: Cluster) -> N
     cluster.wait_ready(victim)
 
 
+@pytest.mark.medium
 def test_slow_links_slow_the_cluster_and_healing_ends_that(cluster: Cluster) -> None:
     leader = cluster.leader()
     cluster.slow(leader, 0.05)
@@ -68,6 +72,7 @@ def test_slow_links_slow_the_cluster_and_healing_ends_that(cluster: Cluster) -> 
     assert put(cluster, leader, b"fast", timeout_s=10)
 
 
+@pytest.mark.medium
 def test_one_direction_alone_can_be_cut(cluster: Cluster) -> None:
     leader, follower = cluster.leader(), cluster.followers()[0]
     cluster.cut(leader, follower)
@@ -76,12 +81,14 @@ def test_one_direction_alone_can_be_cut(cluster: Cluster) -> None:
     cluster.wait_ready()
 
 
+@pytest.mark.medium
 def test_a_stop_is_graceful(cluster: Cluster) -> None:
     victim = cluster.followers()[0]
     assert cluster.stop(victim) == 0
     cluster.start(victim)
 
 
+@pytest.mark.medium
 def test_a_member_that_ended_is_told_with_its_log(tmp_path: Path) -> None:
     with (
         Cluster(1, tmp_path, flags=["--heartbeat-interval=0"]) as broken,
@@ -90,6 +97,7 @@ def test_a_member_that_ended_is_told_with_its_log(tmp_path: Path) -> None:
         broken.start()
 
 
+@pytest.mark.medium
 def test_members_import_nothing_from_the_working_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -128,6 +136,7 @@ def test_members_come_and_go_while_it_runs(tmp_path: Path) -> None:
         assert growing.status(0).header.revision == growing.status(added).header.revision
 
 
+@pytest.mark.medium
 def test_clients_have_links_of_their_own_that_questions_here_go_past(tmp_path: Path) -> None:
     with Cluster(1, tmp_path, client_links=True) as single:
         single.start()
@@ -197,6 +206,7 @@ def test_a_number_that_no_member_has_is_named(tmp_path: Path) -> None:
                 call(7)  # type: ignore[operator]
 
 
+@pytest.mark.medium
 def test_numbers_among_flags_work_and_a_bare_member_is_no_group(tmp_path):
     with Cluster(3, tmp_path, flags=["--snapshot-count", 5]) as cluster:
         assert cluster.command(0)[-2:] == ["--snapshot-count", "5"]

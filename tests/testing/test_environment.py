@@ -137,6 +137,7 @@ def test_the_cluster_was_emptied(shared_etcd):
 """
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("beside_a_real_cluster", [every_variable, of_a_pod], indirect=True)
 def test_a_fixture_leaves_a_real_cluster_alone(beside_a_real_cluster, pytester):
     pytester.makepyfile(SUITE)

@@ -9,6 +9,8 @@ import subprocess
 import sys
 from contextlib import ExitStack
 
+import pytest
+
 from kvstore.testing.owners import OUTSIDE, Owners
 
 CONNECTIONS = 100
@@ -41,6 +43,7 @@ def test_a_socket_of_no_member_is_from_outside() -> None:
     assert asyncio.run(search()) == OUTSIDE
 
 
+@pytest.mark.medium
 def test_a_member_owns_the_sockets_of_its_descendants() -> None:
     dial = "import socket, sys; socket.create_connection(('127.0.0.1', sys.argv[1])).recv(1)"
     with socket.create_server(("127.0.0.1", 0)) as server:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import pytest
 
 
+@pytest.mark.medium
 def test_the_fixtures_serve_and_can_be_broken(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
@@ -59,6 +60,7 @@ def test_a_wrong_option_of_the_marker_is_named(pytester: pytest.Pytester) -> Non
     )
 
 
+@pytest.mark.medium
 def test_the_plugin_imports_nothing_else_until_a_fixture_is_used(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
@@ -100,6 +102,7 @@ def test_all_fixtures_work_together_under_xdist_and_leave_no_data(
     assert [path for path in data.rglob("*") if path.is_file()] == []
 
 
+@pytest.mark.medium
 def test_a_failure_in_any_phase_shows_the_faults_and_the_logs(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """

@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from kvstore.cli.local_cluster.ports import client_ports
 from kvstore.testing.processes import PORTS_OF_A_PROCESS, free_ports
 from tests.harness.ports import free_base_port
@@ -12,6 +14,7 @@ from tests.harness.ports import free_base_port
 TAKE = "from kvstore.testing.processes import free_ports; print(*free_ports(200), flush=True)"
 
 
+@pytest.mark.medium
 def test_processes_that_live_at_the_same_time_never_get_the_same_port() -> None:
     with subprocess.Popen(
         [sys.executable, "-c", f"{TAKE}; input()"], stdin=subprocess.PIPE, stdout=subprocess.PIPE

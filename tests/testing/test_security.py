@@ -36,6 +36,7 @@ def etcdctl(cluster: Cluster, *args: str) -> str:
     return done.stdout
 
 
+@pytest.mark.medium
 def test_users_have_the_permissions_that_were_asked_for(secure: Cluster) -> None:
     secure.client().put(b"config/a", b"1")
     secure.client(user="ops").put(b"other", b"2")
@@ -51,6 +52,7 @@ def test_users_have_the_permissions_that_were_asked_for(secure: Cluster) -> None
         secure.client(user="bob")
 
 
+@pytest.mark.medium
 def test_other_clients_connect_with_the_urls_and_files(secure: Cluster) -> None:
     assert secure.client_urls == [f"https://{secure.endpoints[0]}"]
     assert etcdctl(secure, "--user=root:root", "user", "list").split() == ["app", "ops", "root"]
@@ -66,6 +68,7 @@ def test_members_restart_and_join_with_tls_and_users(secure: Cluster) -> None:
     secure.remove_member(added)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("tls", [False, pytest.param("mutual", marks=pytest.mark.long)])
 def test_probes_need_no_password(program: Sequence[str], tmp_path: Path, tls: Any) -> None:
     with Cluster(1, tmp_path, program=program, tls=tls) as cluster:
@@ -80,6 +83,7 @@ def test_probes_need_no_password(program: Sequence[str], tmp_path: Path, tls: An
         assert cluster.client().put(b"k").header.revision == 2
 
 
+@pytest.mark.medium
 def test_mutual_tls_demands_a_certificate(program: Sequence[str], tmp_path: Path) -> None:
     with Cluster(1, tmp_path, program=program, tls="mutual", users=USERS) as cluster:
         cluster.start()

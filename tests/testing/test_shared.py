@@ -20,6 +20,8 @@ from kvstore.testing.lifetimes import IDLE_CLUSTERS, Pool
 from kvstore.testing.processes import free_ports
 from kvstore.testing.security import enable_auth
 
+pytestmark = pytest.mark.medium
+
 DEADLINE_S = 40.0
 Borrow = Callable[..., contextlib.AbstractContextManager[Cluster]]
 

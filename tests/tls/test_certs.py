@@ -39,6 +39,7 @@ def verifies(folder: Path, name: str, purpose: str) -> bool:
     return subprocess.run([*command, *files], capture_output=True).returncode == 0
 
 
+@pytest.mark.medium
 def test_openssl_accepts_each_certificate_for_its_purpose_only(tmp_path: Path) -> None:
     assert main([f"--dir={tmp_path}", "--hosts=db1.example,10.0.0.1", "--clients=root,app"]) == 0
     for member in ("server", "peer"):

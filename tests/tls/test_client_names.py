@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.harness.cluster import Cluster
 from tests.tls.authority import Certificates
 from tests.tls.members import client_port, launch, let_in
 
 
+@pytest.mark.medium
 def test_only_clients_with_a_listed_name_get_in(certificates: Certificates, tmp_path: Path) -> None:
     certificates.issue("web")
     cert, key = certificates.pair("server")

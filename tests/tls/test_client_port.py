@@ -319,6 +319,7 @@ class Server:
         return grpc.secure_channel(self.address, grpc.ssl_channel_credentials(ca, key, cert))
 
 
+@pytest.mark.medium
 def test_a_server_makes_its_own_certificate_and_serves_unix_sockets_with_it(
     certificates: Certificates, tmp_path: Path
 ) -> None:
@@ -337,6 +338,7 @@ def test_a_server_makes_its_own_certificate_and_serves_unix_sockets_with_it(
                 assert b" 200 OK\r\n" in called.recv(1000)
 
 
+@pytest.mark.medium
 def test_an_unusable_certificate_ends_the_start(certificates: Certificates, tmp_path: Path) -> None:
     cert, _ = certificates.pair("server")
     with Cluster(1, tmp_path / "cluster") as cluster:
@@ -355,6 +357,7 @@ def server(certificates: Certificates, tmp_path: Path) -> Iterator[Server]:
         yield made
 
 
+@pytest.mark.medium
 def test_etcdctl_and_curl_come_in_with_their_certificates(server: Server) -> None:
     flags = server.flags("alice")
     assert ok(server.cluster.etcdctl(*flags, "put", "a", "b", endpoints=[server.url])) == "OK\n"
@@ -370,6 +373,7 @@ def test_etcdctl_and_curl_come_in_with_their_certificates(server: Server) -> Non
         assert done.stdout.decode() == f"200 {shown}"
 
 
+@pytest.mark.medium
 def test_a_stream_goes_on_while_files_change_and_the_next_client_sees_them(server: Server) -> None:
     files = server.certificates
     with (

@@ -78,6 +78,7 @@ def test_a_trusted_authority_alone_makes_client_certificates_mandatory(
     assert verdict(server, caller(certificates, "alice")) == ""
 
 
+@pytest.mark.medium
 def test_certificates_without_extensions_and_of_the_authority_itself_pass_as_in_etcd(
     certificates: Certificates,
 ) -> None:
@@ -87,6 +88,7 @@ def test_certificates_without_extensions_and_of_the_authority_itself_pass_as_in_
     assert verdict(server, caller(certificates, "ca")) == ""
 
 
+@pytest.mark.medium
 def test_a_certificate_with_a_short_key_is_refused_unlike_in_etcd(
     certificates: Certificates,
 ) -> None:

@@ -24,6 +24,8 @@ from tests.server.auth.matrix_world import PASSWORD, World, plain
 from tests.tls.authority import HERE, Certificates
 from tests.tls.members import PATIENCE_S, call, client, client_port, launch, let_in
 
+pytestmark = pytest.mark.medium
+
 CIPHER = "ECDHE-ECDSA-AES128-GCM-SHA256"
 OTHER_CIPHER = "ECDHE-ECDSA-AES256-GCM-SHA384"
 TLS12, TLS13 = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3

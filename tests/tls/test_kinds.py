@@ -32,7 +32,10 @@ from tests.tls import kinds
 from tests.tls.handshakes import connect, showing, verdict, verdicts_on
 from tests.tls.kinds import ACCEPTED, PLAIN, RECIPE, REFUSED, STRICTER, Kind, Maker, ca, leaf
 
-pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="there is no openssl")
+pytestmark = [
+    pytest.mark.medium,
+    pytest.mark.skipif(not shutil.which("openssl"), reason="there is no openssl"),
+]
 SHORT_CASES = 3
 """Each case runs openssl several times. `test_oddities` tries hundreds of chains without it."""
 

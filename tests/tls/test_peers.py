@@ -99,6 +99,7 @@ def cluster(certificates: Folder, tmp_path_factory: pytest.TempPathFactory) -> I
         yield running
 
 
+@pytest.mark.medium
 def test_members_replicate_over_tls_and_answer_each_other(
     cluster: Cluster, certificates: Folder
 ) -> None:
@@ -117,6 +118,7 @@ def issued(
     return files
 
 
+@pytest.mark.medium
 def test_strangers_get_nothing(cluster: Cluster, certificates: Folder, tmp_path: Path) -> None:
     ca, ca_key = certificates.files("ca")
     ours = Authority(Pair(ca.read_bytes(), ca_key.read_bytes()))
@@ -149,6 +151,7 @@ def test_the_address_is_not_compared_if_that_is_switched_off(certificates: Folde
             asyncio.run(tls.check([shown], "127.0.0.1"))
 
 
+@pytest.mark.medium
 def test_a_member_of_another_authority_stays_out(cluster: Cluster, tmp_path: Path) -> None:
     cluster.stop(2)
     cluster.launch(2, *peer_flags(make(tmp_path / "others")))
@@ -160,6 +163,7 @@ def test_a_member_of_another_authority_stays_out(cluster: Cluster, tmp_path: Pat
     assert cluster.client(2).get(b"without").kvs[0].value == b"it"
 
 
+@pytest.mark.medium
 def test_a_member_that_was_away_gets_a_snapshot_over_tls(cluster: Cluster) -> None:
     away = cluster.followers()[0]
     cluster.client(cluster.leader()).put(b"large", b"x" * 1_000_000)
@@ -173,6 +177,7 @@ def test_a_member_that_was_away_gets_a_snapshot_over_tls(cluster: Cluster) -> No
     cluster.wait_equal_hashes()
 
 
+@pytest.mark.medium
 def test_a_new_authority_is_used_without_a_restart(cluster: Cluster, certificates: Folder) -> None:
     """Its old certificates are gone, and the others still hold connections made with them."""
     shutil.rmtree(certificates.path)
@@ -197,6 +202,7 @@ def test_members_join_and_leave_over_tls(cluster: Cluster) -> None:
     assert process.returncode == 0, "it was told, and ended by itself"
 
 
+@pytest.mark.medium
 def test_members_with_certificates_of_their_own_making_connect(tmp_path: Path) -> None:
     """--peer-auto-tls encrypts, and proves nothing."""
     with Cluster(2, tmp_path, flags=["--peer-auto-tls"]) as cluster:
@@ -207,6 +213,7 @@ def test_members_with_certificates_of_their_own_making_connect(tmp_path: Path) -
         assert b'"id":' in answer(address(cluster, 0), None, made)
 
 
+@pytest.mark.medium
 def test_what_a_slow_member_has_not_read_is_counted_over_tls(tmp_path: Path) -> None:
     """MAX_BUFFERED_BYTES."""
     tls = settings(make(tmp_path / "certs"))
@@ -240,6 +247,7 @@ def test_what_a_slow_member_has_not_read_is_counted_over_tls(tmp_path: Path) -> 
     asyncio.run(scenario())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("problem", "reason"),
     [

@@ -15,7 +15,7 @@ from tests.cli.terminal import KVSTORE, on_terminal
 from tests.dashboard.monitor.shell import HOSTILE
 from tests.harness.etcdctl import run_etcdctl
 
-pytestmark = pytest.mark.etcd(size=1, links=False)
+pytestmark = [pytest.mark.medium, pytest.mark.etcd(size=1, links=False)]
 
 
 def contents(cluster):

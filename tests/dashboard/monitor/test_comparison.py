@@ -17,6 +17,8 @@ from tests.dashboard.monitor.shell import WAIT_S
 from tests.dashboard.monitor.status import follow, settled, status_here
 from tests.e2e.damage import forge_value
 
+pytestmark = pytest.mark.medium
+
 VALUE, FORGED = b"the right value", b"the wrong value"
 
 

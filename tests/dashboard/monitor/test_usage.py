@@ -12,7 +12,7 @@ from kvstore.testing.processes import PROGRAM
 from tests.cli.here import kvstore, output
 from tests.client.peers import etcd_binary
 
-pytestmark = pytest.mark.etcd(size=1, links=False)
+pytestmark = [pytest.mark.medium, pytest.mark.etcd(size=1, links=False)]
 
 
 def du(cluster, words=""):

@@ -7,6 +7,7 @@ from itertools import groupby
 from random import Random
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -76,6 +77,7 @@ def transactions(draw: st.DrawFn) -> list[Op]:
     return ops
 
 
+@pytest.mark.medium
 @given(transactions())
 @settings(max_examples=300, deadline=None)
 def test_append_cycles(ops: list[Op]) -> None:
@@ -249,6 +251,7 @@ def served_right(events: list[list[Any]], stream: Op) -> bool:
     return all(len(list(same)) == 1 for _, same in groupby(r[-1] for r in shown))
 
 
+@pytest.mark.medium
 @given(streams())
 @settings(max_examples=300, deadline=None)
 def test_watches(made: tuple[list[Op], list[list[Any]], Op]) -> None:

@@ -103,6 +103,7 @@ def histories(draw: st.DrawFn) -> list[Op]:
     return ops
 
 
+@pytest.mark.medium
 @given(histories())
 @settings(max_examples=600, deadline=None)
 def test_it_agrees_with_brute_force(ops: list[Op]) -> None:
@@ -130,6 +131,7 @@ def histories_with_open_ends(draw: st.DrawFn) -> list[Op]:
     return ops
 
 
+@pytest.mark.medium
 @given(histories_with_open_ends())
 @settings(max_examples=250, deadline=None)
 def test_it_agrees_with_brute_force_where_much_is_open(ops: list[Op]) -> None:

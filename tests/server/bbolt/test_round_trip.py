@@ -52,6 +52,7 @@ def test_every_branch_page_has_two_children(sizes: list[int], page_bytes: int) -
             assert count >= 2
 
 
+@pytest.mark.medium
 def test_a_hundred_thousand_keys(tmp_path: Path) -> None:
     """Enough for three levels of pages; read from a mapped file, and by etcdutl."""
     count = 100_000
@@ -89,6 +90,7 @@ def etcdutl_status(path: Path) -> dict[str, int]:
     return status
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("value_bytes", [0, 900, 5_000, 300_000])
 def test_etcdutl_accepts_all_sizes_of_values(tmp_path: Path, value_bytes: int) -> None:
     pairs = {b"k%05d" % i: bytes([i % 251]) * value_bytes for i in range(300)}

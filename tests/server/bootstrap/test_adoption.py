@@ -29,6 +29,8 @@ from tests.harness.snapshots import ETCD, ETCDUTL, TTL_S, View, fill, restore, r
 from tests.server.bootstrap.directories import config_for, opened
 from tests.server.storage.disks import mounted_tmpfs
 
+pytestmark = pytest.mark.medium
+
 OLD = [
     pytest.mark.long,
     pytest.mark.skipif(not ETCD_34.exists(), reason="etcd 3.4 is missing: make tools installs it"),

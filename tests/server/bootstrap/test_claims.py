@@ -12,6 +12,8 @@ from kvstore.server.main.membership import FRESH_S
 from kvstore.testing import wait_until
 from tests.harness.hosts import READY, VOTES, WAIT_S, start_all
 
+pytestmark = pytest.mark.medium
+
 BOOTSTRAPPED = "has already been bootstrapped"
 SUPERSEDED = "has run from another copy or a later state"
 WAITS = "needs a quorum without this member"

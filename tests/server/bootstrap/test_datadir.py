@@ -61,6 +61,7 @@ def test_a_start_releases_the_segments_that_it_did_not_load(tmp_path: Path) -> N
     assert len(list(wal_dir.iterdir())) < segments / 2
 
 
+@pytest.mark.medium
 def test_a_restarted_member_has_what_another_process_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,6 +12,8 @@ from tests.harness.hosts import READY, VOTES, WAIT_S, start_all
 from tests.harness.sampling import rest_long
 from tests.harness.snapshots import ETCD, ETCDUTL, OURS
 
+pytestmark = pytest.mark.medium
+
 OTHER_HISTORY = "was founded again on an empty disk, restored or forced"
 
 

@@ -5,6 +5,8 @@ import pytest
 from kvstore.testing import wait_until
 from tests.harness.hosts import READY, VOTES, WAIT_S, unused_url
 
+pytestmark = pytest.mark.medium
+
 NOT_READY = "can only promote a learner member which is in sync with leader"
 SMALL_QUOTA = "--quota-backend-bytes=1000000"
 

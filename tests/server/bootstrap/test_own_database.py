@@ -90,6 +90,7 @@ def test_the_status_needs_no_temporary_directory(
     assert json.loads(capsys.readouterr().out)["totalKey"] == 0
 
 
+@pytest.mark.medium
 def test_a_member_is_defragmented_once_it_has_stopped(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

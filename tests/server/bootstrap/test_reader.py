@@ -39,6 +39,7 @@ def same(found: Contents | None, store: Store) -> bool:
     )
 
 
+@pytest.mark.medium
 def test_a_process_finds_what_this_one_would(store: Store, tmp_path: Path) -> None:
     with reading(tmp_path / "db") as process:
         assert process is not None
@@ -67,6 +68,7 @@ def test_a_pipe_that_cannot_be_read_counts_for_nothing(store: Store) -> None:
         assert Reader(unreadable).contents(store.backend) is None
 
 
+@pytest.mark.medium
 def test_damage_is_left_to_the_member_to_find(store: Store, tmp_path: Path) -> None:
     path = tmp_path / "db"
     store.backend.close()

@@ -13,6 +13,8 @@ from kvstore.client import Client, ClientError
 from kvstore.testing import wait_until
 from tests.harness.hosts import READY, VOTES, WAIT_S, start_all
 
+pytestmark = pytest.mark.medium
+
 LEFT_BEHIND = "on another branch than the members that serve"
 NO_QUORUM = "this member is in no quorum"
 NEEDS_QUORUM = re.compile(r"--join-replace|kvstore member (add|remove|update)")

@@ -83,6 +83,7 @@ def joiner(directory, size=1, **options):
             new.member.kill()
 
 
+@pytest.mark.medium
 def test_a_member_joins_with_a_login_and_needs_none_at_later_starts(tmp_path):
     with joiner(tmp_path, users={"app": "secret"}) as new:
         new.client.put("key", "value")

@@ -32,6 +32,7 @@ def faults(call: str) -> int:
     return int(done.stdout)
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(not keep_freed_memory(), reason="this C library has no mallopt")
 def test_large_blocks_need_no_new_pages() -> None:
     assert faults("keep_freed_memory()") < faults("") / 10

@@ -32,6 +32,7 @@ def test_only_a_defragmentation_that_frees_enough_is_worthwhile(size, in_use, qu
     assert is_worthwhile(size * MB, in_use * MB, quota * MB) == worthwhile
 
 
+@pytest.mark.medium
 @pytest.mark.etcd(size=3, links=False, flags=FLAGS, users={"app": "secret"})
 def test_a_cluster_that_is_full_of_history_serves_writes_again_by_itself(etcd):
     client = etcd.client(timeout_s=60)
@@ -50,6 +51,7 @@ def test_a_cluster_that_is_full_of_history_serves_writes_again_by_itself(etcd):
     assert "clearing the NOSPACE alarm" in logs
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("how", ["offline", pytest.param("at start", marks=pytest.mark.long)])
 @pytest.mark.etcd(size=1, links=False, flags=[f"--quota-backend-bytes={4 * MB}"])
 def test_a_defragmentation_of_a_stopped_member_counts(etcd, how):

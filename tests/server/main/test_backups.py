@@ -25,6 +25,8 @@ from kvstore.server.rpc.snapshot import Image
 from kvstore.server.storage.backend.contract import META, REVISIONS
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 
+pytestmark = pytest.mark.medium
+
 COUNT = 20_000
 FEW = 500
 

@@ -7,7 +7,11 @@ import subprocess
 import sys
 import weakref
 
+import pytest
+
 from kvstore.server.main import collector
+
+pytestmark = pytest.mark.medium
 
 
 class Cycle:

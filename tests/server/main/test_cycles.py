@@ -74,6 +74,7 @@ def leaves_nothing(visitors):
     assert not cycles
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ENDINGS)
 def test_an_ending_leaves_nothing(visitors, name):
     for visitor in visitors:

@@ -70,6 +70,7 @@ def test_all_certificates_of_a_member_are_watched(tmp_path: Path) -> None:
     assert certificate_files(Config()) == {}
 
 
+@pytest.mark.medium
 def test_a_member_warns_at_start_and_tells_how_long_each_certificate_lasts(tmp_path: Path) -> None:
     cert = issue(tmp_path / "cert.pem", EXPIRES_SOON - HOUR)
     flags = [

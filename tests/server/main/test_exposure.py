@@ -75,6 +75,7 @@ def test_an_open_client_port_is_named_with_what_it_lacks(
         assert line.startswith(f"client port open on {text}")
 
 
+@pytest.mark.medium
 def test_a_member_warns_of_its_open_ports_when_it_starts(tmp_path: Path) -> None:
     with Cluster(1, tmp_path) as cluster:
         place = cluster.members[0].place
@@ -92,6 +93,7 @@ def test_a_member_warns_of_its_open_ports_when_it_starts(tmp_path: Path) -> None
     ]
 
 
+@pytest.mark.medium
 def test_a_member_that_only_this_machine_reaches_warns_of_nothing(tmp_path: Path) -> None:
     with Cluster(1, tmp_path) as cluster:
         cluster.start()

@@ -66,6 +66,7 @@ async def pin(parts):
         yield
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="needs /proc")
 @pytest.mark.parametrize("seed", range(6))
 def test_only_worker_threads_free_files_whichever_reader_ends_last(tmp_path, seed):

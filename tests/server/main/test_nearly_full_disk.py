@@ -19,6 +19,8 @@ from kvstore.server.storage.wal.log import Wal
 from tests.server.main.running import PATIENCE_S, compact, put, run_member, until
 from tests.server.storage.disks import leave_free, mounted_tmpfs
 
+pytestmark = pytest.mark.medium
+
 MIB = 1 << 20
 
 

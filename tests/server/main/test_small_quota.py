@@ -5,10 +5,13 @@ from __future__ import annotations
 import mmap
 from pathlib import Path
 
+import pytest
+
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import ok
 
 
+@pytest.mark.medium
 def test_thirteen_pages_fill_up_and_can_be_freed(tmp_path: Path) -> None:
     with Cluster(1, tmp_path, flags=[f"--quota-backend-bytes={13 * mmap.PAGESIZE}"]) as cluster:
         cluster.start()

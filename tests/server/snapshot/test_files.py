@@ -35,6 +35,7 @@ def status_of(path: Path) -> Status:
         return status(opened)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(4))
 def test_the_status_is_etcdutl_s(tmp_path: Path, seed: int) -> None:
     """MNT-27: etcdutl reads the file, its page check passes, and the hash is the same."""

@@ -16,7 +16,7 @@ from kvstore.testing.calls.activity import Activity
 from kvstore.testing.recording.recorder import Recorder
 from kvstore.testing.report.sentences import asked, got
 
-pytestmark = pytest.mark.etcd(call_faults=True, links=False)
+pytestmark = [pytest.mark.medium, pytest.mark.etcd(call_faults=True, links=False)]
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from kvstore.testing.recording.recorder import Recorder
 from kvstore.tls.certificates import CALLS
 
 DEADLINE_S = 30.0
-pytestmark = pytest.mark.usefixtures("no_task_errors")
+pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("no_task_errors")]
 
 
 @pytest.fixture(scope="module")

@@ -72,6 +72,7 @@ def test_every_check_has_a_scenario_unless_it_needs_kubernetes():
         assert name in Path(__file__).with_name(file).read_text()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", SIMULATED)
 def test_a_mistake_is_named_with_its_facts_and_does_not_fail_the_test(name):
     text = run(name)
@@ -88,11 +89,13 @@ def test_a_mistake_is_named_with_its_facts_and_does_not_fail_the_test(name):
     assert f"{CHECKS[name].level} {name}: {sentence}" in map(str, again.found)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", SIMULATED)
 def test_the_corrected_program_has_no_finding(name):
     assert findings(run(name, wrong=False, strict=True)) == {}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", SIMULATED)
 def test_only_an_error_fails_a_strict_test_and_only_if_it_is_not_allowed(name):
     assert name not in " ".join(findings(run(name, strict=True, allow=[name])))
@@ -104,6 +107,7 @@ def test_only_an_error_fails_a_strict_test_and_only_if_it_is_not_allowed(name):
         assert f"error {name}" in findings("\n".join(raised.value.__notes__))
 
 
+@pytest.mark.medium
 def test_a_strict_failure_is_shrunk_to_its_fault():
     @simulate(seeds=20, strict=True)
     async def test(sim):
@@ -118,6 +122,7 @@ def test_a_strict_failure_is_shrunk_to_its_fault():
     assert re.search(r"KVSTORE_REPLAY=\d+:compact-watch@\d+:", raised.value.__notes__[0])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("how", ["count", "peek"])
 def test_a_read_that_only_fetches_the_revision_covers_no_gap(how):
     @simulate(seeds=[1], strict=True)
@@ -143,6 +148,7 @@ def test_repeats_are_counted():
     assert (settings.said[0].count("error "), "in 2 seeds" in settings.said[0]) == (1, True)
 
 
+@pytest.mark.medium
 def test_a_process_that_fails_after_a_test_has_passed_does_not_fail_it():
     async def late():
         await asyncio.sleep(9)
@@ -166,6 +172,7 @@ def test_an_unknown_check_is_named():
         simulate(allow=["watch-gab"])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", INCIDENTS)
 def test_no_incident_is_judged_in_a_run_that_was_cut_short(name):
     whole = recording_of(name)
@@ -176,6 +183,7 @@ def test_no_incident_is_judged_in_a_run_that_was_cut_short(name):
     assert name not in names(replace(whole, whole_from=incident + S))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", INCIDENTS)
 def test_an_incident_just_after_a_kill_is_not_put_down_to_the_next_start(name):
     whole = recording_of(name)
@@ -191,6 +199,7 @@ def test_an_incident_just_after_a_kill_is_not_put_down_to_the_next_start(name):
     assert names(replace(whole, processes=list(map(killed, whole.processes)))) == []
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ["lock-kept", "key-not-restored", "write-without-lock"])
 def test_nothing_is_concluded_from_events_that_are_missing(name):
     whole = recording_of(name)
@@ -221,6 +230,7 @@ def test_a_strict_run_is_unknown_if_calls_were_dropped_or_cannot_be_attributed()
         assert judge(part, strict=True).validity is Validity.UNKNOWN
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ["watch-gap", "lock-kept", "write-without-lock"])
 def test_a_full_recorder_blames_no_correct_program_and_fails_a_strict_test(name, monkeypatch):
     monkeypatch.setattr(recorder.Recorder.__init__, "__defaults__", (30,))
@@ -240,6 +250,7 @@ def test_a_full_recorder_blames_no_correct_program_and_fails_a_strict_test(name,
         simulate(seeds=[1], strict=True)(scenario)()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("options", [(), ("-n1",), ("-s",)])
 def test_pytest_shows_the_findings_of_a_test_that_passes_once(pytester, options, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[3]))

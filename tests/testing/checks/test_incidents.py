@@ -124,6 +124,7 @@ INCIDENTS = [
 ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("service", "fault", "finding"), INCIDENTS)
 @pytest.mark.parametrize("draw", range(4))
 def test_an_answer_is_an_error_exactly_if_it_comes_after_the_patience(
@@ -142,6 +143,7 @@ def test_an_answer_is_an_error_exactly_if_it_comes_after_the_patience(
     assert findings(scenario, patience_s=patience_s) == ({finding} if late else set())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "service", [lists, reloads_another_key, drops_its_cache, registers, releases]
 )
@@ -155,6 +157,7 @@ def test_no_mix_of_faults_blames_a_process_that_backs_off_within_the_patience(se
     test()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("service", [reloads_another_key, drops_its_cache])
 def test_a_fresh_start_after_a_lost_watch_gets_not_even_a_warning(service):
     async def scenario(sim):
@@ -179,6 +182,7 @@ def test_a_later_fault_that_restarts_the_process_is_no_excuse():
     assert findings(scenario) == {"error watch-abandoned"}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("key", "errors"), [("jobs/1", set()), ("jobs/none", {"watch-abandoned"})])
 def test_a_read_of_a_key_that_never_existed_replaces_no_watch(key, errors):
     async def prober(etcd, _):
@@ -254,6 +258,7 @@ def test_a_process_that_waits_for_its_own_lock_has_kept_it():
     assert findings(scenario) == {"error lock-kept"}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("revokes", [False, True])
 def test_a_place_in_a_queue_must_not_outlive_its_failed_wait(revokes):
     async def candidate():
@@ -304,6 +309,7 @@ def test_a_claim_on_a_last_job_may_be_dropped():
     assert findings(scenario) == {"warning key-not-restored"}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("restored", [0, 1, 2])
 def test_every_key_of_a_lease_must_be_restored_also_after_a_clean_exit_from_its_block(restored):
     async def service(etcd, _):
@@ -371,6 +377,7 @@ def test_a_job_may_give_up_the_first_mutex_that_it_takes():
     assert findings(scenario) == set()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("draw", range(5))
 def test_a_health_check_at_any_pace_does_not_hide_a_gap(draw):
     async def cache(etcd, pause_s):

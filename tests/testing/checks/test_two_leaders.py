@@ -221,6 +221,7 @@ def drawn(seed):
     return recording(*calls, faults=faults, exits=exits, end_s=300), late
 
 
+@pytest.mark.medium
 def test_the_errors_in_drawn_runs_are_those_of_a_simple_model():
     blamed = 0
     for seed in range(300):

@@ -173,6 +173,7 @@ def key():
     return f"{uuid.uuid4().hex}/".encode()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("error", ["timeout", "reset", "hang"])
 def test_a_write_is_applied_and_its_answer_is_lost(cluster, client, key, error):
     with cluster.lose_answer(count=1, error=error) as fault:
@@ -187,6 +188,7 @@ def test_a_write_is_applied_and_its_answer_is_lost(cluster, client, key, error):
     assert fault.proof == "1 call"
 
 
+@pytest.mark.medium
 def test_only_a_transaction_that_wrote_loses_its_answer(cluster, rpc, key):
     put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=b"1"))
     get = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key))
@@ -201,6 +203,7 @@ def test_only_a_transaction_that_wrote_loses_its_answer(cluster, rpc, key):
         assert outcome(rpc.call, "KV/Put", refused) == errors.LEASE_NOT_FOUND
 
 
+@pytest.mark.medium
 def test_each_error_arrives_as_etcd_sends_it_and_nothing_is_applied(cluster, client, key):
     for name in rules.ERRORS.keys() - {"reset", "hang"}:
         with cluster.fail(name):
@@ -215,6 +218,7 @@ def test_the_help_names_every_error():
     assert set(rules.ERRORS) <= set(words)
 
 
+@pytest.mark.medium
 def test_calls_are_selected_by_method_prefix_and_count(cluster, client, key):
     with cluster.fail("no-leader", method="put", prefix=key, count=2) as fault:
         assert [outcome(client.get, key), outcome(client.put, b"other")] == ["ok", "ok"]
@@ -224,6 +228,7 @@ def test_calls_are_selected_by_method_prefix_and_count(cluster, client, key):
         assert (fault.hits, fault.active) == (2, False)
 
 
+@pytest.mark.medium
 def test_a_seed_repeats_which_calls_are_hit(cluster, rpc, key):
     def hit(seed):
         with cluster.fail("no-leader", rate=0.3, seed=seed):
@@ -249,6 +254,7 @@ def test_a_range_is_selected_if_it_overlaps_the_prefix(key, end, touched):
     assert rules.touches([(key, end)], b"a/") is touched
 
 
+@pytest.mark.medium
 def test_a_delayed_answer_is_applied_first_and_blocks_no_other(cluster, rpc, client, key):
     with cluster.delay(0.2, method="Range"):
         began = time.monotonic()
@@ -262,6 +268,7 @@ def test_a_delayed_answer_is_applied_first_and_blocks_no_other(cluster, rpc, cli
     assert put.exception() is None
 
 
+@pytest.mark.medium
 def test_a_silent_watch_gets_everything_after_healing(cluster, client, key):
     silent, other = client.watch(key + b"a"), client.watch(key + b"b")
     with ThreadPoolExecutor() as threads, cluster.silence_watch(prefix=key + b"a") as fault:
@@ -274,6 +281,7 @@ def test_a_silent_watch_gets_everything_after_healing(cluster, client, key):
     assert (first.result(), fault.proof) == (([b"1"], 0), "1 watch")
 
 
+@pytest.mark.medium
 def test_silence_spares_the_streams_other_watches_but_not_its_progress(cluster, rpc, key):
     requests = queue.Queue()
     stream = rpc.rpcs["Watch/Watch"](iter(requests.get, None), timeout=DEADLINE_S)
@@ -292,6 +300,7 @@ def test_silence_spares_the_streams_other_watches_but_not_its_progress(cluster, 
     requests.put(None)
 
 
+@pytest.mark.medium
 def test_a_silent_watch_loses_nothing_beyond_the_proxys_buffer(cluster, client, key, monkeypatch):
     monkeypatch.setattr(watches, "HELD_BYTES", 100_000)
     watch, values = client.watch(key), [bytes([i]) * 80_000 for i in range(10)]
@@ -304,6 +313,7 @@ def test_a_silent_watch_loses_nothing_beyond_the_proxys_buffer(cluster, client, 
     assert got == values
 
 
+@pytest.mark.medium
 def test_a_compacted_watch_cannot_resume(cluster, rpc, client, key):
     watch = client.watch(key)
     client.put(key)
@@ -316,6 +326,7 @@ def test_a_compacted_watch_cannot_resume(cluster, rpc, client, key):
     assert client.get(calls.SCRATCH_KEY) is None
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("ahead", [0, 1])
 def test_a_compaction_spares_a_watch_that_starts_at_its_revision_or_later(
     cluster, rpc, client, key, ahead
@@ -329,6 +340,7 @@ def test_a_compaction_spares_a_watch_that_starts_at_its_revision_or_later(
     assert next(spared) == ([b"1"], 0)
 
 
+@pytest.mark.medium
 def test_a_compaction_misses_if_all_watches_start_in_the_future(cluster, rpc, client, key):
     now = rpc.call("KV/Range", rpc_pb2.RangeRequest(key=key)).header.revision
     watch = client.watch(key, now + 3)
@@ -338,6 +350,7 @@ def test_a_compaction_misses_if_all_watches_start_in_the_future(cluster, rpc, cl
     assert next(watch) == ([b"1"], 0)
 
 
+@pytest.mark.medium
 def test_a_compaction_that_fails_halfway_leaves_no_key(cluster, client, key, monkeypatch):
     call, errors = cluster._admin.call, [grpc.RpcError("the leader has died")]
 
@@ -356,6 +369,7 @@ def test_a_compaction_that_fails_halfway_leaves_no_key(cluster, client, key, mon
     assert client.get(calls.SCRATCH_KEY) is None
 
 
+@pytest.mark.medium
 def test_a_cut_watch_gets_no_held_event_and_the_next_one_only_its_creation(cluster, rpc, key):
     def watch():
         stream = rpc.rpcs["Watch/Watch"](iter([create(key, start)]), timeout=DEADLINE_S)
@@ -373,6 +387,7 @@ def test_a_cut_watch_gets_no_held_event_and_the_next_one_only_its_creation(clust
         assert next(watch()).events
 
 
+@pytest.mark.medium
 def test_a_cut_that_is_healed_early_delivers_the_events(cluster, client, key):
     watch = client.watch(key)
     fault = cluster.cut_watch(prefix=key, delay_s=600)
@@ -381,6 +396,7 @@ def test_a_cut_that_is_healed_early_delivers_the_events(cluster, client, key):
     assert (next(watch), fault.hits) == (([b"1"], 0), 0)
 
 
+@pytest.mark.medium
 def test_only_the_release_of_a_leased_key_fails(cluster, rpc, key):
     used, unused = (rpc.call("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=60)) for _ in "ab")
     rpc.call("KV/Put", rpc_pb2.PutRequest(key=key, lease=used.ID))
@@ -400,6 +416,7 @@ def test_only_the_release_of_a_leased_key_fails(cluster, rpc, key):
     assert (fault.hits, rpc.call("KV/DeleteRange", delete).deleted) == (3, 1)
 
 
+@pytest.mark.medium
 def test_renewals_fail_by_default_and_watches_only_by_name(cluster, rpc, key):
     lease = rpc.call("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=60)).ID
     requests = queue.Queue()
@@ -417,6 +434,7 @@ def test_renewals_fail_by_default_and_watches_only_by_name(cluster, rpc, key):
         rpc.watch(key)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", [Grpc, Json])
 def test_an_expired_token_is_refused_until_a_new_login(tmp_path, program, kind):
     options = {"links": False, "call_faults": True, "users": {"root": "root"}}
@@ -433,6 +451,7 @@ def test_an_expired_token_is_refused_until_a_new_login(tmp_path, program, kind):
             assert client.get(b"a") == b"1"
 
 
+@pytest.mark.medium
 def test_etcdctl_sees_the_faults(cluster, key):
     def etcdctl(*words):
         flags = ["--cacert", cluster.tls.cacert] if cluster.tls else []
@@ -443,6 +462,7 @@ def test_etcdctl_sees_the_faults(cluster, key):
     assert etcdctl("get", key.decode(), "--print-value-only").stdout == "v\n"
 
 
+@pytest.mark.medium
 def test_a_fault_that_hits_nothing_says_so(cluster, key):
     with pytest.raises(FaultMissed, match="hit no call"), cluster.lose_answer(prefix=key):
         pass
@@ -468,6 +488,7 @@ def test_bad_arguments_are_named(tmp_path, fault, arguments, said):
         getattr(cluster, fault)(**arguments)
 
 
+@pytest.mark.medium
 def test_the_missing_proxy_is_named(tmp_path):
     with Cluster(1, tmp_path) as cluster, pytest.raises(FaultUnavailable, match="call_faults=True"):
         cluster.lose_answer()

@@ -34,6 +34,7 @@ def test_every_fault_is_a_method_of_the_same_name():
         assert getattr(Cluster, name.replace("-", "_")) is fault
 
 
+@pytest.mark.medium
 def test_targets_are_numbers_names_and_roles(cluster):
     assert cluster.resolve(2, "m1") == [2, 1]
     assert sorted(cluster.resolve("follower", "leader", "follower")) == [0, 1, 2]
@@ -44,6 +45,7 @@ def test_targets_are_numbers_names_and_roles(cluster):
     assert cluster.members[0].running
 
 
+@pytest.mark.medium
 def test_a_kill_lasts_until_the_member_runs_again(cluster):
     with cluster.kill("follower") as fault:
         [number] = cluster.resolve(*fault.targets)
@@ -65,6 +67,7 @@ def test_restart_takes_members_in_any_state(cluster):
     assert cluster.faults == []
 
 
+@pytest.mark.medium
 def test_healing_an_old_pause_leaves_a_new_one(cluster):
     old = cluster.pause("follower")
     cluster.resume(*old.targets)
@@ -73,6 +76,7 @@ def test_healing_an_old_pause_leaves_a_new_one(cluster):
     assert cluster.faults == [new]
 
 
+@pytest.mark.medium
 def test_healing_one_link_fault_leaves_the_others(cluster):
     leader, follower = cluster.resolve("leader", "follower")
     one_way = cluster.cut(leader, follower)
@@ -83,6 +87,7 @@ def test_healing_one_link_fault_leaves_the_others(cluster):
     assert (cluster.links.cuts(), cluster.faults) == ({(leader, follower)}, [one_way])
 
 
+@pytest.mark.medium
 def test_a_partition_that_separates_nothing_is_loud(cluster):
     with pytest.warns(RuntimeWarning, match="partition m0 m1 m2 affects no link"):
         fault = cluster.partition([0, 1, 2])
@@ -90,12 +95,14 @@ def test_a_partition_that_separates_nothing_is_loud(cluster):
         pass
 
 
+@pytest.mark.medium
 def test_a_short_partition_waits_until_it_has_held_something(cluster):
     with cluster.partition("follower") as fault:
         pass
     assert fault.hits > 0
 
 
+@pytest.mark.medium
 def test_leases_expire_by_id_by_prefix_or_all(cluster):
     with cluster.client() as client:
         leases = {key: client.lease(600) for key in ("l/a", "l/b", "l/c")}
@@ -112,6 +119,7 @@ def test_leases_expire_by_id_by_prefix_or_all(cluster):
             cluster.expire_lease()
 
 
+@pytest.mark.medium
 def test_nospace_refuses_puts_until_it_is_healed(cluster):
     client = cluster.client()
     client.put("n", "1")
@@ -155,6 +163,7 @@ def test_rollback_loses_later_writes_and_its_backup_has_them(tmp_path, program):
         assert cluster.client().value("k") == "new"
 
 
+@pytest.mark.medium
 def test_a_bad_snapshot_changes_nothing(cluster, monkeypatch):
     monkeypatch.setenv("PATH", "")  # kvstore needs no etcdutl, and etcd's is beside it
     snapshot = cluster.snapshot()

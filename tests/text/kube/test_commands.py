@@ -36,6 +36,7 @@ def first(store):
     return store.client().get(WEB).kvs[0].create_revision
 
 
+@pytest.mark.medium
 def test_history_names_the_field_and_the_writer_of_a_deleted_object(store, first):
     store.client().delete(WEB)
     deleted, changed, created = output(store, ["history", WEB.decode(), "-n3"]).split("\n\n")[:3]
@@ -47,6 +48,7 @@ def test_history_names_the_field_and_the_writer_of_a_deleted_object(store, first
     assert "+   replicas: 5" in created.splitlines()
 
 
+@pytest.mark.medium
 def test_get_decodes_only_on_request_and_leaves_other_values_alone(store, first):
     store.client().put("/registry/plain", "text")
     raw = output(store, ["get", WEB.decode(), "--print-value-only"])
@@ -59,6 +61,7 @@ def test_get_decodes_only_on_request_and_leaves_other_values_alone(store, first)
     assert (refused.returncode, "cannot be used with" in refused.stderr) == (128, True)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("command", ["history", "get --decode"])
 def test_a_secret_is_shown_only_on_request(store, command):
     hidden = output(store, f"{command} {DB.decode()}")
@@ -66,6 +69,7 @@ def test_a_secret_is_shown_only_on_request(store, command):
     assert ENCODED in output(store, f"{command} {DB.decode()} --show-secrets")
 
 
+@pytest.mark.medium
 def test_watch_prints_a_new_object_whole_and_then_its_changes(store, first):
     words = ["watch", "--decode", "--prefix", "/registry/", f"--rev={first}"]
     command = [sys.executable, "-m", "kvstore", *words, "--dial-timeout=60s"]

@@ -173,6 +173,7 @@ def test_every_type_of_the_table_can_be_decoded():
         assert decode(WEB, stored(api_version, kind, *every)).fields is not None, name
 
 
+@pytest.mark.medium
 def test_the_table_and_yaml_are_loaded_only_for_an_object():
     script = """if True:
         import sys

@@ -137,6 +137,7 @@ def test_a_correct_run_does_not_differ_however_its_random_parts_fall():
         assert told(references, Run(seed, 3).state()) == [], seed
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("bug", BUGS)
 def test_one_wrong_object_is_the_one_difference(bug):
     for seed in SEEDS:
@@ -145,6 +146,7 @@ def test_one_wrong_object_is_the_one_difference(bug):
         assert (found, words in sentence) == (how, True), (seed, sentence)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("bug", BUGS[:3])
 def test_references_with_other_objects_disagree(bug):
     for seed in SEEDS:
@@ -162,6 +164,18 @@ def test_no_sentence_has_the_value_of_a_secret_or_a_copy_of_it():
     assert [each.rpartition(" is ")[2] for each in sentences] == ["different"] * 2
     shown = str([sentences, run.state(), expected(1).differences(run.state())])
     assert not any(each in shown for each in (password, plain, "root", "cm9vdA"))
+
+
+def test_a_copy_of_a_secret_that_only_the_references_have_is_hidden_too():
+    def state(luck, url):
+        run = Run(1, luck)
+        run.add("Secret", "database")["data"] = {"key": base64.b64encode(b"opensesame").decode()}
+        run.add("ConfigMap", "settings")["data"] = {"url": url}
+        return run.state()
+
+    references = Expected([state(luck, "postgres://app:opensesame@db") for luck in (1, 2)])
+    [(_, sentence)] = told(references, state(3, "unset"))
+    assert sentence.endswith(" is different")
 
 
 @pytest.mark.parametrize("rotates", [False, True])

@@ -1,4 +1,4 @@
-"""One short use of each tool whose other tests are long, with the command as a real process."""
+"""One real pass through each main job. These are the only short tests that start members."""
 
 import subprocess
 import sys
@@ -6,9 +6,13 @@ import sys
 import pytest
 
 from jepsen import history
+from kvstore.client import AsyncClient, OutcomeUnknown
+from kvstore.testing import simulate
 from tests.client.peers import eventually
 from tests.dashboard.monitor.shell import WAIT_S, environment
 from tests.dashboard.web.dashboards import dashboard_of
+from tests.harness.cluster import Cluster
+from tests.harness.etcdctl import ok
 
 pytestmark = pytest.mark.etcd(links=False)
 
@@ -20,6 +24,23 @@ def kvstore(*words):
     return subprocess.run(
         command, env=environment(), capture_output=True, text=True, timeout=5 * WAIT_S, check=False
     )
+
+
+@pytest.mark.usefixtures("real_starts")
+def test_three_members_serve_etcdctl_and_lose_nothing_when_the_leader_is_killed(tmp_path):
+    with Cluster(3, tmp_path) as cluster:
+        cluster.start()
+        assert ok(cluster.etcdctl("put", "a", "1")) == "OK\n"
+
+        killed = cluster.leader()
+        cluster.kill(killed)
+        successor = cluster.endpoints[cluster.leader()]
+        assert ok(cluster.etcdctl("put", "b", "2", endpoints=[successor])) == "OK\n"
+
+        cluster.start(killed)
+        for endpoint in cluster.endpoints:
+            assert ok(cluster.etcdctl("get", "a", "c", endpoints=[endpoint])) == "a\n1\nb\n2\n"
+        cluster.wait_equal_hashes()
 
 
 def test_status_says_that_a_healthy_member_serves_and_leads(etcd):
@@ -54,3 +75,15 @@ def test_chaos_kills_a_member_and_judges_what_its_clients_saw(tmp_path):
     records = history.read(tmp_path / "history.jsonl")
     assert any(isinstance(record, history.Fault) and record.effect for record in records)
     assert "linearizable" in (tmp_path / "report.html").read_text()
+
+
+@simulate(seeds=2)
+async def test_simulate_loses_the_answer_to_a_write_that_was_applied(sim):
+    async def writer():
+        async with AsyncClient() as client:
+            with pytest.raises(OutcomeUnknown):
+                await client.put("key", "written")
+
+    sim.lose_answer(count=1)
+    await sim.spawn("writer", writer)
+    assert await sim.async_client().value("key") == "written"
