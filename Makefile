@@ -10,6 +10,9 @@ BIN := $(VENV)/bin
 PIP := PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_CONFIG_SETTINGS=editable_mode=compat \
 	$(BIN)/python -m pip install --quiet
 UV := $(BIN)/uv pip install --quiet --python $(BIN)/python --config-setting editable_mode=compat
+# The tests get fixed versions, because a new warning would fail them. `make cluster` gets the newest.
+CONSTRAINTS := tests/constraints.txt
+PINNED := --constraint $(CONSTRAINTS)
 ARGS ?=
 SEEDS ?= 100
 MINUTES ?= 30
@@ -18,12 +21,13 @@ START ?= 0
 BINARY ?=
 # A module stays on one worker, so that its shared cluster starts only once.
 PYTEST := $(BIN)/python -m pytest -n auto --dist loadfile --no-loadscope-reorder
-CORE := tests/raft $(addprefix tests/server/,storage mvcc apply lease members node watch)
+SHORT := --shard -m 'not medium and not long'
+CORE := tests/raft $(addprefix tests/server/,storage mvcc apply auth lease members node watch)
 # Tests start thousands of processes. Each starts in half the time if modules stay compiled.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster tools quick test test-long test-upgrade test-kube test-patroni test-large docs conformance lint format proto sim days differential mutants hunts fuzz soak bench floods leaks restart-memory growth failover rolling scenarios clean
+.PHONY: help cluster tools quick test test-long test-upgrade test-kube test-patroni test-large docs conformance lint format proto sim days differential mutants drawn-mutants constraints hunts fuzz soak bench floods leaks restart-memory growth failover rolling scenarios clean
 
 help:
 	@echo "Use:"
@@ -34,8 +38,8 @@ help:
 	@echo "Test:"
 	@echo "  make lint          run ruff, mypy and the import contracts"
 	@echo "  make quick         lint, then run the core's tests"
-	@echo "  make test          run all tests not marked long (ARGS='tests/raft -k vote')"
-	@echo "  make test-long     run the long tests: mixed faults, more seeds and examples, other clients"
+	@echo "  make test          run the short tests, in about two minutes (ARGS='tests/raft -k vote')"
+	@echo "  make test-long     run all the others: real processes, mixed faults, more seeds and examples"
 	@echo "  make test-upgrade  check data, names and rolling upgrades of earlier releases"
 	@echo "  make test-kube     run kube-apiserver on a cluster (it must be on PATH)"
 	@echo "  make test-patroni  run Patroni on a cluster (needs PostgreSQL)"
@@ -45,6 +49,7 @@ help:
 	@echo "  make fuzz          fuzz the decoders (ARGS='http2-frames --seconds 60')"
 	@echo "  make soak          alternate chaos, simulation and power cuts (MINUTES=600 ARGS='--out DIR')"
 	@echo "  make mutants       check that deliberate bugs are caught (ARGS='--half sim --jobs 2')"
+	@echo "  make drawn-mutants  try 200 random changes of the core against its short tests (ARGS=--help)"
 	@echo "  make hunts         look for etcd's known bugs in kvstore (or BINARY=/path/to/etcd)"
 	@echo
 	@echo "Measure, side by side with etcd:"
@@ -62,6 +67,7 @@ help:
 	@echo "  make conformance   only docs/reference/conformance.md"
 	@echo "  make scenarios     only the table of scenarios"
 	@echo "  make proto         kvstore/pb from proto/"
+	@echo "  make constraints   tests/constraints.txt, with the newest versions that pyproject.toml allows"
 	@echo "  make format        format the code with ruff"
 
 $(VENV)/created:
@@ -76,8 +82,9 @@ $(VENV)/installed: pyproject.toml | $(VENV)/created
 	@touch $@
 
 # uv takes seconds where pip takes a minute. But only pip knows of a mirror in pip's configuration.
-$(VENV)/installed-test: pyproject.toml | $(VENV)/created
-	@{ $(PIP) uv && $(UV) --editable '.[test]'; } || $(PIP) --editable '.[test]'
+$(VENV)/installed-test: pyproject.toml $(CONSTRAINTS) | $(VENV)/created
+	@{ $(PIP) $(PINNED) uv && $(UV) $(PINNED) --build-constraint $(CONSTRAINTS) --editable '.[test]'; } \
+		|| $(PIP) $(PINNED) --editable '.[test]'
 	@-$(BIN)/python -m compileall -qq -j0 kvstore raft jepsen  # once, and not in every worker
 	@touch $@ $(VENV)/installed
 
@@ -92,13 +99,13 @@ cluster: $(VENV)/installed
 tools: $(VENV)/installed-test $(VENV)/installed-clients
 
 quick: lint
-	$(PYTEST) --shard -m 'not long' $(CORE) $(ARGS)
+	$(PYTEST) $(SHORT) $(CORE) $(ARGS)
 
 test: $(VENV)/installed-test
-	$(PYTEST) --shard -m 'not long' $(ARGS)
+	$(PYTEST) $(SHORT) $(ARGS)
 
 test-long: $(VENV)/installed-test $(VENV)/installed-clients
-	$(PYTEST) -m 'long or hypothesis' --hypothesis-profile=thorough $(ARGS)
+	$(PYTEST) -m 'medium or long or hypothesis' --hypothesis-profile=thorough $(ARGS)
 
 test-upgrade: $(VENV)/installed-test
 	$(BIN)/python -m pytest -v tests/upgrade $(ARGS)
@@ -142,7 +149,7 @@ differential: $(VENV)/installed-test
 
 # Finds go to tests/fuzz/found, where `make test` tries them again.
 fuzz: $(VENV)/installed-test
-	$(PIP) --editable '.[fuzz]'
+	$(PIP) $(PINNED) --editable '.[fuzz]'
 	$(BIN)/python -m jepsen fuzz $(ARGS)
 
 soak: $(VENV)/installed-test
@@ -151,6 +158,15 @@ soak: $(VENV)/installed-test
 mutants: $(VENV)/installed-test
 	@$(BIN)/python -m jepsen mutants $(ARGS); code=$$?; \
 		$(BIN)/python -m jepsen mutants --table; exit $$code
+
+drawn-mutants: $(VENV)/installed-test
+	@$(BIN)/python -m tests.mutation $(ARGS)
+
+# It installs nothing from the file, so it also works when the old versions no longer do.
+constraints: | $(VENV)/created
+	@$(PIP) uv
+	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --extra test --group clients \
+		--no-annotate --custom-compile-command 'make constraints' --output-file $(CONSTRAINTS) pyproject.toml
 
 hunts: $(VENV)/installed-test
 	$(BIN)/python -m jepsen hunts --json jepsen/results/hunts.json $(if $(BINARY),--binary $(BINARY)) $(ARGS)

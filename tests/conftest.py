@@ -16,11 +16,15 @@ from kvstore.testing import processes
 from kvstore.testing.lifetimes import Pool
 from tests.harness.launcher import Launcher
 
-pytest_plugins = ["tests.harness.cpu_times", "tests.harness.shards"]
+pytest_plugins = [f"tests.harness.{name}" for name in ("cpu_times", "rotation", "shards", "skips")]
 
 TESTS = Path(__file__).parent
-LONG_FOLDERS = [TESTS / name for name in ("clients", "dashboard/web", "kube", "scenarios")]
-"""All that is in them is marked as long."""
+SIZES = {
+    **{TESTS / name: "medium" for name in ("e2e", "upgrade")},
+    **{TESTS / name: "long" for name in ("clients", "dashboard/web", "kube", "scenarios")},
+}
+"""Folder -> the marker that all its tests get. A test that has both markers is long."""
+SHORT = "not medium and not long"
 # No result may depend on chance, or on how busy a machine is. `make test-long` is thorough.
 settings.register_profile(
     "quick",
@@ -38,41 +42,33 @@ FIRST = (
     *("kube/test_apiserver.py", "package/test_installed.py", "upgrade/test_upgrade.py"),
 )
 """Modules that take minutes in a long run."""
-CPU_BOUND = (
-    *("apply", "bbolt", "checkers", "checks", "mvcc", "node", "raft", "sim"),
-    *("simulated_cluster", "simulation", "storage", "watch", "world"),
-)
-"""Folders whose tests hardly wait. They end each shard, so that the last workers fill the cores."""
 LAST = "simulated_cluster/test_simulator.py"
-"""Its 200 seeds use both cores while the other workers finish. Beside all other tests, they would
+"""Its seeds use both cores while the other workers finish. Beside all other tests, they would
 take a third more CPU time."""
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Tests of real processes mostly wait, the long ones more than the others."""
+    """Short tests hardly wait, and those of real processes mostly do."""
     cores = os.cpu_count() or 1
-    return 2 * cores + 1 if config.getoption("shard") else 3 * cores
+    return cores + 1 if config.getoption("shard") else 3 * cores
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Spare each worker of a short run the imports of the long folders."""
-    return (collection_path in LONG_FOLDERS and config.getoption("markexpr") == "not long") or None
+    """Spare each worker of a short run the imports of the other folders."""
+    return (collection_path in SIZES and config.getoption("markexpr") == SHORT) or None
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_collection_modifyitems(
-    config: pytest.Config, items: list[pytest.Item]
-) -> Iterator[None]:
-    """Mark the long folders; once tests are chosen by their marks, order the modules."""
-    folders = tuple(f"{folder}{os.sep}" for folder in LONG_FOLDERS)
-    for item in items:
-        if str(item.path).startswith(folders):
-            item.add_marker(pytest.mark.long)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
+    """Mark whole folders; once tests are chosen by their marks, order the modules."""
+    for folder, size in SIZES.items():
+        for item in items:
+            if str(item.path).startswith(f"{folder}{os.sep}"):
+                item.add_marker(size)
     yield
-    ranks = {TESTS / module: -1 for module in FIRST} | {TESTS / LAST: 2}
-    late = CPU_BOUND if config.getoption("shard") else ()
-    items.sort(key=lambda item: ranks.get(item.path, item.path.parent.name in late))
+    ranks = {TESTS / module: -1 for module in FIRST} | {TESTS / LAST: 1}
+    items.sort(key=lambda item: ranks.get(item.path, 0))
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -4,7 +4,7 @@
 
 Debian's etcd and etcdctl 3.4 and its nftables are unpacked, not installed; npm's client ``etcd3``
 goes to a folder of its own. All end up below ``<venv>/clients``. What cannot be had here is said in
-one line, and its tests skip with the same reason; that is no failure.
+one line, and its tests skip with the same reason; only under CI do they fail.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ ON_DEMAND = {
     PATRONI: ("patroni[etcd3]==4.1.5", "psycopg2-binary==2.9.13"),
 }
 """Only benchmarks need these, so ``make tools`` leaves them out."""
+CONSTRAINTS = Path(__file__).resolve().parents[1] / "constraints.txt"
 TIME_LIMIT_S = 300
 
 
@@ -95,6 +96,10 @@ def _pip(target: Path, *arguments: str) -> None:
     _run(*pip, f"--target={target}", *arguments, folder=FOLDER)
 
 
+def _pinned(target: Path, *arguments: str) -> None:
+    _pip(target, f"--constraint={CONSTRAINTS}", *arguments)
+
+
 def require(folder: Path) -> None:
     """Fill `NODE_MODULES` or a folder of `ON_DEMAND`, unless it exists. Raises `Missing`."""
     if folder.exists():
@@ -122,16 +127,16 @@ def main() -> int:
         ("etcdctl 3.4 from Debian", ETCDCTL_34, partial(_debian, "etcd-client", "etcd-client")),
         ("etcd 3.4 from Debian", ETCD_34, partial(_debian, "etcd-server", "etcd-server")),
         ("the node client etcd3 from npm", NODE_MODULES / "etcd3", _node_client),
-        ("eventlet from PyPI", EVENTLET, partial(_pip, EVENTLET, "eventlet>=0.40")),
+        ("eventlet from PyPI", EVENTLET, partial(_pinned, EVENTLET, "eventlet")),
         (
             "kubernetes from PyPI",
             KUBERNETES,
-            partial(_pip, KUBERNETES, "--no-compile", "kubernetes"),
+            partial(_pinned, KUBERNETES, "--no-compile", "kubernetes"),
         ),
         (
             "etcd3 from PyPI",
             PYTHON_ETCD3,
-            partial(_pip, PYTHON_ETCD3, "--no-deps", "etcd3==0.12.0", "six", "tenacity"),
+            partial(_pinned, PYTHON_ETCD3, "--no-deps", "etcd3==0.12.0", "six", "tenacity"),
         ),
     ]
     if shutil.which("nft") is None:

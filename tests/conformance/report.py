@@ -23,7 +23,7 @@ _HEAD = """\
 # Conformance
 
 How etcd's v3 API behaves, and which test shows that this server behaves alike. Comments and tests
-refer to these {count} items by their codes, such as WCH-22. Tests, all of them run by CI, show
+refer to these {count} items by their codes, such as WCH-22. Tests show
 {shown}; the others say why not. In "EmptyKey → InvalidArgument" the first is etcd's name of an
 error, whose text is in `kvstore/api/errors.py`, the second the gRPC code.
 

@@ -134,7 +134,7 @@ def test_etcd_agrees_with_the_lists(tmp_path: Path) -> None:
     version = subprocess.run([etcd, "--version"], capture_output=True, text=True).stdout
     refused = ADMITTED | {name: certificate for name, (certificate, _) in REFUSED.items()}
     if "go1.26" not in version:
-        pytest.skip("the verdicts are those of Go 1.26: set ETCD_BIN to an etcd built with it")
+        pytest.skip("opt-in: set ETCD_BIN to an etcd built with Go 1.26, whose verdicts these are")
     cases = ACCEPTED | STRICTER | refused
     tls, (port, peer_port, metrics_port) = trusting(tmp_path, *cases.values()), free_ports(3)
     command = [
