@@ -67,8 +67,6 @@ def build(kind: int, request_id: int, body: bytes) -> ConfChange:
         one = (ConfChangeType.ADD_VOTER, changes.decode_id(body))
     else:
         raise ValueError(f"request kind {kind} changes no voters")
-    if not 0 < one[1] < 1 << 64:
-        raise ValueError(f"member id {one[1]} is not in 1..2**64-1")
     return ConfChange((one,), context=encode(kind, body, number=request_id))
 
 
