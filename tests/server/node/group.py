@@ -158,7 +158,8 @@ class Node:
         return self.processor_s
 
     def _submit(self, token, batch):
-        if batch.entries or batch.block:
+        assert bool(batch.entries) == bool(batch.block)
+        if batch.entries:
             assert decode_entries(batch.block)[:2] == (batch.first_index, batch.entries)
         self.batches.append(batch)
         self.unsynced.append((token, batch))

@@ -127,7 +127,7 @@ def test_leader_proposes_one_change_after_the_other() -> None:
     queue.start(raft, 0.0)
     assert in_log(raft) == [20]
     settle(raft)
-    queue.start(raft, 0.0)
+    queue.start(raft, RETRY_S)
     assert in_log(raft) == [20], "applied by Raft, but not reported yet"
     assert queue.applied(20) is not None
     queue.start(raft, 0.0)

@@ -183,6 +183,39 @@ def test_the_clients_of_followers_count_too_but_only_the_leader_waits():
     assert follower.timers == []
 
 
+def test_a_leader_expects_only_the_clients_of_the_round_that_has_ended():
+    group = Group(2)
+    leader, follower = group.nodes
+    group.write(leader, 5)
+    follower.slow_disk = True
+    for _ in range(3):
+        leader.put()
+        group.run()
+    for _ in range(3):
+        follower.sync()
+        group.run()
+        assert WAIT_S not in dict(leader.timers)
+
+
+def test_a_reelected_leader_expects_no_clients_from_its_earlier_term():
+    group = Group()
+    leader, other, _ = group.nodes
+    group.write(leader, 5)
+    group.isolated = {leader.id}
+    for _ in range(3):
+        leader.put()
+    group.run()
+    group.elect(other)
+    group.heal()
+    group.tick()
+    group.settle()
+    group.elect(leader)
+    for _ in range(3):
+        leader.member.propose_as_leader(Kind.PUT, PUT)
+    group.run()
+    assert WAIT_S not in dict(leader.timers)
+
+
 class Rounds:
     """A `Gathering` on its own, whose rounds take a second."""
 

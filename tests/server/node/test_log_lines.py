@@ -21,4 +21,5 @@ def test_lines_come_back_at_a_steady_rate_up_to_one_burst():
         lines = LogLines(lambda now=now: now[0])
         assert all(lines.due() for _ in range(LINES))
         now[0] = earned / LINES_PER_S
-        assert sum(lines.due() for _ in range(3 * LINES)) == min(int(earned), LINES)
+        count = min(int(earned), LINES)
+        assert [lines.due() for _ in range(count + 2)] == [True] * count + [False] * 2

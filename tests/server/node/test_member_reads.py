@@ -58,10 +58,11 @@ def test_a_deposed_leader_uses_no_answer_to_a_round_from_before_the_request(earl
     assert seen == revision or later == "confirm_leadership"
 
 
-def test_a_read_waits_for_applying_and_a_confirmation_does_not():
+@pytest.mark.parametrize("cause", ["slow_disk", "busy"])
+def test_a_read_waits_for_applying_and_a_confirmation_does_not(cause):
     group = Group()
     leader, follower, _ = group.nodes
-    leader.slow_disk = True
+    setattr(leader, cause, True)
     revision = group.write(follower)
     read, confirmation = map(leader.read, METHODS)
     group.settle()

@@ -5,12 +5,14 @@ from __future__ import annotations
 import pytest
 
 from kvstore.api.errors import TIMEOUT, TIMEOUT_DUE_TO_LEADER_FAIL
-from kvstore.pb.rpc_pb2 import PutResponse
+from kvstore.pb.rpc_pb2 import LeaseGrantRequest, PutResponse
 from kvstore.server.formats import FIRST_LEVEL, LEVEL, TAGS_LEVEL
-from kvstore.server.node.member import BATCH_S, LOST_ENTRIES_S
+from kvstore.server.node.member import BATCH_S, LOST_ENTRIES_S, Limits
 from kvstore.server.node.request import Kind, encode
+from kvstore.server.storage.backend.memory import MemoryBackend
 from raft import Message, MessageKind
 from tests.server.node.group import CLUSTER_ID, PUT, TICK_S, Group, revision_of
+from tests.server.node.single import Single
 
 
 def is_acknowledgement(message):
@@ -177,6 +179,7 @@ def test_only_a_leader_that_stays_proposes_decisions_of_its_own(level):
     for node in (follower, leader):
         node.member.propose_as_leader(Kind.PUT, PUT, level)
         group.settle()
+        assert follower.store.revision == 1 + (node is leader)
     assert follower.entries[-1][2] == encode(Kind.PUT, PUT, level=level or FIRST_LEVEL)
     leader.member.transfer_leadership(follower.id)
     leader.member.propose_as_leader(Kind.PUT, PUT, level)
@@ -187,6 +190,8 @@ def test_only_a_leader_that_stays_proposes_decisions_of_its_own(level):
 def test_a_new_leader_is_counted_and_announced_and_takes_over_the_leases():
     group = Group()
     old, new, _ = group.nodes
+    old.propose(Kind.LEASE_GRANT, LeaseGrantRequest(ID=1, TTL=5).SerializeToString())
+    group.settle()
     announced = []
     old.member.on_leader = lambda: announced.append(old.raft.leader)
     old.member.transfer_leadership(new.id)
@@ -194,6 +199,8 @@ def test_a_new_leader_is_counted_and_announced_and_takes_over_the_leases():
     assert announced == [0, new.id]
     assert [node.member.leader_changes for node in group.nodes] == [2, 2, 2]
     assert [node.member.applier.lessor.is_primary for node in group.nodes] == [False, True, False]
+    lessor, end = new.member.applier.lessor, group.now + 5 + group.limits.election_s
+    assert [lessor.has_due(now) for now in (end - TICK_S, end + TICK_S)] == [False, True]
 
 
 def test_a_write_that_reaches_two_leaders_takes_effect_once():
@@ -269,17 +276,18 @@ def test_entries_that_a_disk_has_lost_are_sent_again_and_logged_at_a_limited_rat
         assert len(caplog.records) == 1 + logged
         for record, whose in zip(caplog.records, ("this member", "a follower"), strict=False):
             assert record.message.startswith(whose)
+            assert "lost" in record.message
             facts = (record.member_id, record.last_index, record.confirmed_index)
             assert facts == (f"{faulty.id:x}", confirmed - 1, confirmed)
 
 
 def test_events_are_published_on_request_even_without_an_entry():
-    group = Group(1)
-    member, calls = group.nodes[0].member, []
+    single = Single(MemoryBackend(), Limits())
+    member, calls = single.member, []
     member.machine.publish = lambda: calls.append("published") or ()
     member.publish_soon()
     assert calls == []
-    group.run()
+    single.run()
     assert calls == ["published"]
 
 
@@ -287,6 +295,7 @@ def test_events_are_published_on_request_even_without_an_entry():
 def test_entries_are_applied_at_once_only_if_there_is_time_and_no_backlog(busy):
     group = Group(1)
     (node,) = group.nodes
+    group.now += 1
     for node.busy in (busy, False):
         node.member.scheduler.renew()
         results = node.put()
@@ -294,4 +303,4 @@ def test_entries_are_applied_at_once_only_if_there_is_time_and_no_backlog(busy):
         node.sync()
         assert (bool(results), bool(node.jobs)) == (not busy, busy)
     group.run()
-    assert revision_of(results) == 3
+    assert (revision_of(results), node.member.applier.now) == (3, group.now)

@@ -132,6 +132,15 @@ def test_the_beginning_of_a_life_that_raft_refuses_is_tried_again_at_once():
     assert [entry[0] for entry in proposer.forward()] == [Kind.BEGIN_LIFE]
 
 
+def test_a_request_can_time_out_between_the_beginning_of_a_life_and_its_first_turn():
+    proposer = Proposer(begun=False)
+    older, younger = proposer.add(), proposer.add(now=1.0)
+    proposer.queue.follow((LIFE, Window(older)))
+    proposer.queue.expire(TIMEOUT_S, has_leader=True)
+    assert proposer.results == {older: [CONTEXT_DEADLINE_EXCEEDED]}
+    assert proposer.numbers() == [younger]
+
+
 def test_a_new_life_takes_over_only_the_requests_that_were_never_sent():
     proposer = Proposer(begun=False)
     queue, sent = proposer.queue, proposer.add()
@@ -233,6 +242,8 @@ def test_the_backlog_is_the_size_of_large_requests_from_the_oldest_unanswered_on
     [
         ((99,), False),
         ((60, 40), False),
+        ((99, 20), True),
+        ((100, 99, 20), True),
         ((61, 40), True),
         ((100, 99), False),
         ((100, 60, 40), True),

@@ -183,7 +183,7 @@ def test_a_read_is_served_exactly_when_the_index_of_a_later_round_is_applied(see
 
 def test_reads_wait_for_a_leader_and_a_round_that_raft_refuses_is_sent_again(monkeypatch):
     raft, reads, results = lone_leader(), ReadQueue(), []
-    for _ in range(STEP_READS + 1):
+    for _ in range(3 * STEP_READS):
         reads.add(results.append, 7.0)
     assert not reads.start_round(raft_of((1, 2, 3)), 0.0)
     reads.tick(raft, 1.0)
@@ -193,5 +193,5 @@ def test_reads_wait_for_a_leader_and_a_round_that_raft_refuses_is_sent_again(mon
     reads.tick(raft, 1.0 + RETRY_S)
     (context,) = contexts(raft)
     reads.answered(context, 1, applied=1)
-    reads.serve()
-    assert results == [None] * (STEP_READS + 1)
+    assert (reads.serve(lambda: False), results) == (True, [None] * STEP_READS)
+    assert (reads.serve(), results) == (False, [None] * 3 * STEP_READS)

@@ -31,6 +31,8 @@ def test_the_outcome_of_a_request_that_timed_out_can_be_waited_for() -> None:
     single.run()
     member.tick(TIMEOUT_S)
     later = single.start(Kind.PUT, put(b"b"))
+    member.tick(2 * TIMEOUT_S - 1)
+    assert later == []
     member.tick(2 * TIMEOUT_S)
     assert [isinstance(result, Status) for result in told + later] == [True, True]
     assert outcome == []
