@@ -260,6 +260,7 @@ def forgotten_vote(stage: Stage) -> None:
     if not asked or raft(voter).term != raft(leader).term:
         raise Missed
     stage.connect(old, voter)
+    stage.until(lambda: voter.parts.transport.reaches(old.id))  # its answer needs a handshake
     stage.deliver(asked[0])
     stage.run(0.05, 0.1)
     stage.reached()

@@ -140,6 +140,8 @@ class Sim:
     """Maximum number of seeds."""
     contenders: int = 0
     """Clients of the Lock service, and as many of the Election service."""
+    identities: bool = False
+    """See `Plan`. The recorded seed of a mutant holds for one value only."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,9 +159,16 @@ class Chaos:
     runs: int = 3
 
 
-def aimed(adversary: str) -> Sim:
+def aimed(adversary: str, *, identities: bool = True) -> Sim:
     """Return a plan for one adversary."""
-    return Sim(adversary=adversary, clients=0, transactors=0, watchers=0, pre_vote=False)
+    return Sim(
+        adversary=adversary,
+        clients=0,
+        transactors=0,
+        watchers=0,
+        pre_vote=False,
+        identities=identities,
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -128,6 +128,11 @@ def parser() -> argparse.ArgumentParser:
         action=argparse.BooleanOptionalAction,
         help="logs and LMDB in real files (default: with every fourth seed)",
     )
+    made.add_argument(
+        "--identities",
+        action=argparse.BooleanOptionalAction,
+        help="members have identities, and tag terms from the start (default: nine seeds in ten)",
+    )
     made.add_argument("--ledger", type=output_file, help="add the simulated time to this file")
     made.add_argument("--trace", action="store_true", help="print every event; implies one job")
     made.add_argument("--hash", action="store_true", help="print the trace's digests alone")
@@ -170,6 +175,7 @@ def _plans(options: argparse.Namespace) -> list[Plan]:
         without=options.without,
         skip=options.skip,
         files=options.files,
+        identities=options.identities,
         mistakes=options.mistakes,
     )
     return [replace(first, seed=options.start + number) for number in range(options.seeds)]

@@ -2,7 +2,8 @@
 
 He asks as the Cluster service does, without its checks before the proposal: those are advice about
 availability, and safety must not depend on advice. What keeps the cluster able to recover is left
-to him: a member whose disk is lost is removed before anything else is done.
+to him: a member whose disk is lost is removed before anything else is done, and no change
+depends on the vote of a member that has yet to be admitted.
 """
 
 from __future__ import annotations
@@ -55,6 +56,9 @@ class Operator:
         """A removal had no answer: it may be committed at any time, so nobody else may be lost."""
         self._open: set[int] = set()
         """Changes without an answer."""
+        self._in_doubt: set[int] = set()
+        """Changes that may still be committed, open or not."""
+        self._identities = plan.has_identities
 
     def start(self) -> None:
         """Begin, or go on after a time without changes."""
@@ -88,6 +92,9 @@ class Operator:
             return
         if self._open and random.random() < 0.5:
             return  # sometimes several at once: they have to wait for each other
+        if not self._has_admitted_quorum():
+            self._update()
+            return
         voters = sorted(info.id for info in cluster.voters())
         learners = sorted(set(cluster.members) - set(voters))
         kinds: list[Callable[[], None]] = [self._update]
@@ -101,6 +108,16 @@ class Operator:
         if len(voters) > 3 or (len(voters) == 2 and not self._open):
             kinds += [lambda: self._remove(random.choice(sorted(cluster.members)))] * 2
         random.choice(kinds)()
+
+    def _has_admitted_quorum(self) -> bool:
+        """Whether admitted voters can commit another change, whatever becomes of those in doubt.
+
+        Otherwise the cluster may deadlock: the change needs a new member's vote, and no voter
+        grants an id while a change is pending (`server.main.claims`).
+        """
+        voters = {info.id for info in self._checks.cluster.voters()}
+        admitted = sum(node.id in voters and node.admitted for node in self._checks.members())
+        return not self._identities or 2 * admitted > len(voters) + len(self._in_doubt)
 
     # Changes.
 
@@ -146,10 +163,12 @@ class Operator:
         self._changes += 1
         member_id = self._random.choice(sorted(self._checks.cluster.members))
         body = changes.encode_update(member_id, (f"http://update{self._changes}",))
-        counted = self._checks.count
+        counted, given_up = self._checks.count, self._in_doubt - self._open
 
         def done(result: Result) -> None:
             counted("member updated" if isinstance(result, bytes) else result.message)
+            if isinstance(result, bytes):  # earlier entries are committed or overwritten by now
+                self._in_doubt -= given_up
 
         try:
             asked.propose(Kind.MEMBER_UPDATE, body, done)
@@ -158,7 +177,7 @@ class Operator:
 
     def _lose(self) -> None:
         """A voter's machine is gone for good. Until it is removed nothing else happens."""
-        if self._open or self._uncertain:
+        if self._open or self._uncertain or (self._identities and self._in_doubt):
             return
         nodes = [node for node in self._checks.members() if node.id not in self._names]
         if len(nodes) < len(self._checks.cluster.members):
@@ -189,6 +208,7 @@ class Operator:
         member, life = node.member, node.process.life
         number = self._changes = self._changes + 1
         self._open.add(number)
+        self._in_doubt.add(number)
         self._loop.trace(f"operator asks {node.name}: {what} {body.decode()}")
 
         def done(result: Result) -> None:
@@ -200,6 +220,8 @@ class Operator:
             self._loop.after(0, f"operator is told: {what}", lambda: judge(result))
 
         def judge(result: Result) -> None:
+            if result not in (TIMEOUT, STOPPED):
+                self._in_doubt.discard(number)
             if isinstance(result, bytes):
                 answered(result)
             else:

@@ -15,6 +15,8 @@ CHAOS_S = 30.0
 DAY_S = 86_400.0
 FILES_EVERY = 4
 """One seed in so many runs on real files."""
+NO_IDENTITIES_EVERY = 10
+"""One seed in so many runs without identities."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +59,14 @@ class Plan:
     contenders: int = -1
     """Clients of the Lock service, and as many of the Election service; -1: drawn if `clients` is
     drawn, except in a run of days."""
+    identities: bool | None = None
+    """Whether members have identities, as real ones do. Without them, a cluster begins at the first
+    level, and tags its terms only once that has risen. None: with nine seeds in ten."""
+
+    @property
+    def has_identities(self) -> bool:
+        by_seed = (self.seed + 1) % NO_IDENTITIES_EVERY != 0
+        return by_seed if self.identities is None else self.identities
 
     @property
     def on_files(self) -> bool:
@@ -99,4 +109,6 @@ class Plan:
             words.append(f"--skip {','.join(map(str, sorted(self.skip)))}")
         if self.files is not None:
             words.append("--files" if self.files else "--no-files")
+        if self.identities is not None:
+            words.append("--identities" if self.identities else "--no-identities")
         return " ".join(words)

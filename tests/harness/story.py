@@ -32,13 +32,13 @@ class Story:
         around: Surroundings | None = None,
         members: int = 3,
     ) -> None:
-        plan = Plan(seed, members=members, files=files, pre_vote=True, plain=True)
+        plan = Plan(seed, members=members, files=files, pre_vote=True, plain=True, identities=True)
         self.simulation = Simulation(plan, around)
         self.nodes = self.simulation.nodes
         STORIES.append(self)
         for node in self.nodes:
             node.start()
-        self.until(lambda: all(node.cluster.version for node in self.nodes))
+        self.until(lambda: all(node.published and node.cluster.version for node in self.nodes))
         self.leader = next(node for node in self.nodes if node.member.is_leader)
         self.followers = [node for node in self.nodes if node is not self.leader]
 

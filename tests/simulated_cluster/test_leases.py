@@ -68,7 +68,8 @@ def test_a_checkpoint_on_its_way_holds_a_renewal_up_until_it_is_taken_back(story
     """LSE-24: it is in the leader's log already, though nobody has applied it."""
     grant(story, 1)
     leader = story.leader
-    story.run(CHECKPOINT_INTERVAL_S - 4 * TICK_S)  # a leader without followers soon steps down
+    # The first checkpoint comes after a whole second, and a leader without followers steps down.
+    story.run(1.0 - 3 * TICK_S)
     for follower in story.followers:
         story.simulation.network.cut(leader.id, follower.id)
     story.until(lambda: leader.lessor._get(1).handed_out > 0, 2 * ELECTION_S)

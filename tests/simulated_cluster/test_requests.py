@@ -15,9 +15,9 @@ from kvstore.api.errors import (
 from kvstore.pb.rpc_pb2 import PutRequest
 from kvstore.server.node.member import Limits
 from kvstore.testing.world.node import ELECTION_S, REQUEST_TIMEOUT_S
-from kvstore.testing.world.outside import DIAL_S
 from kvstore.testing.world.rpc import OK, Exchange
 from kvstore.testing.world.surroundings import TICK_S, Surroundings
+from kvstore.testing.world.transport import DIAL_S
 from tests.harness.story import Story
 
 

@@ -30,6 +30,7 @@ from kvstore.server.config import urls
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.wal.log import Wal
 from kvstore.testing.world.files import MAP_BYTES, SEGMENT_BYTES
+from kvstore.testing.world.identity import seeded_tokens
 
 if TYPE_CHECKING:
     from jepsen.sim.mistakes.host import Host
@@ -145,13 +146,12 @@ def simulated_starts(random: Random) -> Iterator[None]:
         if start := _current():
             start.host.files.callback(wal.close)
 
-    with ExitStack() as patches:
+    with seeded_tokens(random), ExitStack() as patches:
         for owner, name, value in (
             (peer_pages, "get", _get),
             (self_join, "Client", lambda endpoints, **_: JoinClient(_start(), endpoints)),
             (self_join, "time", clock),
             (self_join, "log", SimpleNamespace(warning=_note_warning, info=self_join.log.info)),
-            (identity_file, "draw", lambda: random.getrandbits(64) or 1),
             (urls, "_addresses", lambda url: set()),
             (LmdbBackend, "__init__", small_backend),
             (Wal, "__init__", small_wal),

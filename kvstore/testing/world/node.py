@@ -1,7 +1,7 @@
 """One member of the simulation: the server on modelled disk, time and network.
 
 What a life builds is gone after a crash; what survives is `disk` (the log), the backend's last
-commit, and its `files` (received snapshots).
+commit, its `files` (received snapshots) and its `identity_file`.
 """
 
 from __future__ import annotations
@@ -50,6 +50,7 @@ from kvstore.testing.world.aio import SimThread, new_event_loop
 from kvstore.testing.world.disk import Disk, DiskFailed, DiskWriter
 from kvstore.testing.world.files import FileBackend, FileDisk, StoredFiles
 from kvstore.testing.world.http2 import Connection, Door
+from kvstore.testing.world.identity import IdentityFile
 from kvstore.testing.world.loop import Loop, Process, Violation
 from kvstore.testing.world.machine import Machine
 from kvstore.testing.world.network import Answered, Network
@@ -161,11 +162,13 @@ class Node:
         *,
         pre_vote: bool,
         around: Surroundings = PLAIN,
+        identity_dir: Path | None = None,
     ) -> None:
         """Args:
         snapshot_count: applied entries between two compactions of the log.
         state: see `bootstrapped` and `joining`.
         folder: for real files; None: the models of `disk` and `MemoryBackend`.
+        identity_dir: for its identity file; None: it has no identity, and accepts every peer.
         """
         tick_ms = round(1000 * around.tick_s * loop.random.uniform(0.97, 1.03))
         self.limits = Limits(
@@ -233,6 +236,12 @@ class Node:
             self.snap_dir = folder / SNAP_DIR
             self.disk = FileDisk(log_start, folder / "wal", Random(f"{loop.seed}/{name} tears"))
             self.backend = FileBackend.create(self.snap_dir, content)
+        self.identity_file: IdentityFile | None = None
+        if identity_dir is not None:
+            tokens = Random(f"{loop.seed}/{name} tokens")
+            self.identity_file = IdentityFile(
+                identity_dir, tokens, founder=log_start.last_index > 0
+            )
         self.aio = new_event_loop(loop, self.process, name)
         self.calls: dict[Exchange, None] = {}
         """What clients are asking, as messages."""
@@ -283,6 +292,11 @@ class Node:
     @property
     def files(self) -> dict[str, MemoryBackend] | StoredFiles:
         return self.backend.files
+
+    @property
+    def admitted(self) -> bool:
+        """Whether its directory may take part in Raft."""
+        return self.parts.identities is None or self.parts.identities.admitted.is_set()
 
     @property
     def serves(self) -> bool:
@@ -339,6 +353,12 @@ class Node:
             False,
             end_join=partial(setattr, self, "joins", False) if self.joins else None,
         )
+        if self.identity_file is not None:
+            if self.id not in cluster.members:  # `datadir.MemberRemoved`
+                self.observer.count("removed member does not start")
+                self.gone = True
+                return
+            state.identity = self.identity_file.for_start(self.config, state)
         self.aio = new_event_loop(self.loop, self.process, self.name)
         self.aio.read_bytes_per_s = self.around.copied_bytes_per_s
         self.thread = SimThread(self.loop, self.process, self.name, self.machine.thread_s)
@@ -371,6 +391,8 @@ class Node:
         self.loop.after(0, f"{self.name} stops, removed", self._stop, self.process)
 
     def _stop(self) -> None:
+        if self.server.refusal not in ("", self.parts.membership.removal):
+            raise Violation(f"{self.name} gives up its own directory: {self.server.refusal}")
         applied = self.id in self.cluster.removed
         self.observer.count(f"removed member stopped ({'applied' if applied else 'told'})")
         self.gone = True

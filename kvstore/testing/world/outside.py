@@ -6,30 +6,26 @@ calls.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
 from dataclasses import replace
 from functools import cache, partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from kvstore.api.errors import EtcdError, Status
 from kvstore.server.apply.operations import Answer
 from kvstore.server.auth.passwords import is_right
 from kvstore.server.bootstrap.datadir import State
 from kvstore.server.main.assembly import Parts, PeerEvents, Sizes
 from kvstore.server.main.outside import Transport
 from kvstore.server.mvcc.store import Changes
-from kvstore.server.peer.handshake import Standing
-from kvstore.server.peer.snapshots import Source
-from kvstore.server.peer.stats import Stats
 from kvstore.server.peer.streams import Incoming
-from kvstore.server.peer.transport import PeerHandler, PeerTransport, Replied, resolve_reply
+from kvstore.server.peer.transport import PeerTransport
 from kvstore.server.storage.wal.log import Batch
 from kvstore.testing.world.disk import DiskFailed, DiskWriter
 from kvstore.testing.world.loop import Violation
 from kvstore.testing.world.processor import Processor
-from raft import Message
+from kvstore.testing.world.transport import SimTransport
 
 if TYPE_CHECKING:
     from kvstore.testing.world.node import Node
@@ -38,8 +34,6 @@ CHECKPOINT_INTERVAL_S = 0.5
 """So short that most leases are checkpointed."""
 WATCH_QUEUE = 4
 """Responses that may wait on a stream: small, so that watchers fall behind."""
-DIAL_S = 0.5
-"""Pause between two looks at who can be reached."""
 
 
 class SimOutside:
@@ -49,7 +43,7 @@ class SimOutside:
         self.random = node.loop.random
         self.processor = Processor(node)
         self._node = node
-        self._transport: PeerTransport | SimTransport
+        self._transport: PeerTransport
 
     def processor_time(self) -> float:
         return self.processor.spent_s
@@ -78,7 +72,7 @@ class SimOutside:
     def transport(self, state: State) -> Transport:
         node, streams = self._node, self._node.network.streams
         if streams is None:
-            self._transport = SimTransport(node)
+            self._transport = SimTransport(node, state.cluster.cluster_id)
         else:
             self._transport = PeerTransport(
                 state.cluster.cluster_id,
@@ -108,7 +102,6 @@ class SimOutside:
 
     def accept_peer(self) -> Incoming:
         """Take a connection that another member has dialed."""
-        assert isinstance(self._transport, PeerTransport)
         return Incoming(self._transport)
 
 
@@ -173,10 +166,26 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
     parts.snapshots.on_installed = on_installed
     parts.router.on_failure = node.loop.fail
     outside.processor.meter(parts)
+    if node.identity_file is not None:
+        _follow_identities(node, parts, node.identity_file.folder)
     if node.around.users:
         _follow_users(node, parts)
     _check_leases(node, parts)
     return parts
+
+
+def _follow_identities(node: Node, parts: Parts, folder: Path) -> None:
+    identities = parts.identities
+    assert identities is not None
+    identities._snap_dir = folder  # that of a backend in memory does not exist
+    meet = identities.meet
+
+    def met(peer: int, introduction: bytes, *, listed: bool) -> str:
+        objection = meet(peer, introduction, listed=listed)
+        node.observer.count(f"introduction {'refused' if objection else 'accepted'}")
+        return objection
+
+    identities.meet = met  # type: ignore[method-assign]
 
 
 def _follow_users(node: Node, parts: Parts) -> None:
@@ -211,21 +220,6 @@ def _check_leases(node: Node, parts: Parts) -> None:
         raise Violation(f"{node.name} has keys with an unknown lease: {parts.lessor.dangling}")
 
 
-class _Content:
-    """A snapshot on its way (`Chunks`)."""
-
-    def __init__(self, size: int) -> None:
-        self.size = size
-        self.chunks: list[bytes] = []
-        self.sha256 = b""
-
-    async def read(self) -> bytes:
-        return self.chunks.pop(0) if self.chunks else b""
-
-    async def digest(self) -> bytes:
-        return self.sha256
-
-
 class SimLogWriter:
     """Hands batches to the disk, and lets the checks see them (`Log`)."""
 
@@ -246,94 +240,3 @@ class SimLogWriter:
     async def close(self) -> None:
         """Write what is queued; the disk is not the process's."""
         self._node.writer.close()
-
-
-class SimTransport:
-    """A `Transport` over the simulated network, without connections.
-
-    Each message travels alone; who is connected is what a look every `DIAL_S` finds.
-    """
-
-    handler: PeerHandler
-    gather: Callable[[Callable[[], object]], object]
-    quick_call: Callable[[int, int, bytes], bytes | None]
-
-    def __init__(self, node: Node) -> None:
-        self.stats = Stats()
-        self._node = node
-        self._peers: tuple[int, ...] = ()
-
-    async def listen(self, urls: Sequence[str]) -> None:
-        """There are no ports."""
-
-    def set_peers(self, peers: Mapping[int, tuple[str, ...]]) -> None:
-        self._peers = tuple(peer for peer in sorted(peers) if peer != self._node.id)
-        for peer in [peer for peer in self.stats.connected if peer not in self._peers]:
-            self.stats.disconnect(peer)
-
-    async def dial_forever(self) -> None:
-        network, stats, loop = self._node.network, self.stats, self._node.loop
-        while True:
-            for peer in self._peers:
-                standing = network.dial(self._node.id, peer)
-                if standing is Standing.REMOVED:
-                    self.handler.told_removed(peer)
-                if standing in (Standing.MEMBER, Standing.STRANGER):
-                    if peer not in stats.connected:
-                        stats.connect(peer, loop.now)
-                        self.handler.connected(peer)
-                else:
-                    stats.disconnect(peer)
-                if network.has_ended(self._node.id, peer):
-                    self.handler.gone(peer)
-            await asyncio.sleep(DIAL_S * self._node.around.slower)
-
-    def send(self, messages: Sequence[Message]) -> None:
-        self._node.network.send(messages)
-
-    def reaches(self, peer: int) -> bool:
-        return not self._node.network.is_cut(self._node.id, peer)
-
-    async def call(self, peer: int, method: int, payload: bytes, timeout_s: float) -> bytes:
-        future: asyncio.Future[bytes] = self._node.aio.create_future()
-        self.start_call(peer, method, payload, partial(resolve_reply, future))
-        async with asyncio.timeout(timeout_s):
-            return await future
-
-    def start_call(
-        self, peer: int, method: int, payload: bytes, done: Replied
-    ) -> Callable[[], None]:
-        waiting, aio = [done], self._node.aio
-
-        def answered(result: bytes | Status | None) -> None:
-            reply = EtcdError(result) if isinstance(result, Status) else result
-            if waiting:
-                waiting.pop()(ConnectionError("lost") if reply is None else reply)
-
-        def arrived(result: bytes | Status | None) -> None:
-            aio.deliver(partial(self.gather, partial(answered, result)))
-
-        self._node.network.call(self._node.id, peer, method, payload, arrived)
-        return waiting.clear
-
-    async def send_snapshot(self, message: Message, source: Source) -> bool:
-        """Send it; what is read of the source goes in one piece."""
-        aio = self._node.aio
-        self._node.observer.count("snapshot made")
-        content = _Content(source.size)
-        while chunk := await aio.run_in_executor(None, source.read):
-            content.chunks.append(chunk)
-        content.sha256 = source.digest()
-        sent: asyncio.Future[bool] = aio.create_future()
-
-        def report(ok: bool) -> None:
-            if not sent.done():
-                sent.set_result(ok)
-
-        self._node.network.send_snapshot(
-            message, content, lambda ok: aio.deliver(partial(report, ok))
-        )
-        return await sent
-
-    async def close(self) -> None:
-        """There are no sockets."""

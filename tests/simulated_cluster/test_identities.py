@@ -1,0 +1,90 @@
+"""Simulated members run what ships: identities, introductions and tagged terms."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from jepsen.sim.cli import plans
+from jepsen.sim.simulator import Simulation
+from kvstore.server.bootstrap import identity_file
+from kvstore.testing.world.surroundings import Surroundings
+from raft import untagged
+from tests.harness.stories import put
+from tests.harness.story import Story
+
+SMALL = ("--seeds=1", "--members=3", "--chaos=2", "--plain", "--no-changes", "--no-files")
+IDLE = ("--clients=0", "--transactors=0", "--watchers=0")
+either_transport = pytest.mark.parametrize("streams", [False, True])
+
+
+def finished(*options, streams=False):
+    [plan] = plans([*SMALL, *IDLE, *options])
+    simulation = Simulation(plan, Surroundings(streams=streams))
+    simulation.run()
+    return simulation.checks
+
+
+def tagged(checks):
+    return [term != untagged(term) for term, _, _ in checks.committed[1:]]
+
+
+@either_transport
+def test_a_default_run_has_claims_judged_handshakes_and_only_tagged_terms(streams):
+    checks = finished(streams=streams)
+    [history] = {node.parts.identities.history for node in checks.nodes}
+    assert history
+    claims = {node.id: node.parts.identities.own.claim for node in checks.nodes}
+    for node in checks.nodes:
+        assert {i: info.claim for i, info in node.cluster.members.items()} == claims
+    assert checks.counts["introduction refused"] > 0  # until the founders agree
+    assert checks.counts["introduction accepted"] > 0
+    assert set(tagged(checks)) == {True}
+
+
+def test_a_run_without_identities_begins_with_plain_terms():
+    checks = finished("--no-identities")
+    assert all(node.parts.identities is None for node in checks.nodes)
+    assert not tagged(checks)[0]
+    assert tagged(checks)[-1]
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"), [([], 18), (["--identities"], 20), (["--no-identities"], 0)]
+)
+def test_nine_seeds_in_ten_have_identities_unless_the_command_says_otherwise(options, expected):
+    chosen = plans(["--seeds=20", *options])
+    assert sum(plan.has_identities for plan in chosen) == expected
+    assert plans(chosen[0].command().split()[4:]) == chosen[:1]
+
+
+@either_transport
+def test_each_restart_records_the_next_claim(streams):
+    story = Story(0, around=Surroundings(streams=streams))
+    node = story.followers[0]
+    for number in 2, 3:
+        story.run(0.1)  # the last claim becomes durable
+        node.crash()
+        node.start()
+        story.until(lambda: node.serves)
+        assert node.cluster.members[node.id].claim.number == number
+
+
+@either_transport
+def test_a_directory_of_another_history_gets_no_entries(streams):
+    story = Story(0, around=Surroundings(streams=streams))
+    node = story.followers[0]
+    revision = put(story, node, b"before")
+    story.run(0.1)
+    node.crash()
+    own = node.parts.identities.own
+    identity_file.save(node.identity_file.folder, replace(own, history=replace(own.history, id=1)))
+    node.start()
+    story.run(0.5)
+    put(story, story.leader, b"after")
+    story.run(1.0)
+    refused = story.leader.parts.transport.stats.refused(story.simulation.loop.now)
+    assert refused == [(node.id, "history")]
+    assert node.store.revision <= revision
+    assert not node.serves
