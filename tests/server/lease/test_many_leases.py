@@ -61,3 +61,12 @@ def test_granting_and_revoking_for_ever_does_not_grow_the_heap(leases, monkeypat
 def test_granted_ttls_are_counted_in_the_buckets_that_etcd_has():
     ttls = [2**power for power in range(25)]
     assert promoted(ttls).ttls.counts == [1] * 25
+
+
+@pytest.mark.parametrize("step_down", [Lessor.demote, lambda lessor: lessor.restore([])])
+def test_a_former_leader_frees_its_schedule_of_checkpoints(step_down):
+    lessor = Lessor(MemoryBackend(), min_ttl=1, checkpoint_interval_s=1)
+    lessor.grant(1, 10, 0.0)
+    lessor.promote(0.0, 0.0)
+    step_down(lessor)
+    assert not lessor._checkpoints._heap

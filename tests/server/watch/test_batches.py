@@ -163,3 +163,18 @@ def test_a_full_stream_resumes_at_the_revision_that_got_its_own_response():
     assert (first.header.revision, revisions([first])) == (2, [2])
     world.catch_up()
     assert revisions(client.take()) == [3, 3]
+
+
+@pytest.mark.parametrize("compacted", range(2, 8))
+def test_a_snapshot_cancels_an_idle_watch_only_if_it_lacks_an_unpublished_revision(compacted):
+    """WCH-48."""
+    world = noting_world()
+    client = world.client()
+    client.watch(b"idle")
+    for _ in range(6):
+        if world.put(b"a") == 4:
+            list(world.hub.fan_out())
+    world.compact(compacted)
+    world.install_snapshot()
+    world.catch_up()
+    assert [r.compact_revision for r in client.take()] == ([compacted] if compacted > 5 else [])

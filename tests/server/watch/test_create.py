@@ -251,7 +251,7 @@ def test_an_id_that_a_compaction_ended_is_taken_until_the_client_cancels_it() ->
     (reply,) = client.take()
     assert (reply.canceled, reply.watch_id, reply.compact_revision) == (True, 7, 0)
     client.create(b"a", watch_id=7)
-    assert client.take_one().created
+    assert client.take_one().watch_id == 7
     assert client.watch(b"a") == 1
     client.stream.cancel(0)
     assert client.take_one().canceled

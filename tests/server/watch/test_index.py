@@ -75,14 +75,11 @@ def test_removing_what_is_not_there_is_an_error(key: bytes, end: bytes | None) -
         index.remove(Item(key, end))
 
 
-@given(SOME_KEYS, KEYS)
-def test_the_prefix_interval_holds_exactly_the_keys_with_the_prefix(
-    prefix: bytes, rest: bytes
-) -> None:
-    end = prefix_end(prefix)
-    assert prefix <= prefix + rest
-    assert end is None or prefix + rest < end
-    assert end is None or not end.startswith(prefix)
+def test_the_prefix_interval_holds_exactly_the_keys_with_the_prefix() -> None:
+    keys = [bytes(key) for size in (1, 2, 3) for key in product(b"\0XY\xff", repeat=size)]
+    for prefix in keys:
+        item = Item(prefix, prefix_end(prefix))
+        assert all(watches(item, key) == key.startswith(prefix) for key in keys)
 
 
 def watches(item: Item, key: bytes) -> bool:

@@ -67,3 +67,12 @@ def test_history_resumes_at_the_first_response_that_did_not_fit():
     for revision in written:
         world.catch_up()
         assert revisions(client.take()) == [revision]
+
+
+def test_each_field_counts_as_one_event_unless_their_number_is_given():
+    for fields, given in product((1, 2, 3), (None, 7)):
+        world = World()
+        client = world.client()
+        watcher = client.stream.watchers[client.watch(b"a")]
+        world.hub.send(watcher, (b"header", *[b"field"] * fields), given)
+        assert world.hub.events_waiting() == (given or fields)

@@ -105,3 +105,8 @@ def test_each_fragment_holds_as_many_events_as_stay_below_the_limit():
             assert not further or len(b"".join(fragment)) + id_size < limit
         for fragment, following in pairwise(fragments):
             assert len(b"".join(fragment) + following[1]) + id_size >= limit
+
+
+def test_merging_with_a_count_missing_fails_instead_of_dropping_a_response():
+    with pytest.raises(ValueError, match="shorter"):
+        wire.merged([message_of(WatchResponse())] * 2, [0])

@@ -210,3 +210,28 @@ def test_a_closed_stream_keeps_nothing_alive_and_the_hub_does_not_keep_it():
     del client
     assert owner() is None
     assert gc.get_referrers(stream) == []
+
+
+def test_watchers_that_need_no_history_are_all_synced_by_one_slice():
+    world = World()
+    for _ in range(3):
+        world.client().watch(b"a")
+    world.install_snapshot()
+    assert (world.hub.catch_up(), world.hub.slow_watchers) == (False, 0)
+
+
+@pytest.mark.usefixtures("sweeps")
+def test_a_sweep_skips_ahead_to_the_next_watcher_instead_of_starting_over(monkeypatch):
+    monkeypatch.setattr(history, "CATCH_UP_REVISIONS", 1)
+    for start in range(3, 7):
+        world = World()
+        for _ in range(6):
+            world.put(b"a")
+        patient = world.client()
+        patient.watch(b"a", start_revision=start)
+        for _ in range(2):
+            passing = world.client()
+            passing.watch(b"a", start_revision=2)
+            world.hub.catch_up()
+            passing.stream.close()
+        assert revisions(patient.take()) == [start]
