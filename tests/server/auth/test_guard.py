@@ -21,7 +21,7 @@ from kvstore.pb.rpc_pb2 import (
     WatchCreateRequest,
     WatchRequest,
 )
-from kvstore.server.auth.checks import RULES
+from kvstore.server.auth.checks import RULES, Access
 from kvstore.server.auth.guard import Guard
 from kvstore.server.auth.store import AuthStore
 from kvstore.server.auth.tokens import Identity
@@ -78,6 +78,7 @@ def server() -> Server:
 def test_every_rpc_has_a_rule() -> None:
     assert sorted(RULES) == sorted(PATHS)
     assert len(RULES) == 49
+    assert all((access is Access.CONTENT) == bool(allows) for access, allows in RULES.values())
 
 
 def test_nobody_gets_past_a_rule_without_an_identity(server: Server) -> None:

@@ -200,6 +200,7 @@ INVALID = "auth: invalid auth options: "
     ("flag", "text"),
     [
         ("basic", INVALID + "'basic' is neither simple nor jwt"),
+        ("simpler", INVALID + "'simpler' is neither simple nor jwt"),
         ("simple,x", INVALID + "'x' is not name=value"),
         ("jwt,ttl=1=2", INVALID + "'ttl=1=2' is not name=value"),
         ("jwt,ttl=1s,ttl=1s", INVALID + "ttl is given twice"),
@@ -237,7 +238,7 @@ def test_an_unusable_flag_says_why(folder: Path, flag: str, text: str) -> None:
 
 def test_a_key_of_the_wrong_size_is_found_at_the_start(folder: Path) -> None:
     with pytest.raises(
-        AuthTokenError, match=r"the key does not fit sign-method ES512.*256r1.*521r1"
+        AuthTokenError, match=r"the key does not fit sign-method ES512.*secp256r1, not secp521r1"
     ):
         opened("jwt,sign-method=ES512,priv-key=ec")
 
@@ -254,6 +255,13 @@ def test_a_method_takes_only_keys_of_its_own_type_and_curve():
         for pair in pairs:
             with pytest.raises(ValueError, match=f"sign-method {method}"):
                 JwtTokens(method, private=pair[0], public=pair[1])
+
+
+def test_the_halves_of_two_key_pairs_do_not_match():
+    pairs = KEYS["Ed"], pem(ed25519.Ed25519PrivateKey.generate())
+    for (private, _), (_, public) in (pairs, pairs[::-1]):
+        with pytest.raises(ValueError, match="don't match"):
+            JwtTokens("EdDSA", private=private, public=public)
 
 
 def test_an_encrypted_private_key_is_refused():
@@ -308,7 +316,7 @@ def test_an_empty_flag_lets_nobody_log_in_and_warns_of_it():
 
 def test_only_unknown_options_cause_a_warning(folder):
     warnings, flag = [], "jwt,sign-method=ES256,priv-key=ec,pub-key=ec.pub,ttl=1m"
-    for unknown in ("", ",b=1,a="):
+    for unknown in ("", ",d=1,b=1,c=1,a="):
         opened(flag + unknown, warn=warnings.append)
     [warning] = warnings
-    assert warning.endswith(": a, b")
+    assert warning.endswith(": a, b, c, d")

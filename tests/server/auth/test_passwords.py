@@ -76,7 +76,7 @@ def test_an_unknown_user_costs_a_whole_comparison_and_is_refused_even_if_it_matc
     compare, compared = bcrypt.checkpw, []
 
     def matches(secret, hashed):
-        compared.append((hashed[:7], len(hashed), compare(secret, hashed)))
+        compared.append(hashed)
         return True
 
     monkeypatch.setattr(bcrypt, "checkpw", matches)
@@ -84,4 +84,5 @@ def test_an_unknown_user_costs_a_whole_comparison_and_is_refused_even_if_it_matc
     # bcrypt 4.0 would panic on these.
     whole = hash_password("secret", MIN_COST).encode()
     assert not any(is_right("secret", whole[:cut]) for cut in range(1, len(whole)))
-    assert compared == [(b"$2b$05$", len(whole), False)]
+    [dummy] = compared
+    assert (dummy[:7], len(dummy), compare(b"secret", dummy)) == (b"$2b$05$", len(whole), False)

@@ -54,6 +54,12 @@ def test_an_interval_is_covered_if_permissions_lead_through_it_without_a_gap(
     assert Ranges(granted).covers(start, end) == covered_step_by_step(granted, start, end)
 
 
+def test_a_permission_for_one_key_covers_it_and_not_the_next():
+    for only in (bytes([byte]) for byte in range(256)):
+        ranges = Ranges([(only, b"")])
+        assert ranges.covers(only) and not ranges.covers(only + b"\0")
+
+
 def test_a_permission_for_the_empty_key_gives_no_other() -> None:
     """Its end would read as the mark for all keys."""
     assert not Ranges([(b"", b"")]).covers(b"a")

@@ -57,9 +57,18 @@ def test_fields_of_any_length_are_written_as_protobuf_does_and_read_back():
 
 
 def test_absent_fields_are_empty_and_unknown_ones_are_skipped():
-    for value in (b"", b"\x2a\x01x", b"\x8a\x01\x01x"):
+    for value in (b"", b"\x02\x01x", b"\x2a\x01x", b"\x8a\x01\x01x"):
         assert decode_user(value) == User("")
         assert decode_role(value) == Role("")
+
+
+def test_unknown_keys_in_the_table_are_ignored():
+    backend = MemoryBackend()
+    for key in (b"auth\0a", b"auth\0authOther", b"auth\0z", b"other"):
+        for value in (b"\1", b"\2"):
+            backend.put(AUTH, key, value)
+            store = AuthStore(backend)
+            assert (store.enabled, store.revision, store.user_list()) == (False, 1, [])
 
 
 def test_a_record_is_refused_if_it_ends_within_a_field():
@@ -81,6 +90,7 @@ def test_only_length_delimited_fields_with_a_length_of_at_most_ten_bytes_are_rea
 def test_a_damaged_record_is_named():
     reasons = {
         b"\x0a\x03bob": "bob",
+        b"\x0a\x03amy": "amy",
         b"\x0a\x05ann": "byte 2",
         b"\x0a\x01\xff": "utf-8",
         b"\x0a\x03ann\x12\x01\x08\x22\x01\x08": "message",

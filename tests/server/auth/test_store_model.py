@@ -14,7 +14,7 @@ from kvstore.server.auth.tokens import SimpleTokens
 from kvstore.server.storage.backend.memory import MemoryBackend
 from tests.server.auth.stores import READ, READWRITE, WRITE, as_user, error_of
 
-USERS, ROLES = ("root", "ann", "zoë"), ("root", "admin", "writer")
+USERS = ROLES = ("root", "admin", "zoë")
 KEYS = (b"a", b"b", b"c")
 INTERVALS = {
     (b"a", b""): {b"a"},
@@ -153,6 +153,7 @@ def check_same(store, model):
     for name in USERS:
         grants, user = store.permissions.of(name), model.users.get(name)
         roles = tuple(sorted(user.roles)) if user else ()
+        assert store.permissions.of(name) is grants, "merged once, not for each request"
         assert grants.user == (name if user else "")
         assert (grants.roles, grants.root) == (roles, "root" in roles)
         for kind, ranges in ((READ, grants.read), (WRITE, grants.write)):

@@ -71,7 +71,7 @@ def test_only_the_tokens_of_one_user_are_forgotten() -> None:
     ("token", "coming"),
     [("x.11", True), ("x.10", False), ("x." + "9" * 19, True), ("x." + "9" * 20, False),
      ("x", False), ("x.", False), ("x.-1", False), ("x.²", False), ("x." + "9" * 9999, False),
-     ("x.٢٢", False), ("x.1.11", True)],
+     ("x.٢٢", False), ("x.1.11", True), ("x.9", False)],
 )  # fmt: skip
 def test_waiting_is_worthwhile_for_later_entries_only(token: str, coming: bool) -> None:
     """AUT-13."""

@@ -12,7 +12,7 @@ from kvstore.server.members.identity import Claim
 URLS = ("http://b:1", "http://ä:2")
 BAD_URLS = ("http://a:1", {}, None, [1], ["http://a:1", "\ud800"])
 BAD = {
-    "id": (0, -1, 2**64, 1.0, "1", None),
+    "id": (0, -1, 2**64, 2**65, 1.0, "1", None),
     "name": (1, None, ["a"], "\ud800"),
     "peer_urls": BAD_URLS,
     "client_urls": BAD_URLS,

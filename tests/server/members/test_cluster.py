@@ -50,6 +50,7 @@ def test_member_list_survives_a_restart() -> None:
     """CLU-01, CLU-16: a published member shows name and client URLs, another neither."""
     backend = MemoryBackend()
     cluster = Cluster.bootstrap(backend, THREE, "token")
+    assert {info.name for info in cluster.members.values()} == {""}
     published = min(cluster.members)
     cluster.publish(published, "m0", ("http://127.0.0.1:2379",))
     cluster.raise_level(LEVEL)

@@ -68,7 +68,12 @@ def test_a_founder_that_sees_a_majority_pledges_to_the_lowest_or_founds_with_the
     own, others = founder(own_id), [each for each in ids if each != own_id]
     free, loyal = {}, {"pledge": pledge_to(own_id)}
     counted = (free, loyal, {"pledge": (own_id, 999)})
-    ignored = (None, loyal | {"seed": NO_DATA}, loyal | {"history": History(3)})
+    ignored = (
+        None,
+        loyal | {"seed": NO_DATA},
+        loyal | {"seed": None},
+        loyal | {"history": History(3)},
+    )
     for states in product(counted + ignored, repeat=len(others)):
         view, present = Founding(own_id, ids), {own_id: free}
         view.see(9, founder(9, **loyal), NOW)

@@ -86,7 +86,7 @@ def test_every_number_is_an_unsigned_integer_of_64_bits():
         for good in (0, 2**64 - 1):
             data = SENT.replace(b"%d" % number, b"%d" % good)
             assert encode(decode_introduction(data)) == data
-        for bad in (-7, 2**64, 1.0, True, None, "7" * 1000):
+        for bad in (-7, 2**64, 2**65, 1.0, True, None, "7" * 1000):
             with pytest.raises(ValueError, match=str(bad)[:20]) as caught:
                 decode_introduction(SENT.replace(b"%d" % number, json.dumps(bad).encode()))
             assert len(str(caught.value)) < 200

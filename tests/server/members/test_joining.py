@@ -13,7 +13,7 @@ def variants(member_id, claims):
     return [
         MemberInfo(member_id, name, (url,), clients, claim=claim)
         for name, url, clients, claim in product(
-            ("", "own", "other"), ("here", "there"), ((), ("c",)), claims
+            ("", "own", "owner"), ("here", "there"), ((), ("c",)), claims
         )
     ]
 

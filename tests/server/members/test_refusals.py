@@ -107,7 +107,7 @@ def test_a_move_is_reported_with_its_urls_ids_and_commands():
 
 
 def test_an_update_makes_room_for_each_url_that_another_member_is_listed_at():
-    names = {0xAB: "own", 0xCD: "m2", 0xEF: ""}
+    names = {0xAB: "own", 0x1D: "m2", 0xEF: ""}
     for urls in product((*URLS, "http://c:3"), repeat=3):
         members = [
             MemberInfo(i, names[i], (url, "http://d:4")) for i, url in zip(names, urls, strict=True)

@@ -29,7 +29,7 @@ from kvstore.server.storage.backend.memory import MemoryBackend
 NOW = 1000.0
 LONG, SHORT = NOW - 5.1, NOW - 5
 """A connection counts after more than five seconds."""
-OWN, LEARNER, STRANGER = 1, 8, 9
+OWN, LEARNER, STRANGER = 3, 8, 9
 
 
 def situations():
@@ -40,7 +40,7 @@ def situations():
     kinds = list(product(("", "m"), (None, SHORT, LONG)))
     for own_name, count in product(("", "m"), range(5)):
         for peers in combinations_with_replacement(kinds, count):
-            voters = dict(enumerate([(own_name, None), *peers], OWN))
+            voters = {OWN: (own_name, None)} | dict(zip((1, 4, 2, 5), peers, strict=False))
             infos = [MemberInfo(i, name, ()) for i, (name, _) in voters.items()]
             infos.append(MemberInfo(LEARNER, "m", (), is_learner=True))
             connected = {i: since for i, (_, since) in voters.items() if since}
