@@ -1,10 +1,10 @@
 """A follower whose disk did not keep what it had confirmed: found out, said, and repaired."""
 
 import pytest
-from raft_builder import ack, elected, make, of_kind, settle
+from raft_builder import ack, elected, make, of_kind, settle, streaming_leader
 from raft_cluster import Cluster
 
-from raft import LostEntries, Message, MessageKind
+from raft import LostEntries, Message, MessageKind, Ready
 
 K = MessageKind
 
@@ -83,3 +83,12 @@ def test_a_refusal_from_before_the_acknowledgement_is_no_news() -> None:
     progress = leader.progress(2)
     assert progress is not None and progress.match == leader.last_index
     assert leader.ready().lost_entries is None
+
+
+def test_a_loss_is_reported_even_if_the_leader_has_nothing_to_send() -> None:
+    leader = streaming_leader()
+    leader.propose([b"a"])
+    settle(leader)
+    leader.report_unreachable(2)  # It now waits for the answer to a heartbeat.
+    leader.step(Message(K.APPEND_RESPONSE, 1, 2, leader.term, index=2, reject=True, context=1))
+    assert leader.has_ready() and leader.ready() == Ready(lost_entries=LostEntries(2, 0, 1))
