@@ -97,6 +97,7 @@ def settle(raft: Raft) -> list[Message]:
     messages: list[Message] = []
     for _ in range(100):
         if not raft.has_ready():
+            assert raft.ready() == Ready(), "has_ready hides an effect"
             return messages
         messages += carry_out(raft, raft.ready())
     raise AssertionError("the member always has another Ready")

@@ -181,11 +181,18 @@ def test_an_append_with_terms_out_of_order_is_ignored() -> None:
     assert (terms_of(raft), settle(raft)) == ([2], [])
 
 
+def test_an_append_before_the_first_index_there_is_is_ignored() -> None:
+    raft = make()
+    raft.step(append(raft, -1, 0, 1))
+    assert settle(raft) == []
+
+
 def test_a_second_leader_in_the_same_term_is_ignored() -> None:
     raft = make()
     raft.step(append(raft, 0, 0, 1, leader=2))
     settle(raft)
     raft.step(append(raft, 0, 0, leader=3))
+    raft.step(Message(K.HEARTBEAT, 1, 3, raft.term))
     assert (raft.leader, settle(raft)) == (2, [])
 
 
@@ -227,6 +234,8 @@ def test_requests_to_a_member_that_does_not_lead_are_dropped() -> None:
     raft.step(Message(K.PROPOSE, 1, 3, term=1, entries=[(0, 0, b"x")]))
     raft.step(Message(K.READ_INDEX, 1, 3, context=1))
     raft.step(Message(K.TRANSFER_LEADER, 1, 3, context=3))
+    raft.step(Message(K.HEARTBEAT_RESPONSE, 1, 3, term=1))
+    raft.step(Message(K.APPEND_RESPONSE, 1, 3, term=1))
     assert (raft.last_index, settle(raft)) == (0, [])
 
 

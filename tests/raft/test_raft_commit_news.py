@@ -4,10 +4,10 @@ from itertools import product
 from random import Random
 
 import pytest
-from raft_builder import ack, elected, make, of_kind, settle
+from raft_builder import ack, elected, make, of_kind, settle, streaming_leader
 from raft_cluster import Cluster
 
-from raft import ConfChange, ConfChangeType, Message, MessageKind, Raft
+from raft import CONF_CHANGE, NORMAL, ConfChange, ConfChangeType, Message, MessageKind, Raft
 from raft.types import AWAITS_COMMIT
 
 K = MessageKind
@@ -65,6 +65,7 @@ def test_a_commit_waits_while_proposals_are_expected_or_a_lazy_leader_is_not_tol
             assert [m.to for m in settle(leader)] == ([2, 3] if leaves else [])
             owed = owed and not leaves
             assert leader.lazy == lazy and (leader.commit_due or not owed)
+            assert not (call == "tell" and not expected and leader.commit_due)
 
 
 def test_a_commit_that_travels_with_entries_is_not_sent_again():
@@ -74,6 +75,26 @@ def test_a_commit_that_travels_with_entries_is_not_sent_again():
     assert [m.commit for m in settle(leader)] == [2, 2]
     leader.tell_commit()
     assert (settle(leader), leader.commit_due) == ([], False)
+
+
+def test_an_idle_leader_has_no_work_whatever_its_driver_expects():
+    leader = streaming_leader()
+    for coming in (False, True, True, False):
+        leader.expect_proposals(coming)
+        assert not leader.has_ready()
+        leader.tell_commit()
+        assert not leader.commit_due
+
+
+def test_a_proposer_hears_of_the_commit_at_once_unless_its_proposal_was_dropped():
+    for held, (kind, hears) in product((False, True), ((NORMAL, [3]), (CONF_CHANGE, []))):
+        leader = with_an_entry_under_way()
+        if held:
+            leader.transfer_leadership(2)
+        leader.step(Message(K.PROPOSE, 1, 3, leader.term, entries=[(0, kind, b"b")]))
+        leader.transfer_leadership(1)
+        settle(leader)
+        assert told(leader, accepted(leader, 2)) == hears
 
 
 def test_a_deposed_leader_owes_no_commit():

@@ -426,10 +426,15 @@ def test_a_leader_and_its_transfer_last_while_their_members_vote_in_either_half(
 
 
 def test_a_new_leader_leaves_a_joint_configuration_once_after_its_first_commit() -> None:
-    leader = elected(make(conf=ConfState((1, 2), (1, 2, 3), auto_leave=True)))
-    assert leader.last_index == 1
-    ack(leader, 2)
-    assert [e[1:] for e in entries_in(leader)[1:]] == [(CONF_CHANGE, encode_conf_change(change()))]
+    for inherited, proposed in product(((), (1,)), (0, 1)):
+        leader = elected(make(log=inherited, conf=ConfState((1, 2), (1, 2, 3), auto_leave=True)))
+        leader.propose([b"a"] * proposed)
+        settle(leader)
+        before = len(inherited) + 1 + proposed
+        assert leader.last_index == before
+        ack(leader, 2)
+        leave = (leader.log.last_term, CONF_CHANGE, encode_conf_change(ConfChange()))
+        assert entries_in(leader)[before:] == [leave]
 
 
 def test_a_candidate_gives_up_when_it_learns_that_a_change_is_committed() -> None:

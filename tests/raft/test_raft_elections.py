@@ -16,7 +16,16 @@ from raft_builder import (
     tagged,
 )
 
-from raft import FORCE_VOTE, ConfState, Message, MessageKind, Ready, Role
+from raft import (
+    FORCE_VOTE,
+    ConfChange,
+    ConfChangeType,
+    ConfState,
+    Message,
+    MessageKind,
+    Ready,
+    Role,
+)
 from raft.types import MAX_TERM_GROWTH
 
 K = MessageKind
@@ -140,6 +149,19 @@ def test_only_a_follower_that_is_told_to_campaign_overrides_leases():
         assert of_kind(settle(raft), K.VOTE) == [Message(K.VOTE, to, 1, 1) for to in (2, 3)]
 
 
+def test_a_leader_does_not_campaign():
+    leader = streaming_leader()
+    leader.campaign()
+    assert leader.ready() == Ready()
+
+
+def test_a_member_that_becomes_a_voter_after_its_time_out_campaigns_with_the_next_tick():
+    raft = make(4)
+    assert not ticks_with(raft, K.VOTE, 2 * ELECTION_TICK)
+    raft.apply_conf_change(ConfChange(((ConfChangeType.ADD_VOTER, 4),)))
+    assert ticks_with(raft, K.VOTE, 1)
+
+
 def test_a_lease_needs_a_leader():
     for leader in (0, 1, 2):
         voter = make(3, term=1, check_quorum=True)
@@ -165,7 +187,10 @@ def test_a_member_campaigns_one_time_out_after_its_timer_last_started():
 
 def test_heartbeats_are_evenly_spaced_until_a_whole_interval_passes_without_a_quorum():
     for every, intervals in product((1, 2, 3), (0, 1, 2)):
-        leader = elected(make(heartbeat_tick=every, check_quorum=True))
+        leader = in_role(Role.CANDIDATE, heartbeat_tick=every, check_quorum=True)
+        leader.tick()  # the time of the campaign does not count
+        leader.step(Message(K.VOTE_RESPONSE, 1, 2, leader.term))
+        settle(leader)
         end = (intervals + 1) * ELECTION_TICK
         for tick in range(1, end + 1):
             if tick % ELECTION_TICK == 1 and tick < intervals * ELECTION_TICK:
@@ -211,6 +236,16 @@ def test_each_successor_that_lacks_entries_brings_the_later_turns_forward_by_one
             assert raft.role is Role.FOLLOWER
             raft.step(Message(kind, member, earlier, 1))
         assert (raft.role is Role.PRE_CANDIDATE) == (kind is K.PRE_VOTE)
+
+
+def test_a_refused_pre_vote_starts_a_campaign_only_while_the_leader_is_gone():
+    for raft in (make(log=(1,), pre_vote=True), following(make(log=(1,), pre_vote=True))):
+        raft.be_thrifty()
+        if raft.leader:
+            raft.report_gone(2)
+            following(raft)
+        raft.step(Message(K.PRE_VOTE, 1, 3, 2))
+        assert raft.role is Role.FOLLOWER
 
 
 def test_a_transfer_gets_one_time_out_from_when_its_target_was_first_named():

@@ -99,8 +99,9 @@ def test_a_lost_probe_is_sent_again_after_an_answered_heartbeat() -> None:
         leader.tick()
         (request, _) = of_kind(settle(leader), K.HEARTBEAT)
         leader.step(answer(request, K.HEARTBEAT_RESPONSE))
-        leader.step(answer(request, K.HEARTBEAT_RESPONSE))  # One retry for a tick, not for each.
         assert [(m.to, len(m.entries)) for m in of_kind(settle(leader), K.APPEND)] == [(2, 1)]
+        leader.step(answer(request, K.HEARTBEAT_RESPONSE))  # One retry for a tick, not for each.
+        assert settle(leader) == []
 
 
 def test_a_lost_append_is_noticed_and_repeated() -> None:
@@ -251,6 +252,7 @@ def test_max_forwarded_batches_forgets_the_oldest() -> None:
         ({"id": 1 << 64}, "id 18446744073709551616"),
         ({"id": 1, "heartbeat_tick": 0}, "heartbeat_tick 0"),
         ({"id": 1, "election_tick": 1}, "election_tick 1"),
+        ({"id": 1, "election_tick": 2, "heartbeat_tick": 3}, "election_tick 2"),
         ({"id": 1, "max_message_bytes": 0}, "max_message_bytes 0"),
         ({"id": 1, "max_inflight_messages": 0}, "max_inflight_messages 0"),
         ({"id": 1, "max_uncommitted_bytes": 0}, "max_uncommitted_bytes 0"),

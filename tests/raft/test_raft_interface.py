@@ -83,7 +83,8 @@ def test_a_member_starts_only_from_a_consistent_state():
         raft = Raft(config, random=Random(0), **state)
         assert (raft.term, raft.vote, raft.leader, raft.transferee) == (term, 2, 0, 0)
         assert (raft.commit_index, raft.applied_index) == (max(commit, applied), applied)
-        assert not raft.commit_due and not raft.is_learner
+        assert (raft.first_index, raft.log.first_index, raft.last_index) == (6, 6, 7)
+        assert not any((raft.commit_due, raft.is_learner, raft.eager, raft.lazy, raft.tagging))
         due = state["entries"][applied - 5 : raft.commit_index - 5]
         assert raft.has_ready() == bool(due)
         assert raft.ready() == Ready(committed_first=applied + 1 if due else 0, committed=due)

@@ -179,6 +179,7 @@ class LogMachine(RuleBasedStateMachine):
     def the_log_is_the_model(self) -> None:
         log = self.log
         lo, hi = log.first_index, log.last_index + 1
+        assert lo == log.snapshot_index + 1
         assert log.slice(lo, hi, 1 << 30) == [self.model[i] for i in range(lo, hi)]
         for index in range(lo, hi):
             assert log.term_at(index) == self.model[index][0]

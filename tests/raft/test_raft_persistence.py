@@ -4,7 +4,17 @@ Rules: `raft/__init__.py`. The paper (figure 2, "updated on stable storage befor
 responding to RPCs") writes before it speaks; here only messages that depend on a batch wait.
 """
 
-from raft_builder import ack, append, carry_out, elected, make, settle, tagged, terms_of
+from raft_builder import (
+    ack,
+    append,
+    carry_out,
+    elected,
+    make,
+    settle,
+    streaming_leader,
+    tagged,
+    terms_of,
+)
 
 from raft import ConfState, HardState, Message, MessageKind, Raft, Role, SnapshotMeta, untagged
 
@@ -207,6 +217,25 @@ def test_a_write_in_parts_commits_no_more_than_it_holds_and_is_acknowledged_last
     monkeypatch.setattr("raft.raft.MAX_WRITTEN_BYTES", 1)
     follower = make()
     follower.step(append(follower, 0, 0, 1, 1, 1, commit=2))
-    parts = [follower.ready() for _ in range(3)]
+    parts = [follower.ready() for _ in range(4) if follower.has_ready()]
     assert [part.hard_state for part in parts] == [(1, 0, 1), (1, 0, 2), None]
     assert [len(part.messages + part.messages_after) for part in parts] == [0, 0, 1]
+    leader = streaming_leader()
+    leader.propose([b"a", b"b"])
+    assert [leader.ready().first_index for _ in range(3) if leader.has_ready()] == [2, 3]
+
+
+def test_requests_for_pre_votes_do_not_wait_for_the_disk() -> None:
+    raft = make(pre_vote=True)
+    raft.step(append(raft, 0, 0, 1))
+    raft.campaign()
+    assert [m.kind for m in raft.ready().messages] == [K.PRE_VOTE] * 2
+
+
+def test_a_commit_that_the_leaders_own_write_completes_is_announced() -> None:
+    leader = streaming_leader()
+    leader.propose([b"a"])
+    token = leader.ready().token
+    assert ack(leader, 2) == []
+    leader.persisted(token)
+    assert [(m.to, m.commit) for m in settle(leader)] == [(2, 2), (3, 2)]

@@ -38,6 +38,8 @@ def views():
             view.become_probe(match + ahead)
             view.sent(1)
         elif state is SNAPSHOT:
+            view.become_replicate()
+            view.sent(1)
             view.become_snapshot(match + ahead)
         else:
             view.become_replicate()

@@ -62,6 +62,11 @@ def test_a_quorum_is_active_if_each_half_has_an_active_majority(
         any(set(group) <= active for group in majorities(half)) for half in (voters, outgoing)
     )
     assert joint_active(voters, outgoing, active) is expected
+    tracker = Tracker()
+    tracker.set_conf(ConfState(voters, outgoing), own_id=1, next_index=1)
+    for member, pr in tracker.progress.items():
+        pr.recent_active = member in active
+    assert tracker.quorum_active() is expected
 
 
 @given(some_members, members, values)

@@ -80,6 +80,8 @@ def test_a_program_that_does_not_ask_gets_no_tags_and_no_new_fields():
     leader.tick()
     assert leader.log.last_term == leader.term
     assert settle(leader) == [Message(K.HEARTBEAT, to, 1, 1, commit=1) for to in (2, 3)]
+    leader.step(Message(K.HEARTBEAT_RESPONSE, 1, 2, 1, commit=9))
+    assert not leader.ready().diverged
 
 
 def test_without_tags_all_bits_of_a_term_count():
@@ -128,11 +130,14 @@ def test_a_vote_counts_if_the_voters_commit_is_compacted_here():
 
 
 def test_a_late_vote_costs_nobody_its_leader():
-    for commit in (1, 9):
+    for commit in (1, 2, 9):
         for raft in (following(make(log=(2,))), elected(make(log=(2,)))):
             leader = raft.leader
             raft.step(Message(K.VOTE_RESPONSE, 1, 3, raft.term, raft.log.last_term, commit=commit))
             assert raft.leader == leader
+            assert raft.commit_index == 0 or raft.role is Role.FOLLOWER, (
+                "a leader counts for itself"
+            )
 
 
 def test_a_heartbeat_commits_only_an_acknowledged_entry_that_it_can_name():
@@ -157,7 +162,7 @@ def test_a_forwarded_read_names_the_last_committed_entry():
 
 def test_entries_that_differ_only_in_their_tags_conflict():
     other = tagged(2, branch=1)
-    for acknowledged, hint in ((1, 2), (2, 1)):
+    for acknowledged, hint in ((1, 2), (2, 1), (3, 1)):
         follower = make(log=(1, 2))
         follower.step(replace(append(follower, 2, other), reject_hint=acknowledged))
         assert [(m.reject, m.reject_hint) for m in settle(follower)] == [(True, hint)]

@@ -86,8 +86,8 @@ def test_3_10_a_follower_forwards_a_transfer_and_refuses_it_without_leader() -> 
     assert refusal.value.reason is DropReason.NO_LEADER
     follower.step(Message(K.HEARTBEAT, 2, 1, term=1))
     follower.transfer_leadership(3)
-    (message,) = of_kind(settle(follower), K.TRANSFER_LEADER)
-    assert (message.to, message.context) == (1, 3)
+    assert settle(follower)[1:] == [Message(K.TRANSFER_LEADER, 1, 2, context=3)]
+    assert follower.transferee == 0
 
 
 def test_3_10_the_transfers_votes_override_the_lease() -> None:

@@ -81,8 +81,9 @@ def test_the_others_get_one_batch():
 
 
 def test_a_full_batch_leaves_at_once():
-    leader = leading()
-    assert [write(leader, bytes(MAX_BATCH_BYTES // 2)) for _ in range(2)] == [[2], [2, 3]]
+    for missing, asked in ((1, [2]), (0, [2, 3])):
+        leader, half = leading(), MAX_BATCH_BYTES // 2 - ENTRY_OVERHEAD
+        assert [write(leader, bytes(size)) for size in (half, half - missing)] == [[2], asked]
 
 
 def test_a_stalled_follower_delays_one_write_until_the_batch():
@@ -187,11 +188,6 @@ def test_a_follower_that_has_read_gets_the_next_entries_at_once():
     assert write(leader) == [2, 3]
 
 
-def test_a_batch_leaves_with_the_byte_that_fills_it():
-    for size, asked in ((MAX_BATCH_BYTES - 1, [2]), (MAX_BATCH_BYTES, [2, 3])):
-        assert write(leading(), bytes(size - ENTRY_OVERHEAD)) == asked
-
-
 def test_a_joint_configuration_asks_all():
     leader = leading()
     leader.apply_conf_change(ConfChange(((ConfChangeType.REMOVE, 2),), Transition.JOINT_EXPLICIT))
@@ -218,8 +214,99 @@ def test_a_batch_is_due_exactly_while_a_follower_lacks_an_entry_or_a_commit():
     leader.tell_commit()
     ack(leader, 2)
     assert not leader.commit_due
-    write(leader)
+    leader.propose([b"a", b"b"])
+    settle(leader)
     assert with_entries(batch(leader)) == [3]
-    leader.step(Message(K.APPEND_RESPONSE, 1, 2, leader.term, index=2, context=AWAITS_COMMIT))
+    leader.step(Message(K.APPEND_RESPONSE, 1, 2, leader.term, index=3, context=AWAITS_COMMIT))
     assert [m.to for m in settle(leader)] == [2]
-    assert [(m.to, m.commit) for m in batch(leader)] == [(3, 2)]
+    assert [(m.to, m.commit) for m in batch(leader)] == [(3, 3)]
+
+
+def test_the_first_read_and_all_writes_before_the_first_commit_go_to_all():
+    leader = elected(make())
+    leader.be_thrifty()
+    for member in (2, 3):
+        ack(leader, member, 0)
+    assert write(leader) == [2, 3]
+    ack(leader, 2)
+    assert read(leader) == [2, 3]
+    assert (confirm(leader, 3), read(leader)) == (True, [3])
+
+
+def test_all_are_asked_from_the_proposal_of_a_change_until_it_is_applied():
+    leader = leading()
+    leader.propose_conf_change(ConfChange(((ConfChangeType.REMOVE, 9),)))
+    settle(leader)
+    leader.step(Message(K.APPEND_RESPONSE, 1, 2, leader.term, index=2))
+    leader.ready()
+    assert write(leader) == [2, 3]
+    leader.applied_to(2)
+    assert write(leader) == [2]
+
+
+def test_a_transfer_brings_all_followers_up_to_date():
+    leader = leading()
+    write(leader)
+    leader.transfer_leadership(2)
+    assert with_entries(settle(leader)) == [3]
+
+
+def test_the_next_voter_in_line_replaces_one_that_is_unreachable_or_removed():
+    leader = leading(5)
+    leader.report_unreachable(2)
+    assert write(leader) == [3, 4]
+    for answered_first in (ack, confirm, lambda leader, member: None):
+        leader = leading(4)
+        write(leader)
+        read(leader)
+        leader.apply_conf_change(ConfChange(((ConfChangeType.REMOVE, 2),)))
+        answered_first(leader, 3)
+        assert (read(leader), write(leader)) == ([3], [3])
+
+
+def test_a_follower_waits_for_its_batch_only_while_the_log_has_its_entries():
+    for compacted, sent in ((1, []), (2, [K.SNAPSHOT])):
+        leader = leading()
+        write(leader)
+        ack(leader, 2)
+        leader.compact(compacted)
+        leader.propose([b"b"])
+        assert [m.kind for m in settle(leader) if m.to == 3] == sent
+
+
+def test_the_first_write_after_a_heartbeat_goes_to_all_whatever_they_lack():
+    for before, after in product((0, 1), (1, 2)):
+        leader = leading()
+        leader.propose([b"a"] * before)
+        leader.tick()
+        assert 3 not in with_entries(settle(leader))
+        leader.propose([b"b"] * after)
+        assert with_entries(settle(leader)) == [2, 3]
+
+
+def test_a_read_that_goes_to_all_leaves_the_batch_due():
+    leader = leading()
+    write(leader)
+    leader.tick()
+    read(leader)
+    assert with_entries(batch(leader)) == [3]
+
+
+def test_a_follower_whose_batch_was_lost_is_asked_without_waiting_for_the_next():
+    leader = leading()
+    write(leader)
+    batch(leader)
+    for _ in range(2):
+        leader.tick()
+        leader.step(Message(K.HEARTBEAT_RESPONSE, 1, 3, leader.term))
+    assert [m.to for m in of_kind(settle(leader), K.APPEND)] == [3]
+
+
+def test_a_leader_whose_disk_is_fast_again_needs_one_follower():
+    leader = leading()
+    leader.propose([b"a"])
+    leader.tell_commit()
+    leader.ready()
+    for member in (2, 3):
+        ack(leader, member)
+    assert [write(leader), write(leader)] == [[2, 3], [2]]
