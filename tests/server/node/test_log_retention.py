@@ -138,7 +138,7 @@ def test_the_cut_follows_all_limits_at_once(monkeypatch, start, match):
     last = raft.last_index
     entry_bytes = raft.log.bytes_after(last - 1)
     for limit, store, durable, count, catchup in product(
-        (4, 12, 16, 40), (0, 13), (start, 8, 9, last), (1, 3, 4, 16, 30), (0, 2, 13, 30)
+        (4, 12, 16, 40), (0, 13), (start, 8, 9, last), (1, 3, 4, 5, 16, 30), (0, 2, 13, 30)
     ):
         monkeypatch.setattr(log_length, "MAX_LOG_BYTES", limit * entry_bytes)
         too_large = last - start > limit
