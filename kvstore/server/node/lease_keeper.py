@@ -85,7 +85,7 @@ class LeaseKeeper:
             member.confirm_leadership(partial(self._revoke, expired_by))
 
     def _checkpoint(self) -> None:
-        """Propose checkpoints. A lost one is replaced after the next interval."""
+        """Propose checkpoints. A lost one is not repeated, which can only lengthen its lease."""
         due = [
             (lease_id, self._lessor.grant_of(lease_id), rest)
             for lease_id, rest in self._lessor.checkpoints_due(self._now())

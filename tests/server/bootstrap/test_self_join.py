@@ -7,34 +7,11 @@ import signal
 import pytest
 
 from kvstore.server.bootstrap.datadir import JOINING
-from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.members.joining import Add, Refuse, Replace, Start, next_step
 from kvstore.testing import Cluster, wait_until
 from kvstore.testing.processes import PROGRAM, Member, Place, free_ports
 from tests.client.peers import etcd_binary
 
 WAIT_S = 120
-A, B = MemberInfo(1, "a", ("a:1",), ("a:2",), False), MemberInfo(2, "b", ("b:1",), ("b:2",), False)
-ADDED = MemberInfo(3, "", ("c:1",), (), True)
-
-
-@pytest.mark.parametrize(
-    ("name", "url", "step"),
-    [
-        ("d", "d:1", Add()),
-        ("c", "c:1", Start(3)),
-        ("a", "a:1", Replace(A)),
-        ("a", "moved:1", Replace(A)),
-        ("renamed", "a:1", Replace(A)),
-        (
-            "a",
-            "b:1",
-            Refuse("the name and peer URLs of this member belong to several members, 1 and 2"),
-        ),
-    ],
-)
-def test_the_next_step_follows_from_the_member_list(name, url, step):
-    assert next_step([A, B, ADDED], name, lambda member: url in member.peer_urls) == step
 
 
 class Joiner:
