@@ -354,10 +354,6 @@ class Node:
             end_join=partial(setattr, self, "joins", False) if self.joins else None,
         )
         if self.identity_file is not None:
-            if self.id not in cluster.members:  # `datadir.MemberRemoved`
-                self.observer.count("removed member does not start")
-                self.gone = True
-                return
             state.identity = self.identity_file.for_start(self.config, state)
         self.aio = new_event_loop(self.loop, self.process, self.name)
         self.aio.read_bytes_per_s = self.around.copied_bytes_per_s
