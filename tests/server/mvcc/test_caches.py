@@ -49,10 +49,13 @@ def test_written_values_stay_for_two_generations_unless_they_are_long(monkeypatc
     limit = 3 * (ENTRY_BYTES + 2)
     lower_limits(monkeypatch, WRITTEN_BYTES=limit, WRITTEN_VALUE_BYTES=3)
     random, written, entries, generation, used = Random(0), Written(), {}, 0, 0
-    for _ in range(300):
+    for _ in range(600):
         keys = random.sample(KEYS, random.randint(1, 2))
         pairs = [(key, random.randbytes(random.randint(1, 4))) for key in keys]
-        written.add_many(keys, [value for _, value in pairs])
+        if len(pairs) == 1:
+            written.add(*pairs[0])
+        else:
+            written.add_many(keys, [value for _, value in pairs])
         together = all(len(value) <= 3 for _, value in pairs)
         for key, value in pairs:
             entries.pop(key, None)
@@ -92,9 +95,21 @@ def test_a_deleted_key_leaves_both_caches():
 
 def test_a_long_range_is_cached_when_it_is_read_again(meter):
     store, keys = filled(LONG_RANGE)
+    expected = b"".join(map(store.live_field, keys))
     store.restore()
-    reads = meter.slices(store.live_fields(keys) for _ in range(3))[:3]
-    assert [work.values for work in reads] == [LONG_RANGE, LONG_RANGE, 0]
+    meter.take()
+    for fetched in (LONG_RANGE, LONG_RANGE, 0):
+        assert (b"".join(store.live_fields(keys)), meter.take().values) == (expected, fetched)
+
+
+def test_one_small_value_does_not_lead_to_a_large_batch_of_large_ones(monkeypatch, meter):
+    lower_limits(monkeypatch, SLICE_BYTES=1000)
+    store, keys = filled(30, size=1000)
+    write(store, [(keys[0], b"", 0)])
+    store.restore()
+    meter.take()
+    assert store.live_fields(keys) is None
+    assert meter.take().values < 10
 
 
 @pytest.mark.parametrize("fit", [1, 2, 3, 7, 40])

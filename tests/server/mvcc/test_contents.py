@@ -78,7 +78,7 @@ def test_revisions_are_read_as_protobuf_reads_them(main):
     """Some numbers and values look like the tags and lengths of other fields."""
     random = Random(main)
     versions = (1, 2, 42, 127, 128, 129, 255, 42 << 7, 16_383, 16_384, 16_385, 42 << 14)
-    values = (*VALUES, b"v" * 129, b"v" * 255, mod_revision_field(main) + b" \x07*\x01v")
+    values = (*VALUES, *map(bytes, (41, 129, 255)), mod_revision_field(main) + b" \x07*\x01v")
     key_values = [
         KeyValue(
             key=random.choice((*KEYS, b"k", mod_revision_field(main) + b" ")),
@@ -110,11 +110,11 @@ def test_usual_revisions_are_read_without_protobuf(parsed):
     numbers = (1, 2, 127, 128, 129, 255, 256, 16_383)
     keys = (b"k", b"k" * 127, mod_revision_field(300) + b" ")
     key_values = [
-        KeyValue(key=key, create_revision=create, mod_revision=300, version=n, value=bytes(size))
-        for create, key, n, size in product((7, 300), keys, numbers, numbers)
+        KeyValue(key=key, create_revision=create, mod_revision=300, version=n, value=value)
+        for create, key, n, value in product((300, 7), keys, numbers, (*map(bytes, numbers), *keys))
     ]
     assert len(list(chain(*read_revisions(backend_with(key_values))))) == len(key_values)
-    assert parsed == [key_values[0].SerializeToString()]
+    assert parsed == [key_values[len(key_values) // 2].SerializeToString()]
 
 
 @pytest.mark.parametrize(("keys", "forgotten"), [(3, 0), (4, 1)])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+
 import pytest
 
 from kvstore.api import errors
@@ -220,3 +222,21 @@ def test_a_compaction_frees_what_was_kept_for_counts_below_it(member: KvMember) 
     index = member.store.index
     assert list(index.recent_creations(10)) == [(4, b"c")]
     assert [index.count_at(b"", None, revision) for revision in (2, 3, 4)] == [None, 2, 3]
+
+
+@pytest.mark.parametrize("pinned", [2, 3, 4])
+def test_removal_waits_for_the_last_reader_and_never_goes_back(member, pinned):
+    """A watcher pins the revision before its first, which may be below the compact revision."""
+    for _ in range(5):
+        member.put(b"a")
+    member.compact(3)
+    store, readers = member.store, [ExitStack() for _ in range(3)]
+    for reader in readers:
+        reader.enter_context(store.pinned(pinned))
+    store.compact(6)
+    for reader in readers:
+        assert all(store.compact_step(100) for _ in range(5))
+        assert store.finished_compact_revision == max(pinned, 3)
+        reader.close()
+    assert not store.compact_step(100)
+    assert stored_mains(member) == [6]

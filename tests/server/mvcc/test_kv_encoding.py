@@ -64,7 +64,7 @@ def test_revision_keys_sort_as_revisions_do() -> None:
 
 BORDERS = [(1 << bits) + step for bits in range(7, 63, 7) for step in (-1, 0, 1)]
 """Numbers around those at which a varint grows."""
-SIZES = [1, 2, 126, 127, 128, 129, 300, 16_383, 16_384, 16_385]
+SIZES = [1, 2, 126, 127, 128, 129, 300, 16_382, 16_383, 16_384, 16_385]
 
 
 def test_a_varint_of_any_length_is_what_protobuf_writes():

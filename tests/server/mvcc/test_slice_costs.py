@@ -1,5 +1,7 @@
 """No slice does much more work than its limits allow, and none is cut short without need."""
 
+import sys
+import tracemalloc
 from functools import partial
 from itertools import product
 
@@ -58,6 +60,13 @@ def test_only_reads_of_the_past_look_at_deleted_keys(store, meter, short_slices)
         assert [work.keys for work in slices] == expected
 
 
+def test_a_count_of_a_recent_revision_scans_nothing(store, meter):
+    write(store, KEYS[:5])
+    meter.take()
+    counts = [store.range(everything(revision=at, count_only=True)).count for at in (3, 4)]
+    assert (counts, meter.take().keys) == ([45, 40], 0)
+
+
 def test_a_count_scans_from_an_earlier_count_or_to_the_end_whichever_is_less(
     store, meter, short_slices
 ):
@@ -83,6 +92,16 @@ def test_sorting_and_filtering_read_only_the_values_that_are_returned(
 def test_a_filter_of_modifications_reads_no_old_value(store, meter):
     request = everything(revision=2, max_mod_revision=2, limit=1)
     assert values_read(meter.slices(range_steps(store, request))) == [1]
+
+
+def test_sorting_with_a_limit_holds_the_values_of_one_slice(store, short_slices):
+    request = everything(sort_target="VALUE", limit=1)
+    tracemalloc.start()
+    try:
+        store.range(request)
+        assert tracemalloc.get_traced_memory()[1] < 35 * SIZE
+    finally:
+        tracemalloc.stop()
 
 
 def test_sorted_slices_are_freed_a_few_at_a_time(store, meter, monkeypatch):
@@ -129,6 +148,15 @@ def test_a_part_ends_with_the_value_that_fills_it(store, monkeypatch):
         assert sizes == [count] * (45 // count) + [45 % count]
 
 
+def test_a_stream_that_waits_holds_no_value_beyond_its_part(store, monkeypatch):
+    lower_limits(monkeypatch, PART_BYTES=4 * SIZE)
+    unsent = list(map(store.get, KEYS[4:]))
+    references = list(map(sys.getrefcount, unsent))
+    parts = range_parts(store, everything())
+    assert len(next(parts).key_values) == 4
+    assert list(map(sys.getrefcount, unsent)) == references
+
+
 @pytest.mark.parametrize("read", [range_steps, range_parts])
 def test_values_that_are_read_but_not_sent_also_fill_a_slice(store, meter, monkeypatch, read):
     request = everything(revision=2, keys_only=True)
@@ -154,8 +182,9 @@ def test_searches_by_creation_look_at_one_slice_of_keys_and_no_value(store, mete
 
 
 def test_loading_and_hashing_read_one_slice_at_a_time(store, meter, short_slices):
-    assert values_read(meter.slices(load_steps(store.backend))) == [10] * 9
-    assert values_read(meter.slices(hash_backend_steps(store.backend))) == [10] * 9
+    write(store, KEYS[:10])
+    assert values_read(meter.slices(load_steps(store.backend))) == [10] * 10
+    assert values_read(meter.slices(hash_backend_steps(store.backend))) == [10] * 10
     # A scan reads one value ahead, to know whether there are more.
     assert [work.values for work in meter.slices(hash_kv_steps(store, 2))] == [11] * 4 + [5]
     assert store.scanned_revisions == 45
@@ -196,6 +225,15 @@ def test_removal_scans_only_what_was_written_since_the_last_compaction(store):
     store = Store(store.backend)  # which has no hash to compute first
     steps = [(store.compact_step(5), store.scanned_revisions) for _ in range(4)]
     assert steps == [(True, 5), (True, 10), (False, 12), (False, 12)]
+
+
+def test_removal_resumes_at_the_key_where_it_stopped():
+    store = Store(MemoryBackend())
+    for key in [*KEYS[:4], *[b"often"] * 7]:
+        write(store, [(key, b"", 0)])
+    store.compact(store.revision)
+    store.restore()
+    assert [store.compact_step(5) for _ in range(2)] == [True, False]
 
 
 def test_a_step_of_removal_uses_its_whole_limit(store):

@@ -49,10 +49,10 @@ def test_keys_are_sorted_one_slice_at_a_time():
 
 
 def test_a_long_join_pauses_after_each_slice_and_frees_its_pieces(monkeypatch):
-    lower_limits(monkeypatch, SLICE_KEYS=4, SLICE_BYTES=4)
+    lower_limits(monkeypatch, SLICE_KEYS=5, SLICE_BYTES=10)
     pieces = [b"%02d" % number for number in range(100)]
     assert drain(join_steps(pieces.copy())) == b"".join(pieces)
-    assert [len(pieces) for _ in join_steps(pieces)] == list(range(98, -1, -2))
+    assert [len(pieces) for _ in join_steps(pieces)] == list(range(95, -1, -5))
 
 
 def test_a_join_of_few_bytes_or_of_one_piece_does_not_pause(monkeypatch):
@@ -60,6 +60,16 @@ def test_a_join_of_few_bytes_or_of_one_piece_does_not_pause(monkeypatch):
     for pieces in ([], [b"a", b"b"] * 10, [bytes(1000)]):
         assert drain(join_steps(pieces.copy())) == b"".join(pieces)
         assert list(join_steps(pieces)) == []
+
+
+def test_a_scan_tells_the_backend_how_much_it_needs(monkeypatch):
+    """The backend would otherwise merge all pending writes for each slice."""
+    backend, offered = MemoryBackend(), []
+    for key in range(9):
+        backend.put(LEASES, b"%d" % key, b"")
+    scan = backend.scan
+    monkeypatch.setattr(backend, "scan", lambda *asked: offered.extend(scan(*asked)) or offered)
+    assert scan_slice(backend, LEASES, b"", None, 3)[0] == offered[:-1]
 
 
 def test_a_scan_ends_a_slice_at_the_first_limit_and_resumes_without_a_gap(monkeypatch):
