@@ -312,10 +312,9 @@ class Wal:
             raise WalFailed("write", self._directory, "the log is closed")
         return self._tail
 
-    def _fail(self, operation: str, path: str, error: OSError | str) -> WalFailed:
+    def _fail(self, operation: str, path: str, error: OSError) -> WalFailed:
         self._failed = True
-        cause = error if isinstance(error, str) else error.strerror
-        return WalFailed(operation, path, cause)
+        return WalFailed(operation, path, error.strerror)
 
     def _prepare(
         self, tail: _Tail, kind: int, payload: bytes, state: LogState | None = None
