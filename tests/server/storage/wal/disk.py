@@ -65,6 +65,7 @@ class Disk:
     def _call(self, call, real, target, *arguments, **options):
         path = self.descriptors.get(target, "") if isinstance(target, int) else str(target)
         if not path.startswith(str(self.directory.parent)):
+            assert call != "close" or target > 2, "a standard stream is closed"
             return real(target, *arguments, **options)
         if call == "close":
             del self.descriptors[target]

@@ -95,7 +95,7 @@ def zero(path: Path, start: int, end: int) -> None:
 
 
 @contextmanager
-def replaced_descriptor(suffix: str, replacement: str) -> Iterator[None]:
+def replaced_descriptor(suffix: str, replacement: str, flags: int = os.O_RDWR) -> Iterator[None]:
     """Let this process's descriptor of a file whose name ends in `suffix` lead elsewhere."""
     descriptors = {
         os.readlink(f"/proc/self/fd/{fd}"): int(fd)
@@ -103,7 +103,7 @@ def replaced_descriptor(suffix: str, replacement: str) -> Iterator[None]:
         if os.path.islink(f"/proc/self/fd/{fd}")
     }
     (target,) = [fd for path, fd in descriptors.items() if path.endswith(suffix)]
-    saved, other = os.dup(target), os.open(replacement, os.O_RDWR)
+    saved, other = os.dup(target), os.open(replacement, flags)
     os.dup2(other, target, inheritable=False)
     os.close(other)
     try:

@@ -189,6 +189,7 @@ def test_a_valid_frame_in_anothers_place_is_refused(log):
     "lie",
     [
         {"metadata": b"cluster 1, member 8"},
+        {"metadata": b""},
         {"last_term": 2},
         {"hard_state": HardState(1, 7, 1)},
         {"conf_state": ConfState((1,))},

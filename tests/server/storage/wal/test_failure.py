@@ -5,14 +5,14 @@ from __future__ import annotations
 import os
 import resource
 import tempfile
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
 
 from kvstore.server.storage.errors import WalFailed
 from kvstore.server.storage.wal.log import Wal
-from kvstore.server.storage.wal.segment_file import SegmentFile
+from kvstore.server.storage.wal.segment_file import segment_files
 from tests.server.storage.wal.files import (
     METADATA,
     batch,
@@ -144,10 +144,12 @@ def test_a_log_that_cannot_be_written_is_not_opened(open_directory):
 
 
 def test_a_read_that_fails_names_the_segment(tmp_path):
-    (path := tmp_path / "segment").write_bytes(b"0123456789")
-    with path.open("rb", buffering=0) as file, path.open("ab") as unreadable:
-        segment = SegmentFile(str(path), file)
-        assert (len(segment), segment[2:5], segment[8:20]) == (10, b"234", b"89")
-        os.dup2(unreadable.fileno(), file.fileno(), inheritable=False)
-        with pytest.raises(WalFailed, match=f"read {path}: Bad file descriptor"):
+    (path := tmp_path / "unreadable.wal").write_bytes(b"0123456789")
+    with closing(segment_files([str(path)])) as files:
+        _, segment = next(files)
+        with (
+            replaced_descriptor(path.name, str(path), os.O_WRONLY),
+            pytest.raises(WalFailed, match=f"read {path}: Bad file descriptor"),
+        ):
             segment[2:5]
+        assert (len(segment), segment[2:5], segment[8:20]) == (10, b"234", b"89")

@@ -113,8 +113,9 @@ def test_a_header_whose_crc_is_zero_stores_all_ones():
 
 
 def test_a_frame_with_another_magic_number_is_damage():
-    data, _ = stored_frame(2, b"x", 2, 3, 4, magic=b"\xa5\x58")
-    assert not read_frame(data, 0, 2, 3, 4).torn
+    for magic in (b"\xa4\x57", b"\xa5\x58"):
+        data, _ = stored_frame(2, b"x", 2, 3, 4, magic)
+        assert not read_frame(data, 0, 2, 3, 4).torn
 
 
 def test_groups_of_batches_are_written_and_read_as_documented():

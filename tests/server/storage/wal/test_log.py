@@ -7,7 +7,6 @@ import pytest
 from kvstore.server.storage.codec import encode_entries
 from kvstore.server.storage.errors import WalExists, WalFailed, WalLocked, WalNotInitialised
 from kvstore.server.storage.wal import log as wal_module
-from kvstore.server.storage.wal.frame import SEAL
 from kvstore.server.storage.wal.log import Batch, Wal
 from raft import ConfState, HardState, SnapshotMeta
 from tests.server.storage.wal.files import METADATA, batch, entry, frames, segments, write_log, zero
@@ -164,6 +163,7 @@ def test_released_segments_leave_hard_state_snapshot_and_metadata_behind(tmp_pat
     wal.append([Batch(HardState(6, 3, 10), snapshot=SnapshotMeta(10, 6, CONF))])
     for index in range(11, 40):
         wal.append([Batch(None, index, [entry(index, 100, 6)])])
+        wal.append([Batch(HardState(6, 3, 10))])
     assert wal.release(30) > 0
     wal, recovered = reopen(wal, tmp_path)
     assert recovered.metadata == METADATA
@@ -266,7 +266,8 @@ def test_a_power_cut_during_a_rotation_loses_nothing(tmp_path, cut):
     wal.close()
     first, second = segments(tmp_path)
     header_end = frames(second.read_bytes())[0][1]
-    seal = frames(first.read_bytes())[-1]
+    uninterrupted = first.read_bytes()
+    seal = frames(uninterrupted)[-1]
     zero(second, header_end, second.stat().st_size)
     if cut == "torn seal":
         zero(first, seal[0], seal[1])
@@ -283,8 +284,7 @@ def test_a_power_cut_during_a_rotation_loses_nothing(tmp_path, cut):
     for index in range(count, count + 20):
         wal.append([batch(index, size=130)])
     wal, recovered = reopen(wal, tmp_path)
-    sealed = segments(tmp_path)[0].read_bytes()
-    assert sealed[frames(sealed)[-1][0] + 2] == SEAL, "sealed by the first start after the cut"
+    assert first.read_bytes() == uninterrupted, "sealed by the first start after the cut"
     assert recovered.entries == [entry(i, 130) for i in range(1, count + 20)]
     assert not list(tmp_path.glob("*.tmp"))
     wal.close()

@@ -140,6 +140,7 @@ def test_each_step_is_synced_once_and_before_the_next(disk, operation):
     action()
     if wal:
         wal.close()
+        wal.close()  # a second time does nothing
     assert calls == [call for _, step in STEPS[operation] for call in step]
     assert not disk.descriptors
 
