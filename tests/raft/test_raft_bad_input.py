@@ -181,7 +181,7 @@ def test_an_append_with_terms_out_of_order_is_ignored() -> None:
     assert (terms_of(raft), settle(raft)) == ([2], [])
 
 
-def test_an_append_before_the_first_index_there_is_is_ignored() -> None:
+def test_an_append_after_a_negative_index_is_ignored() -> None:
     raft = make()
     raft.step(append(raft, -1, 0, 1))
     assert settle(raft) == []

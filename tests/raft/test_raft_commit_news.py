@@ -39,6 +39,9 @@ def test_only_the_follower_that_asks_hears_of_a_commit_at_once() -> None:
     leader = with_an_entry_under_way()
     assert told(leader, accepted(leader, 2)) == []
     assert told(leader, accepted(leader, 3, AWAITS_COMMIT)) == [3]
+    leader.propose([b"b"])
+    settle(leader)
+    assert told(leader, accepted(leader, 3)) == []
 
 
 def test_a_forwarded_read_gets_the_commit_index_that_it_needs_once() -> None:
@@ -101,6 +104,7 @@ def test_a_deposed_leader_owes_no_commit():
     for call in (Raft.tell_commit, lambda raft: raft.expect_proposals(True)):
         leader = with_an_entry_under_way()
         ack(leader, 2)
+        leader.propose([b"b"])
         leader.step(Message(K.APPEND_RESPONSE, 1, 2, leader.term + 1, reject=True))
         call(leader)
         assert (settle(leader), leader.commit_due) == ([], False)

@@ -122,6 +122,23 @@ def test_streaming_resumes_with_a_current_answer_that_the_log_can_continue():
         resumes = (2 if state is PROBE else 4) <= index <= 6
         view = leader.progress(3)
         assert (view.state, view.next) == (REPLICATE if resumes else state, view.match + 1)
+        assert view.pending_snapshot == (5 if view.state is SNAPSHOT else 0)
+
+
+def test_an_answer_to_part_of_a_stream_repeats_nothing():
+    for index in range(7):
+        assert not any(m.entries for m in ack(leader_with(REPLICATE), 3, index))
+
+
+def test_the_commit_index_stays_when_a_larger_quorum_has_less():
+    leader = elected(make())
+    ack(leader, 3)
+    for data in (b"a", b"b"):
+        ack(leader, 2)
+        leader.propose([data])
+        settle(leader)
+    leader.apply_conf_change(ConfChange(((ConfChangeType.ADD_VOTER, 4),)))
+    assert leader.commit_index == 2
 
 
 def test_a_report_concerns_one_state_and_pauses_the_follower_until_it_answers():

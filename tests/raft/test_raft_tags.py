@@ -168,3 +168,9 @@ def test_entries_that_differ_only_in_their_tags_conflict():
         assert [(m.reject, m.reject_hint) for m in settle(follower)] == [(True, hint)]
         follower.step(append(follower, 1, 1, other))
         assert follower.log.last_term == other
+
+
+def test_without_tags_a_hint_may_name_an_acknowledged_entry():
+    follower = make(log=(1, 1), term=2, tags=False)
+    follower.step(replace(append(follower, 2, 2), reject_hint=2))
+    assert [m.reject_hint for m in settle(follower)] == [2]
