@@ -1,0 +1,1 @@
+from tests.harness.story import ended_stories  # noqa: F401

@@ -1,0 +1,94 @@
+"""What a running member concludes from the introduction of another."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvstore.server.main.identities import NOT_CLAIMED
+from kvstore.server.members.identity import Claim, decode_introduction, encode
+from kvstore.server.members.terms import Position
+from kvstore.server.peer.processes import HEAD_START_S
+from tests.harness.story import Story
+
+TAG_BIT = 1 << 50
+
+
+def settled(members=3):
+    story = Story(1, members=members)
+    story.until(lambda: all(node.parts.identities.recorded.is_set() for node in story.nodes))
+    story.run(1)
+    return story
+
+
+def introduction(sender, receiver):
+    return decode_introduction(sender.parts.identities.introduce(receiver.id))
+
+
+def objection(receiver, sender, theirs, *, listed=True):
+    results, meet = [], receiver.parts.identities.meet
+    receiver.enter(lambda: results.append(meet(sender.id, encode(theirs), listed=listed)))
+    return results[0]
+
+
+def test_another_branch_is_refused_at_any_committed_index_even_a_compacted_one():
+    story = settled()
+    leader, peer = story.leader, story.followers[0]
+    theirs = introduction(peer, leader)
+    first, term = theirs.committed
+    for number in range(100):
+        story.put(leader, b"%d" % number)
+        story.run(0.05)
+    story.until(lambda: leader.member.raft.log.snapshot_index > first + 1)
+
+    for index in range(first, leader.member.raft.commit_index + 1):
+        same, other = (
+            replace(theirs, committed=Position(index, t)) for t in (term, term ^ TAG_BIT)
+        )
+        assert objection(leader, peer, same) == ""
+        assert "branch" in objection(leader, peer, other)
+    assert not leader.parts.identities.refusal
+
+
+@pytest.mark.parametrize("serves", [False, True])
+@pytest.mark.parametrize("branch", ["same", "other", "unverified"])
+def test_only_a_peer_on_its_branch_stops_a_member_and_never_one_that_serves(branch, serves):
+    story = settled()
+    member, peer = story.followers
+    if not serves:
+        story.isolate(member)
+        story.until(lambda: not member.member.raft.leader)
+    identities = member.parts.identities
+    index, term = introduction(member, peer).committed
+    committed = {
+        "same": Position(index, term),
+        "other": Position(index, term ^ TAG_BIT),
+        "unverified": Position(index + 1, term),
+    }[branch]
+    successor = Claim(identities.own.claim.number + 1, token=7)
+    theirs = replace(introduction(peer, member), committed=committed, answer=None)
+
+    objection(member, peer, replace(theirs, recorded=successor))
+
+    assert bool(identities.refusal) == (branch == "same" and not serves)
+
+
+@pytest.mark.parametrize("voters", [2, 3, 4, 5])
+def test_moved_members_go_on_without_a_claim_only_once_they_are_a_majority(voters):
+    story = settled(voters)
+    member, *peers = story.nodes
+    moved = []
+    for peer in peers:
+        before = introduction(peer, member)
+        claim = Claim(before.identity.claim.number + 1, token=peer.id)
+        identity = replace(before.identity, claim=claim, urls=("http://new:1",), moved=True)
+        moved.append((peer, replace(before, identity=identity, process=before.process + 1)))
+    story.isolate(member)
+    member.crash()  # it forgets the original processes, which might still be running
+    member.start()
+    for peer, theirs in moved:
+        assert objection(member, peer, theirs, listed=False) == NOT_CLAIMED
+    story.run(2 * HEAD_START_S)
+
+    for count, (peer, theirs) in enumerate(moved, 1):
+        expected = "" if 2 * count > voters else NOT_CLAIMED
+        assert objection(member, peer, theirs, listed=False) == expected
