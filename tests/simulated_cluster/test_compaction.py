@@ -19,6 +19,7 @@ def story(request: pytest.FixtureRequest) -> Story:
     return Story(request.param)
 
 
+@pytest.mark.medium
 def test_a_compaction_that_a_snapshot_finds_half_done_goes_on_at_its_receiver(story: Story) -> None:
     """CMP-09: nobody compacts again, so the receiver must not wait for that."""
     leader, behind = story.leader, story.followers[0]

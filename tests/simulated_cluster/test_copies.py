@@ -14,6 +14,8 @@ from kvstore.server.peer.processes import HEAD_START_S
 from kvstore.server.sockets import PEER_TIMEOUT_S
 from tests.harness.sampling import rest_long
 
+pytestmark = pytest.mark.medium
+
 NOTICED_S = 2 * (PEER_TIMEOUT_S + HEAD_START_S)
 """Ample virtual time for a member to give up on an original and turn to its copy."""
 

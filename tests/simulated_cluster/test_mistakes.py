@@ -28,6 +28,7 @@ def run(seed: int, only: str = "") -> Counter[str]:
     return Counter(ran.outcome.counts)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(2))
 def test_a_run_keeps_its_promises_and_leaves_no_thread_behind(seed: int) -> None:
     threads = set(threading.enumerate())
@@ -37,6 +38,7 @@ def test_a_run_keeps_its_promises_and_leaves_no_thread_behind(seed: int) -> None
     assert set(threading.enumerate()) <= threads
 
 
+@pytest.mark.medium
 def test_a_seed_gives_the_same_trace_in_another_process(capsys) -> None:
     words = Plan(2, mistakes=True).command().split()[1:]
     assert cli.main([*words[3:], "--hash"]) == 0

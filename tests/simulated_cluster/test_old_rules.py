@@ -154,6 +154,7 @@ def test_a_login_sees_that_authentication_was_enabled_elsewhere() -> None:
     assert story.answer(story.behind, "Authenticate") == AUTH_FAILED
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("signed", [False, True])
 @pytest.mark.parametrize("name", ["Put", "Txn", "LeaseGrant", "Lock", "AuthDisable"])
 def test_a_token_is_good_at_a_member_that_has_missed_auth_enable(name: str, signed: bool) -> None:

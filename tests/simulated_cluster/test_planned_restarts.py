@@ -72,6 +72,7 @@ PUT = ("/etcdserverpb.KV/Put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
 GET = ("/etcdserverpb.KV/Range", rpc_pb2.RangeRequest(key=b"k").SerializeToString())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("call", rest_long([PUT, GET]), ids=["put", "get"])
 def test_a_stopping_member_finishes_all_calls_that_it_has_taken(
     story: Story, call: tuple[str, bytes]

@@ -177,6 +177,7 @@ def disturb(random: Random, server: Server, *, late: bool) -> None:
             carry_out(server.story, encode_operation("UserRevokeRole", revoke))  # may be refused
 
 
+@pytest.mark.medium
 def test_both_paths_agree() -> None:
     """Same responses, errors, events, data, hashes, leases and counters, whatever is sent."""
     counts: defaultdict[tuple[bool, bool], Counter[str]] = defaultdict(Counter)

@@ -47,6 +47,7 @@ def installed(story: Story) -> int:
     return story.simulation.checks.counts.get("snapshot installed", 0)
 
 
+@pytest.mark.medium
 def test_a_member_that_takes_long_over_a_snapshot_needs_no_second_one(
     story: Story, monkeypatch: pytest.MonkeyPatch
 ) -> None:

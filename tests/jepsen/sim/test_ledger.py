@@ -14,6 +14,7 @@ from jepsen.sim.cli import main
 RUN = ["--jobs=1", "--members=3", "--clients=1", "--chaos=2", "--plain", "--no-files"]
 
 
+@pytest.mark.medium
 def test_each_command_adds_a_line_and_the_document_has_the_sum(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -49,6 +50,7 @@ def test_virtual_time_is_summed_by_kind() -> None:
     assert "| Days, mostly calm | 12 | 12.0 | 0 | 7 | abc |" in text
 
 
+@pytest.mark.medium
 def test_no_seed_begins_once_the_budget_is_spent(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert main([*RUN, "--seeds=50", "--budget=0.001", "--ledger=ledger.tsv"]) == 0
@@ -63,6 +65,7 @@ def test_a_ledger_without_processor_time_still_takes_lines(tmp_path):
     assert ledger.read(file) == [ledger.Line("2026-01-01", "abc", "faults", 0, 100, "1-7", 2.4, 1)]
 
 
+@pytest.mark.medium
 def test_changed_sources_make_a_commit_dirty_and_changed_results_do_not(tmp_path):
     assert ledger.commit_of(tmp_path) == "unknown"
     results, source = tmp_path / "jepsen/results/simulated.tsv", tmp_path / "jepsen/checks.py"

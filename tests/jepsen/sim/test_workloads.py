@@ -14,6 +14,8 @@ from kvstore.server.node.reads import ReadDone
 from kvstore.testing.world.loop import Violation
 from tests.harness.sampling import rest_long
 
+pytestmark = pytest.mark.medium
+
 
 def simulate(seed: int, workload: str, clients: int) -> Outcome:
     return run(

@@ -35,6 +35,7 @@ def fails(scenario, *arguments):
     return "\n".join([str(raised.value), *raised.value.__notes__])
 
 
+@pytest.mark.medium
 def test_an_unfenced_write_is_shrunk_to_its_fault_and_shown():
     text = fails(programs.billing, "unfenced", 5)
     assert re.search(r"fails with 1 fault: pause-holder w\d at", text)
@@ -83,6 +84,7 @@ def test_the_printed_command_replays_the_failure_in_a_new_process_and_in_the_deb
     assert "('stopped with', True)" in again
 
 
+@pytest.mark.medium
 def test_a_replay_says_when_it_is_not_the_recorded_run(monkeypatch):
     async def body(sim):
         raise AssertionError("wrong")
@@ -110,6 +112,7 @@ def test_a_replay_of_an_earlier_release_says_which_faults_it_now_means(monkeypat
     assert "fails with 2 faults: fail at 0.0 s, pause m" in failure(body)[1]
 
 
+@pytest.mark.medium
 def test_a_holder_that_writes_nothing_is_frozen_too():
     async def worker(inside):
         async with AsyncClient(timeout_s=2) as etcd:
@@ -130,6 +133,7 @@ def test_a_holder_that_writes_nothing_is_frozen_too():
     assert re.search(r"two workers are inside(.|\n)*but not at a write", fails(scenario))
 
 
+@pytest.mark.medium
 def test_chaos_rolls_back_if_it_is_asked_to():
     async def scenario(sim):
         async def count():
@@ -162,6 +166,7 @@ def test_a_failure_that_does_not_repeat_says_where_the_runs_differ():
     assert re.search(r'First difference:\n.*"run" = "0".*\n.*"run" = "1"', text)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", [AssertionError, KeyError])
 @pytest.mark.parametrize("start", ["task", "callback"])
 def test_an_exception_that_nobody_waits_for_fails_the_run(kind, start):
@@ -232,6 +237,7 @@ def test_a_hang_ends_with_the_stacks_of_all_processes():
     assert re.search(r"in body\n +await sim.spawn", text)
 
 
+@pytest.mark.medium
 def test_a_busy_loop_ends_at_its_line(monkeypatch):
     monkeypatch.setattr(watchdog, "BUSY_S", 1)
 
@@ -244,6 +250,7 @@ def test_a_busy_loop_ends_at_its_line(monkeypatch):
     assert "test has neither awaited nor slept" in text
 
 
+@pytest.mark.medium
 def test_a_run_that_no_fault_touches_does_not_pass():
     @simulate(seeds=[1])
     async def without_faults(sim):
@@ -295,6 +302,7 @@ def test_a_test_may_skip_itself():
         simulated(body)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("wrong", "message"),
     [

@@ -109,6 +109,7 @@ async def register(lives):
             lives.append("cleaned up")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("fault", ["kill", "pause", "disconnect"])
 @simulate(seeds=1)
 async def test_a_stopped_process_reaches_nobody_so_its_lease_expires(sim, fault):

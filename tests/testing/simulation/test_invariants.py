@@ -51,6 +51,7 @@ def test_the_view_follows_a_rollback_and_hides_the_key_of_a_fault():
     assert {key for keys in seen for key in keys} == {b"kept", b"lost"}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("how", ["raises", "returns False"])
 def test_a_seed_fails_at_the_first_revision_that_breaks_a_check(how):
     async def transfer(etcd):
@@ -76,6 +77,7 @@ def test_a_seed_fails_at_the_first_revision_that_breaks_a_check(how):
     assert '"60"' not in text
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("wrong", "message"),
     [
@@ -97,6 +99,7 @@ def test_a_condition_that_would_always_be_true_is_refused(wrong, message):
     assert message in failure(body)[1]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("form", ["value", "function", "function of the store"])
 def test_sometimes_needs_one_seed_in_which_it_is_true(form):
     def body_for(lucky):

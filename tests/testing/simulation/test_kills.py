@@ -91,6 +91,7 @@ def global_lock(_, lock=threading.Lock()):  # noqa: B008
         lock.release()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("way", ["coroutine", "thread"])
 @pytest.mark.parametrize("hold", [flock, lockf, transaction, global_lock])
 def test_the_next_life_and_the_next_seed_get_the_locks_of_a_killed_process(hold, way, tmp_path):
@@ -134,6 +135,7 @@ def test_a_process_waits_for_a_file_lock_until_its_holder_is_killed(lock, tmp_pa
     assert simulated(body) == [False]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("way", WAYS)
 def test_a_kill_loses_what_was_not_flushed(way, tmp_path):
     @contextlib.contextmanager
@@ -149,6 +151,7 @@ def test_a_kill_loses_what_was_not_flushed(way, tmp_path):
     assert (tmp_path / "packed").read_bytes() == b""
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("way", WAYS)
 def test_no_clean_up_of_a_killed_process_ever_runs(way):
     ran, alive = [], []
@@ -231,6 +234,7 @@ def test_a_temporary_folder_outlasts_a_kill_but_not_the_seed():
     assert not os.path.exists(folders[0])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("way", WAYS)
 def test_a_process_that_lives_until_the_end_cleans_up_for_the_next_seed(way):
     ran = []

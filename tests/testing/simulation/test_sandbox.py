@@ -165,6 +165,7 @@ def test_a_main_function_may_run_its_own_event_loop():
     assert simulated(in_a_process(lambda: asyncio.run(main()))) == ["done"]
 
 
+@pytest.mark.medium
 def test_a_task_that_polls_without_sleeping_lets_time_pass():
     async def body(sim):
         end = monotonic() + 1
@@ -187,6 +188,7 @@ ESCAPES = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("what", ESCAPES)
 def test_an_escape_fails_the_run_at_its_line_even_if_it_is_caught(what):
     def program():
@@ -212,6 +214,7 @@ def test_a_function_that_another_tool_has_wrapped_is_replaced_and_restored():
     assert commands == ["false; :", "false"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("call", "remedy"),
     [

@@ -71,6 +71,7 @@ def run_pytest(pytester, monkeypatch):
     return run
 
 
+@pytest.mark.medium
 def test_a_pass_says_what_was_tried_and_achieved():
     async def scenario(sim):
         sim.spawn("confused", misuse.forever, lambda _: sim.async_client().put("a", lease=1))
@@ -86,6 +87,7 @@ def test_a_pass_says_what_was_tried_and_achieved():
     assert text.endswith("no call succeeded in: confused\nfindings: none")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("how", "said"),
     [
@@ -200,6 +202,7 @@ def test_the_timeline_shows_early_writes_of_the_keys_that_a_failure_is_about():
         assert re.search(f'{name} +writes "orders/7"', text)
 
 
+@pytest.mark.medium
 def test_each_seed_has_other_kinds_of_faults():
     async def scenario(sim):
         sim.spawn("w", misuse.producer)
@@ -213,6 +216,7 @@ def test_each_seed_has_other_kinds_of_faults():
     assert min(map(len, kinds)) < len(frozenset.union(*kinds)) - 1
 
 
+@pytest.mark.medium
 def test_timers_change_places_only_if_real_ones_could():
     async def body(sim):
         order = []
@@ -230,6 +234,7 @@ def test_timers_change_places_only_if_real_ones_could():
     assert set(simulated(body, seeds=range(1, 13))) == {"abcd", "bacd"}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("blocking", [False, True])
 def test_a_holder_freezes_between_its_look_at_lost_and_the_next_statement(blocking):
     def blocking_archiver(archive):
@@ -262,6 +267,7 @@ def test_a_crash_late_in_a_chain_is_followed_by_a_lost_answer_by_default():
     assert re.search(r"fails with [23] faults: kill-copy .*, lose-answer", search(scenario, 300))
 
 
+@pytest.mark.medium
 def test_several_processes_pass_the_same_seeds_and_report_the_same_failure():
     def scenario_with(bug):
         async def scenario(sim):
@@ -279,6 +285,7 @@ def test_several_processes_pass_the_same_seeds_and_report_the_same_failure():
     assert procfs.descendants(os.getpid()) == before
 
 
+@pytest.mark.medium
 def test_a_process_that_dies_or_fails_alone_is_named():
     parent, libc = os.getpid(), ctypes.CDLL(None)
 
@@ -295,6 +302,7 @@ def test_a_process_that_dies_or_fails_alone_is_named():
     assert "in another process, but passes" in search(scenario_that(False), 2, processes=2)
 
 
+@pytest.mark.medium
 def test_a_failure_is_saved_and_tried_first_until_it_passes(run_pytest):
     replay = re.search(r"KVSTORE_REPLAY=(\S+)", run_pytest().stdout.str())[1]
     again = run_pytest("--simulate-start=1000").stdout.str()
@@ -304,6 +312,7 @@ def test_a_failure_is_saved_and_tried_first_until_it_passes(run_pytest):
     assert "saved failure" not in run_pytest(EDIT="fixed").stdout.str()
 
 
+@pytest.mark.medium
 def test_a_replay_says_that_it_is_one_and_whether_its_faults_still_hit(run_pytest):
     replay = re.search(r"KVSTORE_REPLAY=(\S+)", run_pytest().stdout.str())[1]
     fixed = run_pytest(EDIT="fixed", KVSTORE_REPLAY=replay).stdout.str()
@@ -311,6 +320,7 @@ def test_a_replay_says_that_it_is_one_and_whether_its_faults_still_hit(run_pytes
     assert "it proves nothing" in run_pytest(EDIT="moved", KVSTORE_REPLAY=replay).stdout.str()
 
 
+@pytest.mark.medium
 def test_options_set_the_seeds_the_time_and_the_processes(run_pytest):
     options = ["--simulate-seeds=5", "--simulate-start=random", "--simulate-jobs=2", "-n1"]
     text = run_pytest(*options, "-pno:cacheprovider", EDIT="fixed").stdout.str()
@@ -320,6 +330,7 @@ def test_options_set_the_seeds_the_time_and_the_processes(run_pytest):
     assert "expected a whole number from 1" in run_pytest("--simulate-seeds=0").stderr.str()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "command",
     [
@@ -341,6 +352,7 @@ def test_coverage_counts_what_the_forked_processes_have_run(pytester, command):
     assert covered(jobs=2) == covered(jobs=1)
 
 
+@pytest.mark.medium
 def test_a_long_search_shows_its_progress_on_a_terminal(pytester):
     pytester.makepyfile(test_it=COUNTER)
     ours, theirs = pty.openpty()

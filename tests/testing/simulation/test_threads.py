@@ -315,6 +315,7 @@ def in_a_process(function, *args):
     return body
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("program", CASES)
 def test_a_program_with_threads_has_the_same_result_as_in_reality(program):
     real = asyncio.run(program()) if inspect.iscoroutinefunction(program) else program()

@@ -93,6 +93,7 @@ def test_every_finding_and_its_calls_are_in_the_timeline_at_their_time():
     assert any(re.match(r'b +writes "owner" = "b3"', words) for _, words in rows)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(6))
 def test_in_any_seed_every_write_without_an_answer_is_tied_to_its_own_call(seed):
     """Each value is written once, so the store's history tells which call made which revision."""

@@ -88,6 +88,7 @@ def scenario(start, end):
     return body
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("end", ["lives", "returns", "killed"])
 @pytest.mark.parametrize(
     "start",
@@ -101,6 +102,7 @@ def test_an_exception_that_nobody_asks_for_fails_the_seed(start, end):
     assert repr(error) == "KeyError('planted')"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("waiter", ["asyncio.run", "executor"])
 def test_an_exception_is_not_hidden_by_the_wait_for_a_job_that_never_ends(waiter):
     async def main():
@@ -144,6 +146,7 @@ def test_the_programs_own_handler_may_take_an_exception():
     assert list(map(type, taken)) == [KeyError]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("paused_s", [0, 10])
 def test_a_process_that_is_killed_before_it_could_ask_is_not_blamed(paused_s):
     async def program():
