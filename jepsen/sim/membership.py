@@ -182,6 +182,8 @@ class Operator:
         nodes = [node for node in self._checks.members() if node.id not in self._names]
         if len(nodes) < len(self._checks.cluster.members):
             return  # somebody is not there yet: the others are needed
+        if not all(node.admitted for node in nodes):
+            return  # a late founder is admitted only by a quorum without it
         node = self._random.choice(nodes)
         # One that starts with the voters of before would need this one's vote.
         since = self._checks.voters_since
