@@ -8,10 +8,11 @@ import pytest
 
 from jepsen.sim.cli import plans
 from jepsen.sim.simulator import Simulation
+from kvstore.pb.rpc_pb2 import MemberAddRequest
 from kvstore.server.bootstrap import identity_file
 from kvstore.testing.world.surroundings import Surroundings
 from raft import untagged
-from tests.harness.stories import put
+from tests.harness.stories import call, put
 from tests.harness.story import Story
 
 SMALL = ("--seeds=1", "--members=3", "--chaos=2", "--plain", "--no-changes", "--no-files")
@@ -88,3 +89,17 @@ def test_a_directory_of_another_history_gets_no_entries(streams):
     assert refused == [(node.id, "history")]
     assert node.store.revision <= revision
     assert not node.serves
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_second_member_is_admitted_although_a_third_was_added_at_the_same_time(seed):
+    story = Story(seed, members=1, around=Surroundings(streams=True))
+    first = story.leader
+    story.run(6.0)
+    for url in "http://x:2380", "http://y:2380":
+        call(story, first, "/etcdserverpb.Cluster/MemberAdd", MemberAddRequest(peerURLs=[url]))
+    story.run(3.0)
+    [added] = first.cluster.members.keys() - {first.id}
+    second = story.simulation._join("second", added)
+    second.start()
+    story.until(lambda: second.serves, 20.0)
