@@ -8,7 +8,8 @@ import os
 import random
 import sys
 from collections import defaultdict
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from multiprocessing import get_context
 from pathlib import Path
 
 from tests.mutation.mutants import Mutant, mutants_of
@@ -38,6 +39,8 @@ def _files(paths: list[Path]) -> list[Path]:
         found = list(path.rglob("*.py")) if path.is_dir() else [path]
         if not found or not found[0].is_file() or found[0].suffix != ".py" or ".." in path.parts:
             raise TrialError(f"{given} is not a Python file or a package of this repository")
+        if path.is_relative_to("tests"):
+            raise TrialError(f"{given} holds tests; name the source files to change")
         files.update(found)
     return sorted(files)
 
@@ -69,13 +72,17 @@ def _run(options: argparse.Namespace) -> None:
     for mutant in drawn:
         if mutant.key not in known:
             groups[tuple(options.tests or [_own_tests(mutant.path)])].append(mutant)
-    # pytest can collect only once in a process.
-    with ProcessPoolExecutor(options.jobs, max_tasks_per_child=1) as pool:
-        futures = [
-            pool.submit(try_mutants, mutants, tests, options.seconds, options.caught)
-            for tests, mutants in sorted(groups.items(), key=lambda group: -len(group[1]))
-        ]
-        caught = len(drawn) - sum(future.result() for future in futures)
+
+    def survivors_of(tests: tuple[str, ...]) -> int:
+        # pytest can collect only once in a process.
+        with ProcessPoolExecutor(1, get_context("spawn")) as process:
+            arguments = (groups[tests], tests, options.seconds, options.caught)
+            return process.submit(try_mutants, *arguments).result()
+
+    # Unlike a pool of processes, this one begins no further package after Ctrl-C.
+    with ThreadPoolExecutor(options.jobs) as pool:
+        largest_first = sorted(groups, key=lambda tests: -len(groups[tests]))
+        caught = len(drawn) - sum(pool.map(survivors_of, largest_first))
     print(f"Caught {caught} of {len(drawn)} mutants ({caught / len(drawn):.1%}).")
 
 
@@ -90,6 +97,8 @@ def main() -> None:
         _run(options)
     except (TrialError, OSError) as error:
         sys.exit(f"error: {error}")
+    except KeyboardInterrupt:
+        sys.exit(130)
 
 
 if __name__ == "__main__":
