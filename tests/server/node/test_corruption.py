@@ -19,14 +19,16 @@ from kvstore.server.node.corruption import (
 
 GOOD, BAD, WORSE = 0xA, 0xB, 0xC
 LEADER = 1
+EARLIER = 1 << 40
+"""Added to every revision: equal small numbers are one object, unlike those that peers send."""
 
 
 def hashed(value: int, compact: int = 5, revision: int = 9) -> HashKV:
-    return HashKV(value, compact, revision)
+    return HashKV(value, EARLIER + compact, EARLIER + revision)
 
 
 def answer(value: int, compact: int = 5, revision: int = 9) -> Answer:
-    return Answer(hashed(value, compact), revision)
+    return Answer(hashed(value, compact), EARLIER + revision)
 
 
 @pytest.mark.parametrize(
@@ -86,7 +88,8 @@ def test_periodic_check_blames_who_is_ahead_of_the_leader() -> None:
 def test_leader_whose_own_hash_changes_blames_itself() -> None:
     """MNT-24: equal revisions, another hash."""
     others = {2: answer(GOOD), 3: answer(GOOD)}
-    assert suspects_of_periodic_check(LEADER, hashed(GOOD), answer(BAD), others) == [LEADER]
+    for later in (GOOD - 1, GOOD + 1):
+        assert suspects_of_periodic_check(LEADER, hashed(GOOD), answer(later), others) == [LEADER]
 
 
 @pytest.mark.parametrize("size", range(1, 6))
@@ -106,6 +109,6 @@ def test_any_answers_blame_exactly_the_members_that_differ_from_a_majority(size)
 
 def test_writes_and_compactions_during_a_periodic_check_blame_nobody():
     for compact, revision in ((5, 12), (6, 9), (6, 12)):
-        after = Answer(hashed(BAD, compact, revision), revision)
+        after = Answer(hashed(BAD, compact, revision), EARLIER + revision)
         others = {2: answer(GOOD, compact, revision), 3: answer(GOOD)}
         assert suspects_of_periodic_check(LEADER, hashed(GOOD), after, others) == []
