@@ -105,6 +105,12 @@ def real_starts(launcher: Launcher, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(launcher, "enabled", False)
 
 
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int) -> None:
+    is_short_run = terminalreporter.config.getoption("markexpr") == SHORT
+    if is_short_run and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        terminalreporter.line("No short test matches. `make test-long` runs the others.")
+
+
 def pytest_collection_finish() -> None:
     _collect_and_freeze()
 

@@ -9,6 +9,7 @@ one line, and its tests skip with the same reason; only under CI do they fail.
 
 from __future__ import annotations
 
+import shlex
 import shutil
 import subprocess
 import sys
@@ -79,7 +80,8 @@ def _nft() -> None:
     _debian("nftables", *NFT_PACKAGES)
     (program,) = NFT.parent.glob("usr/sbin/nft")
     libraries = ":".join(sorted({str(path.parent) for path in NFT.parent.rglob("*.so.*")}))
-    NFT.write_text(f'#!/bin/sh\nLD_LIBRARY_PATH={libraries} exec {program} "$@"\n')
+    command = f"LD_LIBRARY_PATH={shlex.quote(libraries)} exec {shlex.quote(str(program))}"
+    NFT.write_text(f'#!/bin/sh\n{command} "$@"\n')
     NFT.chmod(0o755)
 
 
