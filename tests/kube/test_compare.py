@@ -1,5 +1,6 @@
 """``kvstore chaos --kubernetes --compare`` makes its own load, and judges the objects."""
 
+import json
 import re
 import sys
 from pathlib import Path
@@ -31,15 +32,27 @@ def run(tmp_path, twin, definition=WIDGETS):
     return chaos(tmp_path / "out", *options, "--", *program, env=variables)
 
 
+def failed_verbs(recording):
+    """Return the verbs of the requests on children that `fail` has hit, which is up to chance."""
+    return {
+        record["method"]
+        for record in map(json.loads, recording.read_text().splitlines())
+        if record["is"] == "Call" and re.search("/(configmaps|secrets)/w-", record.get("key", ""))
+        if any(fault == "fail" for _, fault in record.get("hits", ()))
+    }
+
+
 def test_a_missing_and_a_leaked_child_are_named_with_their_requests_and_no_password(tmp_path):
     code, output = run(tmp_path, "careless")
     assert code == 1, output
+    failed = failed_verbs(tmp_path / "out" / "recording.jsonl")
+    assert failed, output
     for finding, verb in (("missing", "create"), ("left-over", "delete")):
         found = (
             rf"error {finding}: The \w+ default/(w-\d+(?:-map)?) is [\w ]+\. At [\d.]+ s, {verb}"
         )
         request = r" /api/v1/namespaces/default/\w+/\1 of the program ended with .*, after fail at"
-        assert re.search(found + request, output), output
+        assert bool(re.search(found + request, output)) == (verb in failed), output
     files = ((tmp_path / "out" / name).read_text() for name in ("report.html", "recording.jsonl"))
     assert not any(word in text for text in (output, *files) for word in ("hunter-", "aHVudGVy"))
 

@@ -14,13 +14,20 @@ from tests.kube.controllers import MAPS, ROUNDS, api
 WIDGETS = "/apis/example.test/v1/namespaces/default/widgets"
 SECRETS = "/api/v1/namespaces/default/secrets"
 FINALIZER = "example.test/cleanup"
+CARELESS = sys.argv[1] == "careless"
+tried = set()
 
 
 def write(method, path, body, done):
+    # A Widget is reconciled again if its own patch fails, which would repair the damage.
+    target = (method, path, body and body["metadata"]["name"])
+    if CARELESS and target in tried:
+        return
+    tried.add(target)
     try:
         api.request(method, path, body)
     except ApiError as error:
-        if error.status != done and sys.argv[1] != "careless":
+        if error.status != done and not CARELESS:
             raise
 
 
