@@ -1,4 +1,4 @@
-"""Lets every module be imported under the path that it had up to release 0.4.0.
+"""Lets every module be imported under the path that it had in an earlier release.
 
 An old path gives the very module of the new one, so classes, constants and patches are shared. The
 trade-off: type checkers do not run this, and know only the new paths.
@@ -34,6 +34,11 @@ MOVED = {
         listeners loans log measurements membership metric_table metrics outside process
         process_stats promotion quota_warning readiness services slow snapshots welcome""",
     ),
+    **_into("kvstore.server.main", "kvstore.server.identity", "branches claims moves waiting"),
+    "kvstore.server.members.founding": "kvstore.server.identity.founding",
+    "kvstore.server.members.identity": "kvstore.server.identity.values",
+    "kvstore.server.members.refusals": "kvstore.server.identity.advice",
+    "kvstore.server.peer.processes": "kvstore.server.identity.processes",
     **_into("kvstore.report", "kvstore.testing.recording", _RECORDING),
     **_into("kvstore.testing.report", "kvstore.testing.recording", _RECORDING),
     "kvstore.report.words": "kvstore.text.words",

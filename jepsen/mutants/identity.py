@@ -10,14 +10,15 @@ from jepsen.mutants.registry import Patches, Sim, mutant
 from jepsen.mutants.second_guards import without_rollback_guards
 from kvstore.server.bootstrap import flags, identity_file, self_join
 from kvstore.server.bootstrap.join import Remote
+from kvstore.server.identity import founding
+from kvstore.server.identity.claims import Claims
+from kvstore.server.identity.moves import Moves
+from kvstore.server.identity.processes import Processes
+from kvstore.server.identity.values import Conflict, Identity
 from kvstore.server.main import identities, process
-from kvstore.server.main.claims import Claims
 from kvstore.server.main.identities import Identities
-from kvstore.server.main.moves import Moves
-from kvstore.server.members import founding
-from kvstore.server.members.identity import Claim, Conflict, Identity
+from kvstore.server.members.claim import Claim
 from kvstore.server.node.quota import Quota
-from kvstore.server.peer.processes import Processes
 from kvstore.server.rpc.promotion import PromotionChecks
 
 APART: Final = "histories stay apart"

@@ -7,13 +7,13 @@ from typing import Any, Final
 
 from jepsen.mutants.identity import during
 from jepsen.mutants.registry import Patches, mutant
-from kvstore.server.main.branches import Branch, Branches
+from kvstore.server.identity import advice
+from kvstore.server.identity.branches import Branch, Branches
+from kvstore.server.identity.moves import Moves
+from kvstore.server.identity.processes import Processes
+from kvstore.server.identity.values import Introduction
+from kvstore.server.identity.waiting import Waiting
 from kvstore.server.main.identities import Identities
-from kvstore.server.main.moves import Moves
-from kvstore.server.main.waiting import Waiting
-from kvstore.server.members import refusals
-from kvstore.server.members.identity import Introduction
-from kvstore.server.peer.processes import Processes
 from raft import rollbacks
 
 ROLLBACK: Final = during("any-rollback")
@@ -39,7 +39,7 @@ def lone_member_stops_the_majority(patch: Patches) -> None:
     @patch.around(Identities, "_hear_of_other_directory")
     def hear(original: Any, self: Identities, peer: int, theirs: Any, branch: Branch) -> None:
         if self.own.is_superseded_by(theirs.recorded):
-            self._give_up(refusals.superseded(self._id, self._directories, theirs.has_quorum))
+            self._give_up(advice.superseded(self._id, self._directories, theirs.has_quorum))
         original(self, peer, theirs, branch)
 
 
@@ -62,7 +62,7 @@ def silent_original_counts_as_ended(patch: Patches) -> None:
 
 @mutant("advice needs no quorum that is missing", "advice", ADVICE, hunt=ROLLBACK)
 def replacement_advised_without_a_quorum(patch: Patches) -> None:
-    @patch.around(refusals, "if_lost")
+    @patch.around(advice, "if_lost")
     def if_lost(original: Any, directories: str, others_serve: bool | None) -> Any:
         return original(directories, others_serve=True)
 

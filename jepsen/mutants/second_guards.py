@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jepsen.mutants.registry import Patches
-from kvstore.server.main.branches import Branch, Branches
+from kvstore.server.identity.branches import Branch, Branches
 from raft import election, rollbacks
 
 

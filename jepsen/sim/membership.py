@@ -113,7 +113,7 @@ class Operator:
         """Whether admitted voters can commit another change, whatever becomes of those in doubt.
 
         Otherwise the cluster may deadlock: the change needs a new member's vote, and no voter
-        grants an id while a change is pending (`server.main.claims`).
+        grants an id while a change is pending (`server.identity.claims`).
         """
         voters = {info.id for info in self._checks.cluster.voters()}
         admitted = sum(node.id in voters and node.admitted for node in self._checks.members())

@@ -26,7 +26,7 @@ USERS_LEVEL: Final = 2
 MIGRATED_LEVEL: Final = 3
 """Needed to apply the lease grants in a log that was migrated from version 0.1.0."""
 CLAIMS_LEVEL: Final = 4
-"""From here on the log records which data directory has each member id (`members.identity`)."""
+"""From here on the log records which data directory has each member id (`identity.values`)."""
 TAGS_LEVEL: Final = 5
 """From here on the terms of entries have tags (`raft.rollbacks`), which the database keeps."""
 LEVELS: Final[Mapping[int, str]] = {

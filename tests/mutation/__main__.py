@@ -15,7 +15,7 @@ from pathlib import Path
 from tests.mutation.mutants import Mutant, mutants_of
 from tests.mutation.trials import TrialError, try_mutants
 
-SERVER = ("node", "mvcc", "lease", "watch", "auth", "members", "storage/wal")
+SERVER = ("node", "mvcc", "lease", "watch", "auth", "members", "identity", "storage/wal")
 CORE = [Path("raft"), *(Path("kvstore/server", name) for name in SERVER)]
 
 

@@ -10,7 +10,7 @@ from jepsen.sim.mistakes.run import EPISODES, Mistakes
 from jepsen.sim.mistakes.site import PATIENCE_S
 from jepsen.sim.plan import Plan
 from kvstore.pb import rpc_pb2
-from kvstore.server.peer.processes import HEAD_START_S
+from kvstore.server.identity.processes import HEAD_START_S
 from kvstore.server.sockets import PEER_TIMEOUT_S
 from tests.harness.sampling import rest_long
 

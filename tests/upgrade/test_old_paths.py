@@ -28,6 +28,8 @@ for line in sys.stdin:
 """
 NOT_IMPORTABLE = {"jepsen.fuzz.process", "jepsen.mutants.__main__"}
 """Programs that start when they are imported. They have not moved."""
+REMOVED = {"kvstore.client.stream_reader"}
+"""Internal modules whose code is gone."""
 
 
 def modules(tree):
@@ -41,9 +43,10 @@ def python(*arguments, **options):
 
 
 @pytest.mark.parametrize("order", ["old first", "new first"])
-def test_every_module_of_the_last_flat_release_imports_as_the_moved_one(unpacked, order):
-    old = [name for name in modules(unpacked("0.4.0").tree) if name not in NOT_IMPORTABLE]
-    assert "kvstore.server.membership" in old
+@pytest.mark.parametrize("release", ["0.4.0", "0.6.0"])
+def test_every_module_of_a_release_imports_as_the_moved_one(unpacked, release, order):
+    old = sorted({*modules(unpacked(release).tree)} - NOT_IMPORTABLE - REMOVED)
+    assert any(map(new_path, old))
     done = python("-c", IMPORT_ALL, order, input="".join(f"{o} {new_path(o) or o}\n" for o in old))
     assert done.returncode == 0, done.stderr
 

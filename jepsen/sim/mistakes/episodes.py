@@ -13,8 +13,8 @@ from jepsen.sim.mistakes.site import Site, initial_cluster, set_flags
 from jepsen.sim.mistakes.truth import Directory
 from kvstore.server.bootstrap.self_join import CONTACT_S
 from kvstore.server.config.config import DEFAULT_QUOTA_BACKEND_BYTES
+from kvstore.server.identity.processes import HEAD_START_S
 from kvstore.server.node.request import Kind
-from kvstore.server.peer.processes import HEAD_START_S
 from raft import Message
 
 ACT_S: Final = 6.0

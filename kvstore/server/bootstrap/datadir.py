@@ -35,7 +35,7 @@ from kvstore.server.bootstrap.state import closed_on_error, identify, read_heade
 from kvstore.server.config.config import Config
 from kvstore.server.config.urls import same_addresses
 from kvstore.server.formats import DATABASE, LEVEL, too_old_for
-from kvstore.server.members import refusals
+from kvstore.server.identity import advice
 from kvstore.server.members.cluster import Cluster, load_level
 from kvstore.server.node.bootstrap import FIRST_INDEX, first_position
 from kvstore.server.node.member import load_applied
@@ -66,7 +66,7 @@ def explain(config: Config, error: Exception) -> str:
     """Return the text for an error that ended the start. If data is damaged, say what to do."""
     if not isinstance(error, CorruptBackend | WalCorrupt):
         return str(error)
-    remedy = refusals.if_lost(config.directories, others_serve=None)
+    remedy = advice.if_lost(config.directories, others_serve=None)
     return f"the data in {config.data_dir} is damaged: {error}. {remedy}"
 
 
@@ -288,7 +288,7 @@ def _check_owner(config: Config, cluster: Cluster, member_id: int) -> None:
     """Refuse to start on the data of another member of the cluster."""
     owner = cluster.members.get(member_id)
     if owner is None:
-        raise MemberRemoved(refusals.removed(member_id, config.directories))
+        raise MemberRemoved(advice.removed(member_id, config.directories))
     if owner.name == config.name or config.force_new_cluster:
         return
     # Names need not be unique. As at a join, the peer URLs say which member the flags mean.

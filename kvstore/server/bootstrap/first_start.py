@@ -16,8 +16,8 @@ from kvstore.server.bootstrap.join import Remote, check_new, find_cluster
 from kvstore.server.bootstrap.state import State, closed_on_error, identify
 from kvstore.server.config.config import Config
 from kvstore.server.config.rules import verify_bootstrap
+from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import Cluster
-from kvstore.server.members.identity import Claim
 from kvstore.server.members.ids import compute_member_id
 from kvstore.server.node.bootstrap import first_position
 from kvstore.server.storage.backend.contract import (

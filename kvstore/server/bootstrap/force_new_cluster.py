@@ -19,8 +19,9 @@ from kvstore.server.bootstrap.datadir import State
 from kvstore.server.bootstrap.errors import DataDirError
 from kvstore.server.bootstrap.join import BOOTSTRAP_TIMEOUT_S, fetch
 from kvstore.server.config.config import Config
+from kvstore.server.identity.values import FORCED, History
 from kvstore.server.members import changes
-from kvstore.server.members.identity import FORCED, Claim, History
+from kvstore.server.members.claim import Claim
 from kvstore.server.node.claim_entries import claims_in
 from kvstore.server.node.conf_changes import build
 from kvstore.server.node.request import Kind

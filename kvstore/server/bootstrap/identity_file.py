@@ -18,17 +18,17 @@ from typing import Final
 
 from kvstore.server.bootstrap.errors import DataDirError
 from kvstore.server.config.config import Config
-from kvstore.server.members.cluster import Cluster
-from kvstore.server.members.identity import (
+from kvstore.server.identity.advice import if_lost
+from kvstore.server.identity.values import (
     EARLIER_CLAIMS,
     NO_DATA,
     UNNAMED,
-    Claim,
     Identity,
     decode_identity,
     encode,
 )
-from kvstore.server.members.refusals import if_lost
+from kvstore.server.members.claim import Claim
+from kvstore.server.members.cluster import Cluster
 from kvstore.server.mvcc.compaction import META_SCHEDULED, NEVER, load_meta
 from kvstore.server.node.claim_entries import claims_in
 from kvstore.server.storage.backend.contract import ALARMS, AUTH, LEASES, REVISIONS, Readable

@@ -19,9 +19,9 @@ from kvstore.server.config.config import Config
 from kvstore.server.config.rules import verify_join
 from kvstore.server.config.urls import same_addresses
 from kvstore.server.formats import LEVEL, too_old_for
-from kvstore.server.members import refusals
+from kvstore.server.identity import advice
+from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.members.identity import Claim
 from kvstore.server.peer.handshake import (
     CLAIMS_HEADER,
     CLUSTER_LEVEL_HEADER,
@@ -133,7 +133,7 @@ def _check_not_bootstrapped(config: Config, member_id: int, remote: Remote) -> N
     info = remote.members.get(member_id)
     if info is not None and info.client_urls:
         others_serve = remote.has_quorum_without(member_id)
-        raise JoinError(refusals.bootstrapped(member_id, config.directories, others_serve))
+        raise JoinError(advice.bootstrapped(member_id, config.directories, others_serve))
 
 
 def match(config: Config, remote: Remote) -> int:

@@ -33,9 +33,10 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.bootstrap.join import JoinError, Remote, check_joinable, fetch
 from kvstore.server.config.config import Config
 from kvstore.server.config.urls import same_address
-from kvstore.server.members import refusals
+from kvstore.server.identity import advice
+from kvstore.server.identity.values import Identity
+from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import Cluster, MemberInfo
-from kvstore.server.members.identity import Claim, Identity
 from kvstore.server.members.ids import compute_cluster_id, compute_member_id
 from kvstore.server.members.joining import Add, Refuse, Replace, Start, next_step
 
@@ -130,7 +131,7 @@ def _step(config: Config, client: Client, claim: Claim | None) -> tuple[int, Rem
         members = [replace(each, claim=claims.get(each.id)) for each in members]
     step = next_step(members, config.name, has_own_url, claim)
     if isinstance(step, Refuse):
-        raise JoinError(f"--join: {step.reason}. {refusals.UPDATE_FIRST}")
+        raise JoinError(f"--join: {step.reason}. {advice.UPDATE_FIRST}")
     if isinstance(step, Add) and config.join is not None and config.join.replace:
         _require_same_cluster(config, members, cluster_id)
     if isinstance(step, Replace):
@@ -139,7 +140,7 @@ def _step(config: Config, client: Client, claim: Claim | None) -> tuple[int, Rem
     if remote is None:
         urls = ", ".join(url for each in others for url in each.peer_urls)
         raise _NotYet(
-            f"no member answers at {urls}; check the --peer- flags for TLS. {refusals.UPDATE_FIRST}"
+            f"no member answers at {urls}; check the --peer- flags for TLS. {advice.UPDATE_FIRST}"
         )
     check_joinable(remote)
     _require_room(config, client.status())
@@ -211,7 +212,7 @@ def _require_lost(
     if running := next(_views(config, [old], cluster_id), None):
         raise JoinError(
             f"--join: {which}, and is running at {running.url}; choose another --name and URL."
-            f" {refusals.UPDATE_FIRST}"
+            f" {advice.UPDATE_FIRST}"
         )
     if not config.join.replace:
         raise JoinError(
@@ -242,7 +243,7 @@ def _require_same_cluster(config: Config, others: Sequence[MemberInfo], cluster_
             f"--join: {', '.join(config.join.endpoints)} belongs to a cluster of"
             f" {', '.join(listed)}, but --initial-cluster describes another one, of"
             f" {', '.join(named)}. Nothing was changed. Correct the one that is wrong."
-            f" {refusals.UPDATE_FIRST}"
+            f" {advice.UPDATE_FIRST}"
         )
 
 
@@ -272,7 +273,7 @@ def check_own_cluster(config: Config, cluster: Cluster, member_id: int, own: Ide
             info = remote.members.get(member_id)
             if alone and info is not None and own.is_superseded_by(info.claim):
                 others_serve = remote.has_quorum_without(member_id)
-                raise JoinError(refusals.superseded(member_id, config.directories, others_serve))
+                raise JoinError(advice.superseded(member_id, config.directories, others_serve))
             return
         # A peer that has begun again on an empty disk must not stop those that have the data.
         if remote.seed or answerer not in cluster.members or member_id in members:

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from kvstore.server.bootstrap import identity_file
 from kvstore.server.config.config import Config
+from kvstore.server.identity.values import Identity
 from kvstore.server.members.cluster import Cluster
-from kvstore.server.members.identity import Identity
 from kvstore.server.mvcc.contents import Contents
 from kvstore.server.storage.backend.contract import (
     Backend,

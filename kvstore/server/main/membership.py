@@ -17,11 +17,11 @@ from kvstore.api.version import VERSION, versions
 from kvstore.server.config.config import Config
 from kvstore.server.formats import LEVEL, TAGS_LEVEL
 from kvstore.server.front.router import GrpcRouter
+from kvstore.server.identity.advice import removed
 from kvstore.server.main.identities import Identities
 from kvstore.server.main.outside import Transport
 from kvstore.server.members.changes import encode_level
 from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.members.refusals import removed
 from kvstore.server.node.request import Kind
 from kvstore.server.node.retirement import Retirement
 from kvstore.server.peer.handshake import (

@@ -19,8 +19,8 @@ import json
 from typing import Any
 
 from kvstore.server.formats import LEVELS
+from kvstore.server.members.claim import Claim, claim_of
 from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.members.identity import Claim, claim_of
 
 
 def encode_add(info: MemberInfo, max_learners: int) -> bytes:

@@ -27,7 +27,7 @@ from kvstore.api.errors import (
 )
 from kvstore.pb import rpc_pb2
 from kvstore.server.formats import FIRST_LEVEL, LEVELS
-from kvstore.server.members.identity import Claim
+from kvstore.server.members.claim import Claim
 from kvstore.server.members.ids import compute_cluster_id, compute_member_id
 from kvstore.server.members.terms import AppliedTerms
 from kvstore.server.storage.backend.contract import MEMBERS, META, Backend, Readable

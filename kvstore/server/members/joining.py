@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
+from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.members.identity import Claim
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,11 +1,11 @@
-"""Finds the claims (`members.identity`) in log entries that may not be applied yet."""
+"""Finds the claims (`identity.values`) in log entries that may not be applied yet."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
 from kvstore.server.members.changes import decode_claim
-from kvstore.server.members.identity import Claim
+from kvstore.server.members.claim import Claim
 from kvstore.server.node.request import HEADER_SIZE, Kind
 from raft import CONF_CHANGE, Entry
 

@@ -89,7 +89,7 @@ def request_id_of(change: ConfChange) -> int:
 def _lacks_quorum(raft: Raft) -> bool:
     """Return whether a leader that has had a quorum now needs voters that it has never heard from.
 
-    They may have yet to be admitted, which a pending change would prevent for good (`main.claims`).
+    They may have yet to be admitted, which a pending change would prevent (`identity.claims`).
     """
     voters = raft.conf_state.voters
     heard = sum(bool(progress and progress.match) for progress in map(raft.progress, voters))

@@ -66,7 +66,7 @@ class Kind(IntEnum):
     AS_USER = 21
     """Another request, and who has sent it (`node.as_user`)."""
     CLAIM = 22
-    """A start of a member's data directory (`members.identity`)."""
+    """A start of a member's data directory (`identity.values`)."""
 
 
 NEEDS: Final[dict[int, int]] = {

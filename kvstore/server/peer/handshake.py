@@ -14,7 +14,7 @@ speaks, and the highest cluster level. Both sides then speak the newest version 
 Whatever else a later version has to say follows the handshake, so this layout can stay.
 
 In minor version 1, that answer is provisional, and the receiver's introduction follows its support
-(`members.identity`). The dialing side sends its own in the same form, and gets the final answer.
+(`identity.values`). The dialing side sends its own in the same form, and gets the final answer.
 """
 
 from __future__ import annotations

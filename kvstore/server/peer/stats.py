@@ -66,7 +66,7 @@ class Stats:
     unreachable: dict[int, str] = field(default_factory=dict)
     """Connected peer -> why it cannot be dialed at its URLs in the member list."""
     processes: dict[int, int] = field(default_factory=dict)
-    """Peer -> the token of its process that was accepted last (`peer.processes`)."""
+    """Peer -> the token of its process that was accepted last (`identity.processes`)."""
     ended: set[int] = field(default_factory=set)
     """The peers whose addresses have all refused a connection since then."""
     _refused: dict[tuple[int, str], float] = field(default_factory=dict)

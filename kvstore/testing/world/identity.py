@@ -11,7 +11,7 @@ from unittest.mock import patch
 from kvstore.server.bootstrap import identity_file
 from kvstore.server.bootstrap.datadir import State
 from kvstore.server.config.config import Config
-from kvstore.server.members.identity import NO_DATA, Identity
+from kvstore.server.identity.values import NO_DATA, Identity
 
 
 def seeded_tokens(random: Random) -> AbstractContextManager[object]:

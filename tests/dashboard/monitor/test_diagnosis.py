@@ -12,8 +12,8 @@ from kvstore.client.settings import Settings
 from kvstore.dashboard.monitor.diagnosis import MAX_LAG, problems_of, summary_of
 from kvstore.dashboard.monitor.metrics import Metrics
 from kvstore.dashboard.monitor.state import ClusterState, Comparison, Link, MemberState
-from kvstore.server.main.waiting import Reason
-from kvstore.server.members.identity import Conflict
+from kvstore.server.identity.values import Conflict
+from kvstore.server.identity.waiting import Reason
 
 
 def cluster(links=(), **last):

@@ -7,9 +7,9 @@ import pytest
 
 from kvstore.server.bootstrap import identity_file
 from kvstore.server.config.config import Config
+from kvstore.server.identity.values import NO_DATA, UNNAMED, History
 from kvstore.server.members.changes import encode_claim
 from kvstore.server.members.cluster import Cluster, MemberInfo
-from kvstore.server.members.identity import NO_DATA, UNNAMED, History
 from kvstore.server.node.request import Kind, encode
 from kvstore.server.storage.backend.contract import LEASES
 from kvstore.server.storage.backend.memory import MemoryBackend

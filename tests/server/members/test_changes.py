@@ -6,8 +6,8 @@ import pytest
 
 from kvstore.server.formats import LEVELS
 from kvstore.server.members import changes
+from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.members.identity import Claim
 
 URLS = ("http://b:1", "http://ä:2")
 BAD_URLS = ("http://a:1", {}, None, [1], ["http://a:1", "\ud800"])

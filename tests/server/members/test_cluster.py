@@ -16,8 +16,8 @@ from kvstore.api.errors import (
 from kvstore.api.version import VERSION
 from kvstore.pb.rpc_pb2 import Member
 from kvstore.server.formats import FIRST_LEVEL, LEVEL, LEVELS
+from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import Cluster, MemberInfo
-from kvstore.server.members.identity import Claim
 from kvstore.server.members.ids import compute_cluster_id, compute_member_id, fresh_member_id
 from kvstore.server.storage.backend.contract import MEMBERS, META
 from kvstore.server.storage.backend.memory import MemoryBackend

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 from kvstore.api import errors
 from kvstore.api.errors import EtcdError
+from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import Cluster, MemberInfo
-from kvstore.server.members.identity import Claim
 from kvstore.server.storage.backend.memory import MemoryBackend
 
 FOUNDER = MemberInfo(1, "", ("a",))

@@ -2,8 +2,8 @@
 
 from itertools import product
 
+from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.members.identity import Claim
 from kvstore.server.members.joining import Add, Refuse, Replace, Start, next_step
 
 OWN, RIVAL = Claim(1, 7), Claim(1, 8)

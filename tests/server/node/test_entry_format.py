@@ -6,7 +6,7 @@ from itertools import permutations
 
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.members.changes import encode_claim
-from kvstore.server.members.identity import Claim
+from kvstore.server.members.claim import Claim
 from kvstore.server.node.as_user import SERVER, UNCHECKED, encode_as
 from kvstore.server.node.bootstrap import FIRST_HARD_STATE, first_position
 from kvstore.server.node.claim_entries import claims_in

@@ -10,8 +10,8 @@ from kvstore.server.apply.lives import encode_begin
 from kvstore.server.apply.users import encode_login
 from kvstore.server.formats import LEVEL
 from kvstore.server.members import changes
+from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.members.identity import Claim
 from kvstore.server.node.conf_changes import build
 from kvstore.server.node.request import Kind, encode
 from raft import CONF_CHANGE, ConfState, Message, MessageKind, SnapshotMeta, encode_conf_change

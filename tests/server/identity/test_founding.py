@@ -7,8 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.server.members.founding import SEEN_S, Founding
-from kvstore.server.members.identity import NO_DATA, Claim, History, Identity
+from kvstore.server.identity.founding import SEEN_S, Founding
+from kvstore.server.identity.values import NO_DATA, History, Identity
+from kvstore.server.members.claim import Claim
 
 NOW = 100.0
 

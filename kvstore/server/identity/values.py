@@ -14,9 +14,10 @@ from __future__ import annotations
 import json
 from dataclasses import asdict, dataclass
 from enum import StrEnum
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from kvstore.server.formats import CLAIMS_LEVEL
+from kvstore.server.members.claim import Claim, claim_of, number_of, pair_of
 from kvstore.server.members.terms import Position
 
 NO_DATA: Final = ""
@@ -25,22 +26,6 @@ FORCED: Final = "forced"
 """The seed of a history that ``--force-new-cluster`` began. No founder has it."""
 EARLIER_CLAIMS: Final = 64
 """How many of its claims a directory remembers, besides the latest."""
-
-
-class Claim(NamedTuple):
-    """One start of a data directory. The log records the latest of each member.
-
-    A directory takes the next number only once the last one is in its log. So of two copies, only
-    one can get a number, and the other one is recognised from then on.
-    """
-
-    number: int
-    token: int
-    """Random."""
-
-    def is_superseded_by(self, recorded: Claim | None) -> bool:
-        """Return whether the recorded claim is that of another directory."""
-        return recorded is not None and recorded != self and recorded.number >= self.number
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +60,7 @@ class Identity:
         directory: random, and also in the log's header; 0 if an earlier release created the log.
         history: None until the directory has been admitted. It takes no part in Raft before.
         seed: a digest of the data with which it would found a cluster; None if it joins one.
-        pledge: (member id, token) of the founder that it waits for; see `members.founding`.
+        pledge: (member id, token) of the founder that it waits for; see `identity.founding`.
         urls: the peer URLs that it advertises.
         moved: they have changed since its last recorded start, as those of a copy do.
         earlier: the tokens of its previous claims, the latest first. A copy that is the only voter
@@ -175,57 +160,41 @@ def decode_introduction(data: bytes) -> Introduction:
         found = json.loads(data)
         return Introduction(
             _identity(found["identity"]),
-            _number(found["process"]),
+            number_of(found["process"]),
             None if found["recorded"] is None else claim_of(found["recorded"]),
-            _number(found["granted"]),
-            _number(found["voters"]),
+            number_of(found["granted"]),
+            number_of(found["voters"]),
             bool(found["started"]),
             bool(found["removed"]),
-            _number(found["connected"]),
+            number_of(found["connected"]),
             _position(found.get("committed")),
             _position(found.get("answer")),
             None if found.get("has_quorum") is None else bool(found["has_quorum"]),
-            tuple((_number(member), str(url)) for member, url in found.get("elsewhere", ())),
+            tuple((number_of(member), str(url)) for member, url in found.get("elsewhere", ())),
         )
     except (KeyError, TypeError, RecursionError) as error:
         raise ValueError(f"not an introduction: {error!r}") from None
 
 
-def claim_of(found: Any) -> Claim:
-    """Return the claim in a JSON value. Raises ValueError, TypeError."""
-    return Claim(*_pair(found))
-
-
 def _identity(found: Any) -> Identity:
     history, seed, pledge = found["history"], found["seed"], found["pledge"]
     return Identity(
-        _number(found["directory"]),
+        number_of(found["directory"]),
         claim_of(found["claim"]),
         None if history is None else _history(history),
         None if seed is None else str(seed),
-        None if pledge is None else _pair(pledge),
+        None if pledge is None else pair_of(pledge),
         tuple(map(str, found["urls"])),
         bool(found["moved"]),
-        tuple(map(_number, found["earlier"])),
+        tuple(map(number_of, found["earlier"])),
     )
 
 
 def _history(found: Any) -> History:
-    founders = tuple(map(_pair, found["founders"]))
-    inherited, level = bool(found["inherited"]), _number(found.get("level", CLAIMS_LEVEL))
-    return History(_number(found["id"]), inherited, str(found["seed"]), founders, level)
+    founders = tuple(map(pair_of, found["founders"]))
+    inherited, level = bool(found["inherited"]), number_of(found.get("level", CLAIMS_LEVEL))
+    return History(number_of(found["id"]), inherited, str(found["seed"]), founders, level)
 
 
 def _position(found: Any) -> Position | None:
-    return None if found is None else Position(*_pair(found))
-
-
-def _pair(found: Any) -> tuple[int, int]:
-    first, second = found
-    return _number(first), _number(second)
-
-
-def _number(found: Any) -> int:
-    if type(found) is not int or not 0 <= found < 1 << 64:
-        raise ValueError(f"{found!r:.40} is not in 0..2**64-1")
-    return found
+    return None if found is None else Position(*pair_of(found))

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from kvstore.server.identity.values import Conflict, Identity
 from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.members.identity import Conflict, Identity
 
 _REPLACE_PEER: Final = (
     "move its data directory and any --wal-dir aside, and start it with --join and --join-replace"
@@ -88,7 +88,7 @@ def other_branch(urls: Sequence[str], *, serves: bool, they_serve: bool) -> str:
             " side to keep, and export the keys that you need from the other. For each member of"
             f" that other side, {_REPLACE_PEER}"
         )
-    # A member without a quorum logs its own remedy (`main.waiting`).
+    # A member without a quorum logs its own remedy (`identity.waiting`).
     return (
         f"{text}. This side serves. To take that member back, {_REPLACE_PEER}" if serves else text
     )

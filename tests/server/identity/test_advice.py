@@ -5,9 +5,10 @@ from itertools import product
 
 import pytest
 
-from kvstore.server.members import refusals
+from kvstore.server.identity import advice
+from kvstore.server.identity.values import NO_DATA, UNNAMED, Conflict, History, Identity
+from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.members.identity import NO_DATA, UNNAMED, Claim, Conflict, History, Identity
 
 BOTH = (False, True)
 DIRECTORY = "/data/m1"
@@ -30,35 +31,33 @@ def check(text, *facts, replace_own=False, replace_other=False, force=False):
 
 @pytest.mark.parametrize("others_serve", [True, False, None])
 def test_a_lost_member_is_replaced_only_with_a_quorum_and_forced_only_without(others_serve):
-    remedy = refusals.if_lost(DIRECTORY, others_serve)
+    remedy = advice.if_lost(DIRECTORY, others_serve)
     remedies = {"replace_own": others_serve is not False, "force": not others_serve}
     assert (f"move {DIRECTORY} aside" in remedy) == remedies["replace_own"]
-    text = refusals.bootstrapped(0xAB, DIRECTORY, others_serve)
+    text = advice.bootstrapped(0xAB, DIRECTORY, others_serve)
     check(text, "member ab has already been bootstrapped", DIRECTORY, remedy, **remedies)
-    text = refusals.superseded(0xAB, DIRECTORY, others_serve)
+    text = advice.superseded(0xAB, DIRECTORY, others_serve)
     check(text, "member ab ", DIRECTORY, remedy, **remedies)
 
 
 def test_a_member_that_exits_names_its_id_and_its_directory():
-    check(refusals.runs_twice(0xAB, DIRECTORY), "member ab ", DIRECTORY, "--name")
-    check(refusals.removed(0xAB, DIRECTORY), "(ab)", DIRECTORY, "--join")
+    check(advice.runs_twice(0xAB, DIRECTORY), "member ab ", DIRECTORY, "--name")
+    check(advice.removed(0xAB, DIRECTORY), "(ab)", DIRECTORY, "--join")
     text, remedy = (
-        refusals.in_other_cluster(0xAB, 0xCD, DIRECTORY),
-        refusals.if_lost(DIRECTORY, None),
+        advice.in_other_cluster(0xAB, 0xCD, DIRECTORY),
+        advice.if_lost(DIRECTORY, None),
     )
     check(text, "(cd)", "member ab ", DIRECTORY, remedy, replace_own=True, force=True)
 
 
 def test_a_member_is_told_to_join_only_a_side_that_serves():
     for serves, they_serve in product(BOTH, BOTH):
-        check(
-            refusals.other_directory(serves=serves), "another data directory", replace_other=serves
-        )
-        check(refusals.restored_again(they_serve=they_serve), "snapshot", replace_own=they_serve)
-        text = refusals.other_branch(URLS, serves=serves, they_serve=they_serve)
+        check(advice.other_directory(serves=serves), "another data directory", replace_other=serves)
+        check(advice.restored_again(they_serve=they_serve), "snapshot", replace_own=they_serve)
+        text = advice.other_branch(URLS, serves=serves, they_serve=they_serve)
         check(text, FLAG_VALUE, "branches", replace_other=serves)
         assert ("export" in text) == (serves and they_serve)
-    check(refusals.left_behind(DIRECTORY, URLS), *URLS, DIRECTORY, replace_own=True)
+    check(advice.left_behind(DIRECTORY, URLS), *URLS, DIRECTORY, replace_own=True)
 
 
 DESCRIPTIONS = {
@@ -73,7 +72,7 @@ DESCRIPTIONS = {
 def test_a_conflict_describes_the_data_of_both_sides_and_how_to_keep_that_of_one_that_serves():
     for own, other, serves, they_serve in product(DESCRIPTIONS, DESCRIPTIONS, BOTH, BOTH):
         conflict = Conflict.HISTORY if own.history and other.history else Conflict.SNAPSHOT
-        text = refusals.of_conflict(conflict, own, other, serves=serves, they_serve=they_serve)
+        text = advice.of_conflict(conflict, own, other, serves=serves, they_serve=they_serve)
         facts = DESCRIPTIONS[other], "this member", DESCRIPTIONS[own]
         check(text, *facts, replace_own=they_serve, replace_other=serves)
         restores = conflict is Conflict.SNAPSHOT
@@ -83,7 +82,7 @@ def test_a_conflict_describes_the_data_of_both_sides_and_how_to_keep_that_of_one
 
 def test_without_a_quorum_the_newest_data_wins_unless_there_are_branches():
     for branches in BOTH:
-        text = refusals.no_quorum(3, 17, branches=branches)
+        text = advice.no_quorum(3, 17, branches=branches)
         check(text, "term 3, index 17", force=True)
         assert ("newest" in text, "you want to keep" in text) == (not branches, branches)
 
@@ -91,7 +90,7 @@ def test_without_a_quorum_the_newest_data_wins_unless_there_are_branches():
 def test_a_new_directory_says_whom_it_waits_for():
     for seed, pledge, exists, serve in product((None, NO_DATA, "s"), (None, (0xAB, 7)), BOTH, BOTH):
         own = directory(seed=seed, pledge=pledge)
-        text = refusals.not_admitted(own, cluster_exists=exists, others_serve=serve)
+        text = advice.not_admitted(own, cluster_exists=exists, others_serve=serve)
         if seed is None or exists:
             check(text, "waiting for the cluster", force=not serve)
         else:
@@ -99,11 +98,11 @@ def test_a_new_directory_says_whom_it_waits_for():
 
 
 def test_a_move_is_reported_with_its_urls_ids_and_commands():
-    update = refusals.update_steps(0xAB, ["http://new:1"], [])
-    check(refusals.moved(update), "copy", update)
-    check(refusals.listed_elsewhere(URLS, update), FLAG_VALUE, update)
-    check(refusals.moved_without_quorum(URLS), f"--initial-advertise-peer-urls={FLAG_VALUE} ")
-    check(refusals.others_have_moved([0xCD, 0xAB]), "ab, cd")
+    update = advice.update_steps(0xAB, ["http://new:1"], [])
+    check(advice.moved(update), "copy", update)
+    check(advice.listed_elsewhere(URLS, update), FLAG_VALUE, update)
+    check(advice.moved_without_quorum(URLS), f"--initial-advertise-peer-urls={FLAG_VALUE} ")
+    check(advice.others_have_moved([0xCD, 0xAB]), "ab, cd")
 
 
 def test_an_update_makes_room_for_each_url_that_another_member_is_listed_at():
@@ -113,7 +112,7 @@ def test_an_update_makes_room_for_each_url_that_another_member_is_listed_at():
             MemberInfo(i, names[i], (url, "http://d:4")) for i, url in zip(names, urls, strict=True)
         ]
         in_the_way = [each for each in members[1:] if each.peer_urls[0] in URLS]
-        text = refusals.update_steps(0xAB, URLS, members)
+        text = advice.update_steps(0xAB, URLS, members)
         check(text, *(each.name or "another member" for each in in_the_way))
         assert re.findall(r"`kvstore member update (\w+) --peer-urls=(\S+)`", text) == [
             ("ab", FLAG_VALUE),

@@ -5,18 +5,18 @@ from itertools import product
 
 import pytest
 
-from kvstore.server.members.cluster import Cluster
-from kvstore.server.members.identity import (
+from kvstore.server.identity.processes import HEAD_START_S, SILENT_S, Processes
+from kvstore.server.identity.values import (
     NO_DATA,
     UNNAMED,
-    Claim,
     Conflict,
     History,
     Identity,
     conflict_between,
     is_taken,
 )
-from kvstore.server.peer.processes import HEAD_START_S, SILENT_S, Processes
+from kvstore.server.members.claim import Claim
+from kvstore.server.members.cluster import Cluster
 from kvstore.server.peer.stats import MAX_REFUSED, REFUSED_S, Stats
 from kvstore.server.storage.backend.memory import MemoryBackend
 

@@ -1,8 +1,8 @@
 """Members whose directories have started under other peer URLs than the member list has.
 
 Such a directory may be a stale copy, so it usually waits until the others have committed its claim
-without it (`main.claims`). If a majority has moved, nobody can do that, and they all go on at once.
-Should they be copies after all, they begin a branch (`main.branches`).
+without it (`claims`). If a majority has moved, nobody can do that, and they all go on at once.
+Should they be copies after all, they begin a branch (`branches`).
 """
 
 from __future__ import annotations
@@ -13,10 +13,11 @@ from typing import Final
 
 from kvstore.server.config.config import DEFAULT_LISTEN_PEER_URL, Config
 from kvstore.server.formats import CLAIMS_LEVEL
-from kvstore.server.main.claims import Claims
-from kvstore.server.members.founding import SEEN_S
-from kvstore.server.members.identity import Claim, Identity, Introduction
-from kvstore.server.peer.processes import Processes
+from kvstore.server.identity.claims import Claims
+from kvstore.server.identity.founding import SEEN_S
+from kvstore.server.identity.processes import Processes
+from kvstore.server.identity.values import Identity, Introduction
+from kvstore.server.members.claim import Claim
 from kvstore.server.rpc.core import Core
 
 MAX_PASSED_ON: Final = 16

@@ -11,7 +11,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Final
 
-from kvstore.server.members.identity import Introduction
+from kvstore.server.identity.values import Introduction
 from kvstore.server.members.terms import Position, differ
 from kvstore.server.rpc.core import Core
 

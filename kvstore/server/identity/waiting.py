@@ -9,9 +9,9 @@ from enum import StrEnum
 from typing import Final
 
 from kvstore.server.config.config import Config
-from kvstore.server.members import refusals
-from kvstore.server.members.founding import SEEN_S
-from kvstore.server.members.identity import Identity
+from kvstore.server.identity import advice
+from kvstore.server.identity.founding import SEEN_S
+from kvstore.server.identity.values import Identity
 from kvstore.server.problems import REPEAT_S
 from kvstore.server.rpc.core import Core
 from raft import untagged
@@ -104,10 +104,10 @@ class Waiting:
         self.others_serve = any(each.has_quorum for each in heard)
         if left_behind:
             urls = sorted(url for each in serving_apart for url in each.urls)
-            self.reason, text = Reason.BRANCH, refusals.left_behind(self._config.directories, urls)
+            self.reason, text = Reason.BRANCH, advice.left_behind(self._config.directories, urls)
         elif own.history is None:
             self.reason = Reason.NEW
-            text = refusals.not_admitted(
+            text = advice.not_admitted(
                 own, cluster_exists=cluster_exists, others_serve=self.others_serve
             )
         elif moved:
@@ -126,17 +126,17 @@ class Waiting:
     def _for_moved(self, own: Identity) -> str:
         own_id, members = self._core.member.raft.id, self._core.cluster.members
         if self.others_serve:
-            return refusals.moved(refusals.update_steps(own_id, own.urls, members.values()))
+            return advice.moved(advice.update_steps(own_id, own.urls, members.values()))
         info = members.get(own_id)
-        return refusals.moved_without_quorum(info.peer_urls if info else ())
+        return advice.moved_without_quorum(info.peer_urls if info else ())
 
     def _for_quorum(self, heard: list[Heard]) -> str:
         if self.others_serve:
-            return refusals.OTHERS_SERVE
+            return advice.OTHERS_SERVE
         if moved := [peer for peer, reason in self.members().items() if reason is Reason.MOVED]:
-            return refusals.others_have_moved(moved)
+            return advice.others_have_moved(moved)
         entries = self._core.member.raft.log
-        return refusals.no_quorum(
+        return advice.no_quorum(
             untagged(entries.last_term),
             entries.last_index,
             branches=any(each.other_branch for each in heard),

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import Final
 
-from kvstore.server.members.identity import History, Identity
+from kvstore.server.identity.values import History, Identity
 
 SEEN_S: Final = 3.0
 """How long an introduction counts. Members that are not connected repeat it ten times a second."""

@@ -16,9 +16,10 @@ from collections.abc import Container
 from dataclasses import dataclass
 
 from kvstore.server.formats import CLAIMS_LEVEL
+from kvstore.server.identity.founding import SEEN_S
+from kvstore.server.identity.values import Identity, is_taken
 from kvstore.server.members.changes import encode_claim
-from kvstore.server.members.founding import SEEN_S
-from kvstore.server.members.identity import Claim, Identity, is_taken
+from kvstore.server.members.claim import Claim
 from kvstore.server.node.claim_entries import claims_in
 from kvstore.server.node.request import Kind
 from kvstore.server.rpc.core import Core

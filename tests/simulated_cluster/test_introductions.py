@@ -4,10 +4,11 @@ from dataclasses import replace
 
 import pytest
 
+from kvstore.server.identity.processes import HEAD_START_S
+from kvstore.server.identity.values import decode_introduction, encode
 from kvstore.server.main.identities import NOT_CLAIMED
-from kvstore.server.members.identity import Claim, decode_introduction, encode
+from kvstore.server.members.claim import Claim
 from kvstore.server.members.terms import Position
-from kvstore.server.peer.processes import HEAD_START_S
 from tests.harness.story import Story
 
 TAG_BIT = 1 << 50

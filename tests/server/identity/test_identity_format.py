@@ -6,10 +6,9 @@ from itertools import product
 
 import pytest
 
-from kvstore.server.members.identity import (
+from kvstore.server.identity.values import (
     FORCED,
     UNNAMED,
-    Claim,
     History,
     Identity,
     Introduction,
@@ -17,6 +16,7 @@ from kvstore.server.members.identity import (
     decode_introduction,
     encode,
 )
+from kvstore.server.members.claim import Claim
 from kvstore.server.members.terms import Position
 
 HISTORY = History(104, True, FORCED, ((105, 106),), 107)

@@ -1,1 +1,0 @@
-from tests.harness.story import ended_stories  # noqa: F401
