@@ -10,16 +10,19 @@ from jepsen.mutants.registry import Patches, Sim, mutant
 from jepsen.mutants.second_guards import without_rollback_guards
 from kvstore.server.bootstrap import flags, identity_file, self_join
 from kvstore.server.bootstrap.join import Remote
-from kvstore.server.identity import founding
+from kvstore.server.identity import claims, introductions
 from kvstore.server.identity.claims import Claims
+from kvstore.server.identity.founding import Founding
 from kvstore.server.identity.moves import Moves
 from kvstore.server.identity.processes import Processes
-from kvstore.server.identity.values import Conflict, Identity
-from kvstore.server.main import identities, process
+from kvstore.server.identity.values import Identity, Relation
+from kvstore.server.identity.view import View
+from kvstore.server.main import process
 from kvstore.server.main.identities import Identities
 from kvstore.server.members.claim import Claim
 from kvstore.server.node.quota import Quota
 from kvstore.server.rpc.promotion import PromotionChecks
+from raft import Role
 
 APART: Final = "histories stay apart"
 TAKEOVER: Final = ("a new holder of an id loses nothing", "acknowledged writes are there")
@@ -36,22 +39,22 @@ def during(*episodes: str, members: int = 3) -> Sim:
 ONCE_ALONE: Final = during("first-member-alone")
 
 
-def _overlook(patch: Patches, conflict: Conflict) -> None:
-    @patch.around(identities, "conflict_between")
-    def between(original: Any, one: Identity, other: Identity) -> Any:
-        found = original(one, other)
-        return None if found is conflict else found
+def _overlook(patch: Patches, relation: Relation) -> None:
+    @patch.around(Identity, "relation_to")
+    def relation_to(original: Any, self: Identity, other: Identity) -> Any:
+        found = original(self, other)
+        return Relation.UNKNOWN if found is relation else found
 
 
 @mutant("two foundings exchange nothing", "identity", APART, hunt=during("forced-cluster"))
 def histories_not_compared(patch: Patches) -> None:
-    _overlook(patch, Conflict.HISTORY)
+    _overlook(patch, Relation.OTHER_HISTORY)
     without_rollback_guards(patch)
 
 
 @mutant("founders begin with the same data", "identity", APART, hunt=during("partial-restore"))
 def seeds_not_compared(patch: Patches) -> None:
-    _overlook(patch, Conflict.SNAPSHOT)
+    _overlook(patch, Relation.OTHER_SEED)
 
 
 @mutant("--force-new-cluster begins a history", "identity", APART, "liveness",
@@ -69,16 +72,16 @@ def forced_cluster_keeps_its_history(patch: Patches) -> None:
 @mutant("a new directory waits for its claim", "identity", *TAKEOVER,
         hunt=during("early-empty-disks"))  # fmt: skip
 def new_directory_admitted_at_once(patch: Patches) -> None:
-    patch.set(Identities, "_is_admitted_by", lambda self, peer, theirs, history: True)
+    patch.set(Founding, "_is_admitted_by", lambda self, own, peer, theirs, history: True)
 
 
 @mutant("a claim is committed without the claimant", "identity", *TAKEOVER,
         hunt=during("copy-elsewhere"))  # fmt: skip
 def claim_granted_when_proposed(patch: Patches) -> None:
     @patch.around(Claims, "granted")
-    def granted(original: Any, self: Claims, member_id: int) -> Any:
-        claim = self.in_force(member_id)
-        return claim.token if claim else original(self, member_id)
+    def granted(original: Any, self: Claims, view: View, member_id: int) -> Any:
+        claim = claims.in_force(view, member_id)
+        return claim.token if claim else original(self, view, member_id)
 
 
 # The wrongly elected member seldom overwrites a committed entry. Mostly the cluster never settles.
@@ -87,10 +90,11 @@ def claim_granted_when_proposed(patch: Patches) -> None:
 def candidate_counts_only_applied_claims(patch: Patches) -> None:
     without_rollback_guards(patch)
 
-    @patch.around(Claims, "in_force")
-    def in_force(original: Any, self: Claims, member_id: int) -> Any:
-        info = self._core.cluster.members.get(member_id)
-        return original(self, member_id) if self._core.member.is_leader else info and info.claim
+    def in_force(original: Any, view: View, member_id: int) -> Any:
+        leads = view.raft.role is Role.LEADER
+        return original(view, member_id) if leads else view.recorded(member_id)
+
+    patch.around(introductions, "in_force")(in_force)
 
 
 @mutant("a superseded directory elects nobody", "identity", *FORK, hunt=during("original-returns"))
@@ -113,32 +117,32 @@ def second_process_accepted(patch: Patches) -> None:
 @mutant("a moved directory waits for its claim", "identity", *TAKEOVER,
         hunt=during("copy-elsewhere"))  # fmt: skip
 def moved_directory_accepted_at_once(patch: Patches) -> None:
-    patch.set(Moves, "_may_be_a_copy", lambda self, peer, theirs: False)
+    patch.set(Moves, "_may_be_a_copy", lambda self, view, peer, theirs: False)
 
 
 @mutant("only an even number of voters grants an id", "identity", *TAKEOVER,
         hunt=during("early-empty-disks"))  # fmt: skip
 def odd_number_of_voters_grants_an_id(patch: Patches) -> None:
-    patch.set(Claims, "_may_grant", lambda self, member_id: True)
+    patch.set(claims, "_may_grant", lambda view, member_id: True)
 
-    @patch.around(Identities, "_is_admitted_by")
-    def admitted(original: Any, self: Identities, peer: int, theirs: Any, history: Any) -> Any:
+    @patch.around(Founding, "_is_admitted_by")
+    def admitted(original: Any, self: Any, own: Any, peer: int, theirs: Any, history: Any) -> Any:
         """Half is rounded down."""
-        return original(self, peer, replace(theirs, voters=theirs.voters // 2 * 2), history)
+        return original(self, own, peer, replace(theirs, voters=theirs.voters // 2 * 2), history)
 
 
 @mutant("a new directory needs the grants of half the voters", "identity", *TAKEOVER,
         hunt=during("early-empty-disks", members=6))  # fmt: skip
 def one_grant_is_enough(patch: Patches) -> None:
-    @patch.around(Identities, "_is_admitted_by")
-    def admitted(original: Any, self: Identities, peer: int, theirs: Any, history: Any) -> Any:
-        return original(self, peer, replace(theirs, voters=2), history)
+    @patch.around(Founding, "_is_admitted_by")
+    def admitted(original: Any, self: Any, own: Any, peer: int, theirs: Any, history: Any) -> Any:
+        return original(self, own, peer, replace(theirs, voters=2), history)
 
 
 @mutant("founders agree on one history", "identity", "liveness", hunt=during("restore", members=5))
 def founding_without_pledges(patch: Patches) -> None:
-    @patch.around(founding.Founding, "step")
-    def step(original: Any, self: Any, own: Identity, now: float, draw: Any) -> Any:
+    @patch.around(Founding, "step")
+    def step(original: Any, self: Any, own: Identity, now: float) -> Any:
         """The lowest of a majority founds at once."""
         seen = self._seen
         pledge = self._own_id, own.claim.token
@@ -146,7 +150,7 @@ def founding_without_pledges(patch: Patches) -> None:
             peer: (replace(each, pledge=pledge if peer > self._own_id else None), at)
             for peer, (each, at) in seen.items()
         }
-        found = original(self, own, now, draw)
+        found = original(self, own, now)
         self._seen = seen
         return replace(found, pledge=None)
 

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any, Final
 
 from jepsen.mutants.identity import during
 from jepsen.mutants.registry import Patches, mutant
-from kvstore.server.identity import advice
-from kvstore.server.identity.branches import Branch, Branches
+from kvstore.server.identity import advice, introductions
+from kvstore.server.identity.branches import Branches
+from kvstore.server.identity.decisions import Decision, Facts
 from kvstore.server.identity.moves import Moves
 from kvstore.server.identity.processes import Processes
-from kvstore.server.identity.values import Introduction
+from kvstore.server.identity.values import Relation
 from kvstore.server.identity.waiting import Waiting
-from kvstore.server.main.identities import Identities
 from raft import rollbacks
 
 ROLLBACK: Final = during("any-rollback")
@@ -30,27 +29,28 @@ def terms_without_tags(patch: Patches) -> None:
 
 @mutant("a member on another branch says so", "rollback", ADVICE, KEPT, hunt=ROLLBACK)
 def branches_not_compared(patch: Patches) -> None:
-    patch.set(Branches, "compare", lambda self, peer, theirs: Branch.SAME)
+    patch.set(Branches, "compare", lambda self, view, peer, theirs: Relation.SAME_BRANCH)
 
 
 @mutant("a member without a quorum stops none that serves", "rollback",
         "only a quorum stops a serving member", hunt=ROLLBACK)  # fmt: skip
 def lone_member_stops_the_majority(patch: Patches) -> None:
-    @patch.around(Identities, "_hear_of_other_directory")
-    def hear(original: Any, self: Identities, peer: int, theirs: Any, branch: Branch) -> None:
-        if self.own.is_superseded_by(theirs.recorded):
-            self._give_up(advice.superseded(self._id, self._directories, theirs.has_quorum))
-        original(self, peer, theirs, branch)
+    @patch.around(introductions, "decide")
+    def decide(original: Any, facts: Facts) -> Any:
+        both_admitted = facts.has_history and facts.peer_has_history
+        if facts.id_superseded and both_admitted and facts.relation.allows_one_history:
+            return Decision.STOP_SUPERSEDED
+        return original(facts)
 
 
 @mutant("a majority that has moved regains its quorum", "addresses", "liveness", hunt=ADDRESSES)
 def moved_majority_waits(patch: Patches) -> None:
-    patch.set(Moves, "_majority_has_moved", lambda self, own: False)
+    patch.set(Moves, "_completes_majority", lambda self, view, peer: False)
 
 
 @mutant("members that have all moved find each other", "addresses", "liveness", hunt=ADDRESSES)
 def moved_members_dial_only_listed_urls(patch: Patches) -> None:
-    patch.set(Moves, "other_urls", lambda self, own: {})
+    patch.set(Moves, "other_urls", lambda self, view, config: {})
 
 
 @mutant("clones capture no member that is cut off", "addresses", "nobody serves beside its cluster",
@@ -69,12 +69,11 @@ def replacement_advised_without_a_quorum(patch: Patches) -> None:
 
 @mutant("advice gives up no cluster that serves", "advice", ADVICE, hunt=ROLLBACK)
 def force_advised_beside_a_quorum(patch: Patches) -> None:
-    patch.set(Waiting, "hear", lambda self, peer, heard: None)
+    patch.set(Waiting, "hear", lambda self, view, peer, theirs, decision: None)
 
 
 @mutant("a join without data can be repeated", "joining", "liveness", hunt=during("failed-join"))
 def claimed_id_counts_as_bootstrapped(patch: Patches) -> None:
-    @patch.around(Identities, "_hear_of_earlier_holder")
-    def hear(original: Any, self: Identities, theirs: Introduction, conflict: Any) -> None:
-        started = theirs.started or theirs.recorded not in (None, self.own.claim)
-        original(self, replace(theirs, started=started), conflict)
+    @patch.around(introductions, "decide")
+    def decide(original: Any, facts: Facts) -> Any:
+        return original(facts._replace(id_started=facts.id_started or facts.id_superseded))

@@ -6,12 +6,12 @@ import pytest
 
 from kvstore.server.identity.processes import HEAD_START_S
 from kvstore.server.identity.values import decode_introduction, encode
-from kvstore.server.main.identities import NOT_CLAIMED
 from kvstore.server.members.claim import Claim
 from kvstore.server.members.terms import Position
 from tests.harness.story import Story
 
 TAG_BIT = 1 << 50
+NOT_CLAIMED = "the cluster has yet to give its id to this directory"
 
 
 def settled(members=3):

@@ -19,14 +19,8 @@ from typing import Final
 from kvstore.server.bootstrap.errors import DataDirError
 from kvstore.server.config.config import Config
 from kvstore.server.identity.advice import if_lost
-from kvstore.server.identity.values import (
-    EARLIER_CLAIMS,
-    NO_DATA,
-    UNNAMED,
-    Identity,
-    decode_identity,
-    encode,
-)
+from kvstore.server.identity.claims import next_start
+from kvstore.server.identity.values import NO_DATA, UNNAMED, Identity, decode_identity, encode
 from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import Cluster
 from kvstore.server.mvcc.compaction import META_SCHEDULED, NEVER, load_meta
@@ -128,7 +122,8 @@ def for_start(
     identity = stored or Identity(directory, Claim(1, draw()), None, seed, urls=urls)
     if identity.history is None and (not directory or entries or cluster.decided):
         identity = replace(identity, history=UNNAMED)  # an earlier release has run here
-    identity = _next_start(identity, recorded, [c for c, _ in claims_in(entries, member_id)], urls)
+    logged = [claim for claim, _ in claims_in(entries, member_id)]
+    identity = next_start(identity, recorded, logged, urls, draw)
     try:
         if identity != stored:
             save(snap_dir, identity)
@@ -139,14 +134,3 @@ def for_start(
         log.warning("cannot note this start in %s: %s", path, error.strerror)
         return replace(identity, claim=stored.claim, earlier=stored.earlier)
     return identity
-
-
-def _next_start(
-    last: Identity, recorded: Claim | None, logged: Sequence[Claim], urls: tuple[str, ...]
-) -> Identity:
-    known, elsewhere = last.claim == recorded, urls != last.urls
-    # A copy must not share a claim that may be recorded by now, unknown to this directory.
-    if known or last.claim in logged or (elsewhere and not last.moved and last.history is not None):
-        earlier = (last.claim.token, *last.earlier)[:EARLIER_CLAIMS]
-        last = replace(last, claim=Claim(last.claim.number + 1, draw()), earlier=earlier)
-    return replace(last, urls=urls, moved=elsewhere or (last.moved and not known))

@@ -61,6 +61,11 @@ class Remote:
     connected: frozenset[int] = frozenset()
     """The members that are connected to that peer. Earlier releases do not say."""
 
+    @property
+    def answerer(self) -> int:
+        """The id of the peer that was asked; 0 if it is not listed at that URL."""
+        return next((i for i, info in self.members.items() if self.url in info.peer_urls), 0)
+
     def has_quorum_without(self, member_id: int) -> bool | None:
         """Return whether that peer is connected to enough voters; None if it does not say."""
         if not self.history:

@@ -10,23 +10,17 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from kvstore.server.identity.values import Conflict, Identity
+from kvstore.server.identity.decisions import Decision
+from kvstore.server.identity.values import Identity, Introduction
+from kvstore.server.identity.view import View
 from kvstore.server.members.cluster import MemberInfo
 
 _REPLACE_PEER: Final = (
     "move its data directory and any --wal-dir aside, and start it with --join and --join-replace"
 )
 _THIS_DIRECTORY: Final = "this member's data directory and any --wal-dir"
+_RESTORE: Final = "stop all members, move their data directories aside, and restore each"
 _NEWEST: Final = "the one with the newest data"
-
-OTHER_PROCESS: Final = (
-    "another process with its id is connected. If that has not just ended, the member runs twice:"
-    " stop the copy"
-)
-EARLIER_RELEASE: Final = (
-    "it runs an earlier release, which cannot take part in a history that this release has begun."
-    " If it belongs to this cluster, upgrade it"
-)
 UPDATE_FIRST: Final = (
     "If members have moved, first run the `kvstore member update` commands in their logs"
 )
@@ -36,7 +30,7 @@ _BRANCHES: Final = (
 )
 
 
-def _replace(directories: str) -> str:
+def _replace(directories: str = _THIS_DIRECTORY) -> str:
     return f"move {directories} aside, and start this member with --join and --join-replace"
 
 
@@ -68,53 +62,85 @@ def if_lost(directories: str, others_serve: bool | None) -> str:
     )
 
 
-# Why another member is refused. `serves` says whether this side has a quorum without that member,
-# and `they_serve` whether that side has one without this member.
+_FIXED: Final = {
+    Decision.ACCEPT: "",
+    # A wait is only sent to the peer. If it lasts, the member without a leader logs a remedy.
+    Decision.WAIT_TO_REJOIN: "this member is not admitted yet",
+    Decision.WAIT_FOR_ADMISSION: "this member is not admitted yet",
+    Decision.WAIT_PEER_IS_NEW: "the cluster has yet to give its id to this directory",
+    Decision.WAIT_PEER_HAS_MOVED: "the cluster has yet to give its id to this directory",
+    Decision.WAIT_ID_IS_CLAIMED: "the cluster is giving its id to another directory",
+    Decision.WAIT_BESIDE_ORIGINAL: "this directory may be a copy, and its original is running",
+    Decision.REFUSE_DUPLICATE: "another process with its id is connected. If that has not just"
+    " ended, the member runs twice: stop the copy",
+    Decision.REFUSE_EARLIER_RELEASE: "it runs an earlier release, which cannot take part in a"
+    " history that this release has begun. If it belongs to this cluster, upgrade it",
+}
 
 
-def other_directory(*, serves: bool) -> str:
-    text = (
-        "its id belongs to another data directory, so this one is empty, a copy or an older state."
-        " Check that its disk is mounted"
-    )
-    return f"{text}. If its data is lost, {_REPLACE_PEER}" if serves else text
-
-
-def other_branch(urls: Sequence[str], *, serves: bool, they_serve: bool) -> str:
-    text = f"it runs at {','.join(urls)}. It and this member are on different branches: {_BRANCHES}"
-    if serves and they_serve:
-        return (
-            f"{text}. Both sides serve, and each may have writes that the other lacks. Choose the"
-            " side to keep, and export the keys that you need from the other. For each member of"
-            f" that other side, {_REPLACE_PEER}"
-        )
-    # A member without a quorum logs its own remedy (`identity.waiting`).
-    return (
-        f"{text}. This side serves. To take that member back, {_REPLACE_PEER}" if serves else text
-    )
-
-
-def restored_again(*, they_serve: bool) -> str:
-    text = (
-        "it continues a history in which the id of this restored member belongs to another"
-        " directory. To go back to the snapshot, stop all members, move their data directories"
-        " aside, and restore each"
-    )
-    return f"{text}. To keep that history, {_replace(_THIS_DIRECTORY)}" if they_serve else text
-
-
-def of_conflict(
-    conflict: Conflict, own: Identity, other: Identity, *, serves: bool, they_serve: bool
+def explain(
+    decision: Decision, view: View, theirs: Introduction, directories: str, has_quorum: bool
 ) -> str:
-    if conflict is Conflict.SNAPSHOT:
+    """Return the message for a decision. `has_quorum`: this side has one without the peer."""
+    own_id = view.raft.id
+    match decision:
+        case Decision.STOP_BOOTSTRAPPED:
+            return bootstrapped(own_id, directories, theirs.has_quorum)
+        case Decision.STOP_SUPERSEDED:
+            return superseded(own_id, directories, theirs.has_quorum)
+        case Decision.STOP_REMOVED:
+            return removed(own_id, directories)
+        case Decision.STOP_DUPLICATE:
+            return (
+                f"member {own_id:x} is running elsewhere, and {directories} is a copy of its data."
+                " For another member, move the copy aside, and start with another --name and --join"
+                " while the cluster serves"
+            )
+        case Decision.STOP_OTHER_CLUSTER | Decision.REFUSE_OTHER_CLUSTER:
+            return (
+                f"another cluster, at {','.join(theirs.identity.urls)}, expects its member"
+                f" {own_id:x} at this peer URL, but {directories} has none of its data. If that"
+                " cluster is obsolete, stop its members and start this one again. Otherwise, check"
+                f" that the disk is mounted. {if_lost(directories, None)}"
+            )
+        case Decision.REFUSE_OTHER_HISTORY | Decision.REFUSE_OTHER_SEED:
+            return _other_data(view.own, theirs, has_quorum)
+        case Decision.REFUSE_RESTORED_AGAIN:
+            return (
+                "it continues a history in which the id of this restored member belongs to another"
+                f" directory. To go back to the snapshot, {_RESTORE}"
+            ) + (f". To keep that history, {_replace()}" if theirs.has_quorum else "")
+        case Decision.REFUSE_OTHER_BRANCH:
+            return _other_branch(theirs, has_quorum)
+        case Decision.REFUSE_OTHER_DIRECTORY:
+            return (
+                "its id belongs to another data directory, so this one is empty, a copy or an older"
+                " state. Check that its disk is mounted"
+            ) + (f". If its data is lost, {_REPLACE_PEER}" if has_quorum else "")
+    return _FIXED[decision]
+
+
+def _other_branch(theirs: Introduction, has_quorum: bool) -> str:
+    urls = ",".join(theirs.identity.urls)
+    text = f"it runs at {urls}. It and this member are on different branches: {_BRANCHES}"
+    if not has_quorum:
+        return text  # `waiting` finds the remedy
+    if not theirs.has_quorum:
+        return f"{text}. This side serves. To take that member back, {_REPLACE_PEER}"
+    return (
+        f"{text}. Both sides serve, and each may have writes that the other lacks. Choose the side"
+        " to keep, and export the keys that you need from the other. For each member of that other"
+        f" side, {_REPLACE_PEER}"
+    )
+
+
+def _other_data(own: Identity, theirs: Introduction, has_quorum: bool) -> str:
+    other, join = theirs.identity, _replace()
+    if own.history is None or other.history is None:
         text = f"it {_beginning(other)}, and this member {_beginning(own)}"
-        restore = (
-            "stop all members, move their data directories aside, and restore each from the same"
-            " snapshot"
-        )
-        if they_serve and not serves:  # a restore would discard what they have acknowledged
-            keep = _replace(_THIS_DIRECTORY)
-            return f"{text}. That side serves. To keep its data, {keep}. To discard it, {restore}"
+        restore = f"{_RESTORE} from the same snapshot"
+        if theirs.has_quorum and not has_quorum:  # a restore would discard acknowledged writes
+            return f"{text}. That side serves. To keep its data, {join}. To discard it, {restore}"
         text += f". To go back to a snapshot, {restore}"
     else:
         text = (
@@ -122,11 +148,9 @@ def of_conflict(
             " two was founded again on an empty disk, restored or forced to be a new cluster. Stop"
             " the wrong one and check that its disk is mounted"
         )
-    if serves:
+    if has_quorum:
         text += f". To keep this member's data instead, stop the other, {_REPLACE_PEER}"
-    if they_serve:
-        text += f". To keep the other's data instead, {_replace(_THIS_DIRECTORY)}"
-    return text
+    return f"{text}. To keep the other's data instead, {join}" if theirs.has_quorum else text
 
 
 def _beginning(identity: Identity) -> str:
@@ -141,7 +165,7 @@ def _history(identity: Identity) -> str:
     return f"history {known:016x}" if known else "a history from an earlier release"
 
 
-# Why this member exits. `directories` is `Config.directories`; for `others_serve`, see `if_lost`.
+# These also end a start, before the member runs. `directories` is `Config.directories`.
 
 
 def bootstrapped(member_id: int, directories: str, others_serve: bool | None) -> str:
@@ -153,28 +177,11 @@ def bootstrapped(member_id: int, directories: str, others_serve: bool | None) ->
     )
 
 
-def in_other_cluster(member_id: int, cluster_id: int, directories: str) -> str:
-    """Return why an empty directory does not run as a cluster of one."""
-    return (
-        f"another cluster ({cluster_id:x}) expects its member {member_id:x} at this peer URL, but"
-        f" {directories} holds no data. If that cluster is obsolete, stop its members and start"
-        f" this one again. Otherwise, check that the disk is mounted. {if_lost(directories, None)}"
-    )
-
-
 def superseded(member_id: int, directories: str, others_serve: bool | None) -> str:
     return (
         f"member {member_id:x} has run from another copy or a later state of {directories}, so this"
         " one may lack writes that it has acknowledged, and another member has newer data. Use the"
         f" later directory. {if_lost(directories, others_serve)}"
-    )
-
-
-def runs_twice(member_id: int, directories: str) -> str:
-    return (
-        f"member {member_id:x} is running elsewhere, and {directories} is a copy of its data. For"
-        " another member, move the copy aside, and start with another --name and --join while the"
-        " cluster serves"
     )
 
 
@@ -220,7 +227,7 @@ def no_quorum(term: int, index: int, *, branches: bool) -> str:
     return f"{text} {_force()}. The newest data has the highest term and then the highest index"
 
 
-def not_admitted(own: Identity, *, cluster_exists: bool, others_serve: bool) -> str:
+def not_admitted(own: Identity, cluster_exists: bool, others_serve: bool) -> str:
     """Return what a directory without a history waits for."""
     if own.seed is None or cluster_exists:
         text = (
@@ -241,21 +248,18 @@ def not_admitted(own: Identity, *, cluster_exists: bool, others_serve: bool) -> 
     return "waiting for a majority of --initial-cluster, to found the cluster"
 
 
-_MAY_BE_A_COPY: Final = "this data directory last ran under other peer URLs, so it may be a copy"
-
-
-def moved(update: str) -> str:
-    """Args: update: from `update_steps`."""
+def moved(view: View, others_serve: bool) -> str:
+    own_id, members = view.raft.id, view.cluster.members
+    text = "this data directory last ran under other peer URLs, so it may be a copy"
+    if others_serve:
+        update = update_steps(own_id, view.own.urls, members.values())
+        return (
+            f"{text}. The other members serve, and accept it once their leader reaches it and the"
+            f" original is not running. If it has moved, {update}"
+        )
+    listed = members[own_id].peer_urls if own_id in members else ()
     return (
-        f"{_MAY_BE_A_COPY}. The other members serve, and accept it once their leader reaches it and"
-        f" the original is not running. If it has moved, {update}"
-    )
-
-
-def moved_without_quorum(listed: Sequence[str]) -> str:
-    """Args: listed: this member's peer URLs in its member list."""
-    return (
-        f"{_MAY_BE_A_COPY}, and no quorum has accepted it. Start the members that are down. If"
+        f"{text}, and no quorum has accepted it. Start the members that are down. If"
         " others have moved too, restart them all with their new URLs in --initial-cluster. If that"
         " does not help, and this is the member's latest directory and no copy of it runs, restart"
         f" it with --initial-advertise-peer-urls={','.join(listed)} and its present"

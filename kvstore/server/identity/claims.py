@@ -11,102 +11,97 @@ no harm. Each voter then grants the id by itself, and a new directory needs half
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Container
-from dataclasses import dataclass
+from collections.abc import Callable, Container, Sequence
+from dataclasses import replace
 
 from kvstore.server.formats import CLAIMS_LEVEL
-from kvstore.server.identity.founding import SEEN_S
-from kvstore.server.identity.values import Identity, is_taken
+from kvstore.server.identity.values import EARLIER_CLAIMS, SEEN_S, Identity
+from kvstore.server.identity.view import View
 from kvstore.server.members.changes import encode_claim
 from kvstore.server.members.claim import Claim
 from kvstore.server.node.claim_entries import claims_in
-from kvstore.server.node.request import Kind
-from kvstore.server.rpc.core import Core
-from raft import CONF_CHANGE, Entry, Role
-
-
-@dataclass(frozen=True, slots=True)
-class _Noted:
-    identity: Identity
-    at: float
+from raft import CONF_CHANGE, Role
 
 
 class Claims:
-    """The claims that wait at this member."""
+    """The claims that wait at this member. `connected` follows the ids of the connected peers."""
 
-    def __init__(self, core: Core, connected: Container[int]) -> None:
-        self._core = core
+    def __init__(self, connected: Container[int]) -> None:
+        self.waiting: dict[int, tuple[Identity, float]] = {}
         self._connected = connected
-        self._waiting: dict[int, _Noted] = {}
         self._granted: dict[int, int] = {}
 
-    def __bool__(self) -> bool:
-        return bool(self._waiting)
+    def add(self, view: View, member_id: int, claimant: Identity) -> list[bytes]:
+        """Note a claim to an id that no other directory is known to have, and take a `step`."""
+        self.waiting[member_id] = claimant, view.now
+        return self.step(view)
 
-    def add(self, member_id: int, claimant: Identity) -> None:
-        """Note a claim to a listed id that no other directory is known to have."""
-        self._waiting[member_id] = _Noted(claimant, self._core.loop.time())
-        self.decide()
-
-    def granted(self, member_id: int) -> int:
+    def granted(self, view: View, member_id: int) -> int:
         """Return the token to which this member has granted an id, or 0.
 
         A grant counts only while it could be given again. Among an odd number of voters, a copy
         and the members that lag could otherwise form a second quorum.
         """
         token = self._granted.get(member_id, 0)
-        return token if token and self._may_grant(member_id) else 0
+        return token if token and _may_grant(view, member_id) else 0
 
-    def has_lapsed(self, member_id: int, claim: Claim) -> bool:
+    def has_lapsed(self, view: View, member_id: int, claim: Claim) -> bool:
         """Return whether a claim has had a grant that no longer counts."""
-        return self._granted.get(member_id) == claim.token and not self.granted(member_id)
+        return self._granted.get(member_id) == claim.token and not self.granted(view, member_id)
 
-    def in_force(self, member_id: int) -> Claim | None:
-        """Return the claim to an id by which this member goes.
+    def step(self, view: View) -> list[bytes]:
+        """Grant the waiting claims if this member may. Return those that it must propose."""
+        proposals = []
+        for member_id, (claimant, seen_at) in list(self.waiting.items()):
+            info, claim = view.cluster.members.get(member_id), claimant.claim
+            # A claimant that still runs asks again. One that has stopped must not get the id at
+            # the next restart of a holder that is connected now.
+            stale = view.now > seen_at + SEEN_S or member_id in self._connected
+            if info is None or info.claim == claim or stale:
+                del self.waiting[member_id]
+            elif _may_grant(view, member_id):
+                self._granted[member_id] = claim.token
+            elif view.raft.role is Role.LEADER and view.cluster.level >= CLAIMS_LEVEL:
+                held = in_force(view, member_id)
+                if held != claim and not claimant.finds_id_taken(held, info.started):
+                    proposals.append(encode_claim(member_id, claim, new=claimant.history is None))
+        return proposals
 
-        A candidate or leader counts its whole log, because any claim in it may be committed: the
-        earlier holder must neither elect this member nor help it to commit. Others count only what
-        they have applied, because that holder may be a leader that has yet to overwrite the claim.
-        """
-        info = self._core.cluster.members.get(member_id)
-        if info is None:
-            return None
-        found = info.claim
-        needs_quorum = self._core.member.raft.role in (Role.CANDIDATE, Role.LEADER)
-        for claim, new in claims_in(self._unapplied(), member_id) if needs_quorum else ():
+
+def in_force(view: View, member_id: int) -> Claim | None:
+    """Return the claim to an id by which this member goes.
+
+    A candidate or leader counts its whole log, because any claim in it may be committed: the
+    earlier holder must neither elect this member nor help it to commit. Others count only what
+    they have applied, because that holder may be a leader that has yet to overwrite the claim.
+    """
+    info, found = view.cluster.members.get(member_id), view.recorded(member_id)
+    if info is not None and view.raft.role in (Role.CANDIDATE, Role.LEADER):
+        for claim, new in claims_in(view.unapplied(), member_id):
             if not (new and info.started) and not claim.is_superseded_by(found):
                 found = claim
-        return found
+    return found
 
-    def decide(self) -> None:
-        """Propose or grant the waiting claims, as far as this member may."""
-        core, now = self._core, self._core.loop.time()
-        for member_id, noted in list(self._waiting.items()):
-            info, claim = core.cluster.members.get(member_id), noted.identity.claim
-            if info is None or info.claim == claim or now > noted.at + SEEN_S:
-                del self._waiting[member_id]
-            elif member_id in self._connected:
-                # The id is in use. A claimant that still runs asks again, and one that has
-                # stopped must not get the id at the holder's next restart.
-                del self._waiting[member_id]
-            elif self._may_grant(member_id):
-                self._granted[member_id] = claim.token
-            elif core.member.is_leader and core.cluster.level >= CLAIMS_LEVEL:
-                held = self.in_force(member_id)
-                if held != claim and not is_taken(noted.identity, held, started=info.started):
-                    body = encode_claim(member_id, claim, new=noted.identity.history is None)
-                    core.member.propose_as_leader(Kind.CLAIM, body)
 
-    def _may_grant(self, member_id: int) -> bool:
-        """Return whether both are among an even number of voters, which is not about to change."""
-        raft = self._core.member.raft
-        voters = set(raft.conf_state.voters)
-        if len(voters) % 2 or not voters >= {raft.id, member_id} or self._core.member.installing:
-            return False
-        return all(kind != CONF_CHANGE for _, kind, _ in self._unapplied())
+def _may_grant(view: View, member_id: int) -> bool:
+    """Return whether both are among an even number of voters, which is not about to change."""
+    raft, voters = view.raft, set(view.raft.conf_state.voters)
+    if len(voters) % 2 or not voters >= {raft.id, member_id} or raft.log.snapshot_pending:
+        return False
+    return all(kind != CONF_CHANGE for _, kind, _ in view.unapplied())
 
-    def _unapplied(self) -> list[Entry]:
-        member, log = self._core.member, self._core.member.raft.log
-        first = max(member.applied_index, log.snapshot_index) + 1
-        return log.slice(first, log.last_index + 1, sys.maxsize)
+
+def next_start(
+    last: Identity,
+    recorded: Claim | None,
+    logged: Sequence[Claim],
+    urls: tuple[str, ...],
+    draw: Callable[[], int],
+) -> Identity:
+    """Return a directory's identity for a start under `urls`. `logged` has its log's claims."""
+    known, elsewhere = last.claim == recorded, urls != last.urls
+    # A copy must not share a claim that may be recorded by now, unknown to this directory.
+    if known or last.claim in logged or (elsewhere and not last.moved and last.history is not None):
+        earlier = (last.claim.token, *last.earlier)[:EARLIER_CLAIMS]
+        last = replace(last, claim=Claim(last.claim.number + 1, draw()), earlier=earlier)
+    return replace(last, urls=urls, moved=elsewhere or (last.moved and not known))

@@ -1,4 +1,4 @@
-"""How the members of a new cluster agree on a history, before any of them runs Raft.
+"""How a directory gets its history before it runs Raft: a cluster admits it, or it founds one.
 
 A founder that sees a majority of founders pledges itself to the one with the lowest id that has
 pledged to nobody. The one that collects a majority of pledges draws the history, and names all
@@ -14,22 +14,52 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from dataclasses import replace
-from typing import Final
 
-from kvstore.server.identity.values import History, Identity
-
-SEEN_S: Final = 3.0
-"""How long an introduction counts. Members that are not connected repeat it ten times a second."""
+from kvstore.server.formats import CLAIMS_LEVEL, TAGS_LEVEL
+from kvstore.server.identity.decisions import Action, Decision
+from kvstore.server.identity.values import NO_DATA, SEEN_S, UNNAMED, History, Identity, Introduction
 
 
 class Founding:
-    """The view of one founder."""
+    """A directory without a history. `founders` are the ids in its first member list."""
 
-    def __init__(self, own_id: int, founders: Collection[int]) -> None:
+    def __init__(self, own_id: int, founders: Collection[int], draw: Callable[[], int]) -> None:
+        self.drawn: History | None = None
         self._own_id = own_id
         self._founders = frozenset(founders)
+        self._draw = draw
         self._seen: dict[int, tuple[Identity, float]] = {}
         self._put_off_until = 0.0
+        self._level = TAGS_LEVEL  # a founder that is late must not keep tags from the first terms
+        self._grants: dict[int, tuple[int, int]] = {}
+        """Member that has granted this one's id -> its history and its number of voters."""
+
+    def hear(
+        self, own: Identity, peer: int, theirs: Introduction, decision: Decision, now: float
+    ) -> Identity:
+        """Enter the peer's history if that admits this directory, or else take a `step`."""
+        history = theirs.identity.history
+        if history is not None and decision.action is Action.WAIT:
+            if self._is_admitted_by(own, peer, theirs, history):
+                return replace(own, history=history)
+            self.put_off(now)
+        # A restored directory is meant to replace a running history, but an empty one is not.
+        if decision is Decision.REFUSE_OTHER_SEED and own.seed == NO_DATA:
+            self.put_off(now)
+        if theirs.has_quorum is None and peer in self._founders:
+            self._level = CLAIMS_LEVEL  # it runs 0.5.0, which does not say
+        return self.step(own, now)
+
+    def _is_admitted_by(
+        self, own: Identity, peer: int, theirs: Introduction, history: History
+    ) -> bool:
+        grant = history.id, theirs.voters
+        if theirs.granted == own.claim.token and peer in self._founders:
+            self._grants[peer] = grant
+        granted_by_half = 0 < theirs.voters <= 2 * list(self._grants.values()).count(grant)
+        is_founder = (self._own_id, own.claim.token) in history.founders
+        records_no_claims = history == UNNAMED
+        return theirs.recorded == own.claim or granted_by_half or is_founder or records_no_claims
 
     def see(self, peer: int, identity: Identity, now: float) -> None:
         """Note how another member has introduced itself."""
@@ -43,9 +73,9 @@ class Founding:
     def is_put_off(self, now: float) -> bool:
         return now < self._put_off_until
 
-    def step(self, own: Identity, now: float, draw: Callable[[], int]) -> Identity:
+    def step(self, own: Identity, now: float) -> Identity:
         """Return this founder's next identity, which must be durable before anybody sees it."""
-        if own.seed is None:
+        if own.seed is None or own.history is not None:
             return own
         seed = own.seed
         seen = {peer: each for peer, (each, at) in self._seen.items() if now < at + SEEN_S}
@@ -65,7 +95,8 @@ class Founding:
         if 1 + sum(each.pledge == pledge for each in peers.values()) < majority:
             return own
         named = tuple(sorted((member, each.claim.token) for member, each in present.items()))
-        return replace(own, history=History(draw(), seed=seed, founders=named))
+        self.drawn = History(self._draw(), seed=seed, founders=named, level=self._level)
+        return replace(own, history=self.drawn)
 
 
 def _binds(pledge: tuple[int, int], seen: dict[int, Identity]) -> bool:

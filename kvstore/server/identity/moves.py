@@ -7,18 +7,17 @@ Should they be copies after all, they begin a branch (`branches`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from itertools import islice
 from typing import Final
 
 from kvstore.server.config.config import DEFAULT_LISTEN_PEER_URL, Config
 from kvstore.server.formats import CLAIMS_LEVEL
 from kvstore.server.identity.claims import Claims
-from kvstore.server.identity.founding import SEEN_S
 from kvstore.server.identity.processes import Processes
-from kvstore.server.identity.values import Identity, Introduction
+from kvstore.server.identity.values import SEEN_S, Identity, Introduction
+from kvstore.server.identity.view import View
 from kvstore.server.members.claim import Claim
-from kvstore.server.rpc.core import Core
 
 MAX_PASSED_ON: Final = 16
 MAX_URL_BYTES: Final = 300
@@ -28,11 +27,7 @@ MAX_URL_BYTES: Final = 300
 class Moves:
     """Decides when a moved member may take part, and where to look for others that have moved."""
 
-    def __init__(self, config: Config, core: Core, processes: Processes, claims: Claims) -> None:
-        self._config = config
-        self._cluster = core.cluster
-        self._clock = core.loop.time
-        self._id = core.member.raft.id
+    def __init__(self, processes: Processes, claims: Claims) -> None:
         self._processes = processes
         self._claims = claims
         self._moved: dict[int, tuple[Claim, float]] = {}
@@ -40,76 +35,59 @@ class Moves:
         self._passed_on: dict[int, str] = {}
         """Member id -> the URL under which another member works with it."""
 
-    def is_unexplained(self, member_id: int, identity: Identity) -> bool:
-        """Return whether a directory has moved, and the member list does not know of that."""
-        info = self._cluster.members.get(member_id)
-        recorded = info is not None and info.claim == identity.claim
-        return identity.moved and not recorded and not self._is_listed(member_id, identity.urls)
-
-    def must_wait(self, own: Identity, peer: int, theirs: Introduction) -> bool:
+    def must_wait(self, view: View, peer: int, theirs: Introduction) -> bool:
         """Return whether another member may take part only once its claim is committed."""
-        if not self._may_be_a_copy(peer, theirs):
+        if not self._may_be_a_copy(view, peer, theirs):
             return False
+        return self._original_may_run(peer, theirs) or not self._completes_majority(view, peer)
+
+    def see(self, view: View, peer: int, theirs: Introduction) -> None:
+        """Count a peer that was not refused towards the majority, if it has moved."""
+        if self._may_be_a_copy(view, peer, theirs) and not self._original_may_run(peer, theirs):
+            self._moved = self._still_moved(view) | {peer: (theirs.identity.claim, view.now)}
+
+    def _may_be_a_copy(self, view: View, peer: int, theirs: Introduction) -> bool:
+        """Return whether a directory has moved, and nothing shows that it is the member's own."""
+        can_claim = peer in view.cluster.members and view.cluster.level >= CLAIMS_LEVEL
+        moved = theirs.identity.history is not None and view.has_moved(peer, theirs.identity)
+        accepted = self._processes.living(peer) == theirs.process
+        granted = self._claims.granted(view, peer) == theirs.identity.claim.token
+        at_listed_url = self._processes.is_at_listed_url(peer, theirs.process)
+        return can_claim and moved and not (accepted or granted or at_listed_url)
+
+    def _original_may_run(self, peer: int, theirs: Introduction) -> bool:
         # An original that has fallen silent may be serving behind a partition. Its clone would then
         # draw this member into a second quorum.
-        original_may_run = self._processes.may_be_running(peer) not in (0, theirs.process)
-        if original_may_run or not self._processes.is_preferred(peer, theirs.process):
-            return True
-        self._moved[peer] = theirs.identity.claim, self._clock()
-        return not self._majority_has_moved(own)
+        never_ended = self._processes.may_be_running(peer) not in (0, theirs.process)
+        return never_ended or not self._processes.is_preferred(peer, theirs.process)
 
-    def _may_be_a_copy(self, peer: int, theirs: Introduction) -> bool:
-        """Return whether a directory has moved, and nothing shows that it is the member's own."""
-        return (
-            peer in self._cluster.members
-            and self._processes.living(peer) != theirs.process  # else it is accepted already
-            and self._cluster.level >= CLAIMS_LEVEL
-            and self.is_unexplained(peer, theirs.identity)
-            and self._claims.granted(peer) != theirs.identity.claim.token
-            and not self._processes.is_at_listed_url(peer, theirs.process)
-        )
-
-    def _majority_has_moved(self, own: Identity) -> bool:
-        members, now = self._cluster.members, self._clock()
-        self._moved = {
-            peer: (claim, at)
-            for peer, (claim, at) in self._moved.items()
-            if peer in members and members[peer].claim != claim
-            if now < at + SEEN_S or self._processes.living(peer)
-        }
-        moved = {*self._moved, self._id} if self.is_unexplained(self._id, own) else {*self._moved}
-        voters = {info.id for info in self._cluster.voters()}
+    def _completes_majority(self, view: View, peer: int) -> bool:
+        moved = {peer, *self._still_moved(view)}
+        if view.has_moved(view.raft.id, view.own):
+            moved.add(view.raft.id)
+        voters = {info.id for info in view.cluster.voters()}
         return 2 * len(moved & voters) > len(voters)
 
-    def _is_listed(self, member_id: int, urls: Iterable[str]) -> bool:
-        info = self._cluster.members.get(member_id)
-        return info is not None and not set(urls).isdisjoint(info.peer_urls)
+    def _still_moved(self, view: View) -> dict[int, tuple[Claim, float]]:
+        return {
+            peer: (claim, at)
+            for peer, (claim, at) in self._moved.items()
+            if view.recorded(peer) != claim
+            if view.now < at + SEEN_S or self._processes.living(peer)
+        }
 
-    # Two members that have both moved cannot dial each other at their listed URLs.
-
-    def to_pass_on(self, accepted: Mapping[int, Identity]) -> tuple[tuple[int, str], ...]:
-        """Return (member id, URL) of the accepted members. The receiver's list may be older."""
-        found = (
-            (peer, identity.urls[0])
-            for peer, identity in accepted.items()
-            # A restart need not have the flag.
-            if identity.urls and identity.urls[0] != DEFAULT_LISTEN_PEER_URL
-            if len(identity.urls[0].encode()) <= MAX_URL_BYTES
-        )
-        return tuple(islice(found, MAX_PASSED_ON))
-
-    def hear(self, theirs: Introduction) -> None:
+    def note_urls(self, view: View, theirs: Introduction) -> None:
         """Note the URLs that an accepted member passes on."""
-        self._passed_on |= {i: url for i, url in theirs.elsewhere if i in self._cluster.members}
+        self._passed_on |= {i: url for i, url in theirs.elsewhere if i in view.cluster.members}
 
-    def other_urls(self, own: Identity) -> dict[int, list[str]]:
-        """Return further URLs at which to dial each member. One that has not moved needs none,
-        because the others dial it."""
-        if self._is_listed(self._id, own.urls) or own.urls == (DEFAULT_LISTEN_PEER_URL,):
+    def other_urls(self, view: View, config: Config) -> dict[int, list[str]]:
+        """Return further URLs at which to dial each member, which may have moved too. A member
+        that has not moved needs none, because the others dial it."""
+        own, members, initial = view.own, view.cluster.members, dict(config.initial_cluster)
+        if view.is_listed_at(view.raft.id, own.urls) or own.urls == (DEFAULT_LISTEN_PEER_URL,):
             self._passed_on.clear()
             return {}
-        members, initial = self._cluster.members, dict(self._config.initial_cluster)
-        flag_is_updated = initial.get(self._config.name) == own.urls
+        flag_is_updated = initial.get(config.name) == own.urls
         listed = [url for info in members.values() for url in info.peer_urls]
         swapped = not set(own.urls).isdisjoint(listed)
         return {
@@ -120,3 +98,15 @@ class Moves:
             ]
             for peer, info in members.items()
         }
+
+
+def urls_to_pass_on(accepted: Mapping[int, Identity]) -> tuple[tuple[int, str], ...]:
+    """Return (member id, URL) of the accepted members. The receiver's list may be older."""
+    found = (
+        (peer, identity.urls[0])
+        for peer, identity in accepted.items()
+        # A restart need not have the flag.
+        if identity.urls and identity.urls[0] != DEFAULT_LISTEN_PEER_URL
+        if len(identity.urls[0].encode()) <= MAX_URL_BYTES
+    )
+    return tuple(islice(found, MAX_PASSED_ON))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container
 from typing import Final
 
+from kvstore.server.identity.values import SEEN_S
 from kvstore.server.peer.stats import Stats
 
 SILENT_S: Final = 3.0
@@ -12,13 +13,16 @@ SILENT_S: Final = 3.0
 and its machine may have gone without closing anything."""
 HEAD_START_S: Final = 3.0
 """Time for which a process at a member's listed URL is preferred to one that only dials in."""
+DUPLICATE_S: Final = 10.0
+"""Time for which a peer must go on working with another process of this member's id before that
+counts. It takes a moment to notice that a predecessor has died."""
 
 
 class Processes:
     """The processes that have introduced themselves to this member, by their random tokens."""
 
     def __init__(self, stats: Stats, clock: Callable[[], float]) -> None:
-        self._stats = stats
+        self.stats = stats
         self._clock = clock
         self._heard: dict[int, tuple[int, float]] = {}
         """Member id -> bytes received from it, and when that number last grew."""
@@ -26,6 +30,8 @@ class Processes:
         """Member id -> the process that last answered at its listed URL, and when."""
         self._unlisted: dict[int, tuple[int, float]] = {}
         """Member id -> the last other process, and when it was first seen."""
+        self._duplicates: dict[int, tuple[float, float]] = {}
+        """Member id -> when it first and last said that another process has this member's id."""
 
     def see(self, peer: int, process: int, listed: bool) -> bool:
         """Note an introduction. Return whether it is the first of a process that has dialed in."""
@@ -50,27 +56,39 @@ class Processes:
 
     def accept(self, peer: int, process: int) -> bool:
         """Let a process speak for a member. Return whether it succeeds another one."""
-        before = self._stats.processes.get(peer, process)
-        self._stats.processes[peer] = process
-        self._stats.ended.discard(peer)
-        self._heard[peer] = self._stats.received[peer], self._clock()
+        before = self.stats.processes.get(peer, process)
+        self.stats.processes[peer] = process
+        self.stats.ended.discard(peer)
+        self._heard[peer] = self.stats.received[peer], self._clock()
         return before != process
 
     def living(self, peer: int) -> int:
         """Return the process that is connected for a member and not silent, or 0."""
-        if peer not in self._stats.connected or peer not in self._heard:
+        if peer not in self.stats.connected or peer not in self._heard:
             return 0
         received, at = self._heard[peer]
-        heard = received != self._stats.received[peer] or self._clock() < at + SILENT_S
-        return self._stats.processes.get(peer, 0) if heard else 0
+        heard = received != self.stats.received[peer] or self._clock() < at + SILENT_S
+        return self.stats.processes.get(peer, 0) if heard else 0
 
     def may_be_running(self, peer: int) -> int:
         """Return the process that was accepted last, or 0 if it is known to have ended."""
-        return 0 if peer in self._stats.ended else self._stats.processes.get(peer, 0)
+        return 0 if peer in self.stats.ended else self.stats.processes.get(peer, 0)
+
+    def hear_of_duplicate(self, peer: int, reported: bool) -> bool:
+        """Note whether a peer reports a duplicate of this member. Return whether that counts."""
+        now = self._clock()
+        first, last = self._duplicates.pop(peer, (now, now))
+        since = first if now < last + DUPLICATE_S else now
+        if reported:
+            self._duplicates[peer] = since, now
+        return reported and now > since + DUPLICATE_S
+
+    def has_duplicate(self) -> bool:
+        return any(self._clock() < last + SEEN_S for _, last in self._duplicates.values())
 
     def tick(self) -> None:
         """Note which processes have sent something."""
-        stats, now = self._stats, self._clock()
+        stats, now = self.stats, self._clock()
         for peer, (received, _) in list(self._heard.items()):
             if peer not in stats.processes:
                 del self._heard[peer]
@@ -79,7 +97,7 @@ class Processes:
 
     def forget_all_but(self, members: Container[int]) -> None:
         """Drop silent processes of ids that are neither listed nor connected."""
-        stats, now = self._stats, self._clock()
+        stats, now = self.stats, self._clock()
         for peer, (_, at) in list(self._heard.items()):
             if peer not in members and peer not in stats.connected and now >= at + SILENT_S:
                 for table in (self._heard, self._listed, self._unlisted, stats.processes):

@@ -1,10 +1,5 @@
 """The identity of a data directory: the history of its data, and its claim to a member id.
 
-Raft's proof assumes that a member is one log, and that all logs continue one history. Ids cannot
-vouch for that, because the same flags give the same ids on an empty disk. So two members introduce
-themselves before they exchange any Raft message. Only values and rules live here;
-`main.identities` acts on them.
-
 The data directory and the peer protocol both hold these values as UTF-8 JSON. The `decode`
 functions raise ValueError for anything else.
 """
@@ -13,7 +8,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import asdict, dataclass
-from enum import StrEnum
+from enum import Enum, auto
 from typing import Any, Final
 
 from kvstore.server.formats import CLAIMS_LEVEL
@@ -26,6 +21,24 @@ FORCED: Final = "forced"
 """The seed of a history that ``--force-new-cluster`` began. No founder has it."""
 EARLIER_CLAIMS: Final = 64
 """How many of its claims a directory remembers, besides the latest."""
+SEEN_S: Final = 3.0
+"""How long an introduction counts. Members that are not connected repeat it ten times a second."""
+
+
+class Relation(Enum):
+    """How the data of a peer relates to that of this member."""
+
+    SAME_BRANCH = auto()  # the committed entries of one begin with those of the other
+    UNKNOWN = auto()  # nothing shows a difference so far
+    OTHER_BRANCH = auto()
+    OTHER_SEED = auto()  # one has no history yet, and they began with different data
+    OTHER_HISTORY = auto()
+    EARLIER_RELEASE = auto()  # it has no identity, and this member needs it to have one
+    OTHER_CLUSTER = auto()
+
+    @property
+    def allows_one_history(self) -> bool:
+        return self in (Relation.SAME_BRANCH, Relation.UNKNOWN, Relation.OTHER_BRANCH)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +96,22 @@ class Identity:
             return self.earlier[back - 1] != recorded.token
         return self.claim.is_superseded_by(recorded)
 
+    def finds_id_taken(self, recorded: Claim | None, started: bool) -> bool:
+        """Return whether a member id, as a member list has it, belongs to another directory."""
+        started_elsewhere = started and self.history is None and recorded != self.claim
+        return started_elsewhere or self.is_superseded_by(recorded)
+
+    def relation_to(self, other: Identity) -> Relation:
+        """Return why two directories can never be of one cluster, or else UNKNOWN."""
+        if self.history is None or other.history is None:
+            seeds = {each.history.seed if each.history else each.seed for each in (self, other)}
+            return Relation.OTHER_SEED if len(seeds - {None}) > 1 else Relation.UNKNOWN
+        if UNNAMED in (self.history, other.history):
+            same = self.history.inherited and other.history.inherited  # one has yet to learn the id
+        else:
+            same = self.history.id == other.history.id
+        return Relation.UNKNOWN if same else Relation.OTHER_HISTORY
+
 
 @dataclass(frozen=True, slots=True)
 class Introduction:
@@ -116,32 +145,8 @@ class Introduction:
     elsewhere: tuple[tuple[int, str], ...] = ()
 
 
-class Conflict(StrEnum):
-    """Why two members must not work together. The values are labels of a metric."""
-
-    HISTORY = "history"
-    SNAPSHOT = "snapshot"
-    DIRECTORY = "directory"
-    BRANCH = "branch"
-
-
-def conflict_between(one: Identity, other: Identity) -> Conflict | None:
-    """Return why the data of two directories can never be that of one cluster, if so."""
-    if one.history is None or other.history is None:
-        seeds = {each.history.seed if each.history else each.seed for each in (one, other)}
-        return Conflict.SNAPSHOT if len(seeds - {None}) > 1 else None
-    if UNNAMED in (one.history, other.history):
-        same = one.history.inherited and other.history.inherited  # one has yet to learn the id
-    else:
-        same = one.history.id == other.history.id
-    return None if same else Conflict.HISTORY
-
-
-def is_taken(claimant: Identity, recorded: Claim | None, *, started: bool) -> bool:
-    """Return whether a member id, as a member list has it, belongs to another directory."""
-    if started and claimant.history is None and recorded != claimant.claim:
-        return True
-    return claimant.is_superseded_by(recorded)
+WITHOUT_IDENTITY: Final = Introduction(Identity(0, Claim(0, 0), UNNAMED), process=0)
+"""Stands for a peer that sends no introduction: one of an earlier release or another cluster."""
 
 
 def encode(value: Identity | Introduction) -> bytes:

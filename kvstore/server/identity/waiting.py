@@ -1,22 +1,16 @@
-"""Finds out why a member has no leader, and logs the step that helps in that state."""
+"""Finds out why a member has no leader, and which step helps in that state."""
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from kvstore.server.config.config import Config
 from kvstore.server.identity import advice
-from kvstore.server.identity.founding import SEEN_S
-from kvstore.server.identity.values import Identity
+from kvstore.server.identity.decisions import Decision
+from kvstore.server.identity.values import SEEN_S, Introduction
+from kvstore.server.identity.view import View
 from kvstore.server.problems import REPEAT_S
-from kvstore.server.rpc.core import Core
 from raft import untagged
-
-log = logging.getLogger("server")
 
 PATIENCE_S: Final = 5.0
 """Time without a leader after which a member says what it waits for."""
@@ -36,108 +30,87 @@ class Reason(StrEnum):
     """The members that have a quorum are on another branch."""
 
 
-@dataclass(frozen=True, slots=True)
-class Heard:
-    """The facts from the last introduction of a member."""
-
-    urls: tuple[str, ...]
-    has_quorum: bool
-    other_branch: bool
-    waits: Reason | None
-    """Why this member lets it wait."""
+_OF_PEER: Final = {
+    Decision.WAIT_PEER_IS_NEW: Reason.NEW,
+    Decision.WAIT_PEER_HAS_MOVED: Reason.MOVED,
+}
 
 
 class Waiting:
-    """See the module docstring.
+    """The recent decisions on all peers, and their sum for this member.
 
     Attributes:
         reason: why this member waits, if it does so for more than a quorum.
         others_serve: whether it waits beside members that have a quorum.
         advice: the step that helps now; empty while there is a leader.
-        on_waiting: called again and again while it waits.
     """
 
-    def __init__(self, config: Config, core: Core, meet_again: Callable[[], None]) -> None:
-        """Args: meet_again: has the connected members introduce themselves once more."""
+    def __init__(self, directories: str, election_s: float, now: float) -> None:
         self.reason: Reason | None = None
         self.others_serve = False
-        self.on_waiting: Callable[[], None] = lambda: None
-        self._config = config
-        self._core = core
-        self._heard: dict[int, tuple[Heard, float]] = {}
-        self._meet_again = meet_again
-        self._led_at = self._met_at = core.loop.time()
         self.advice, self._log_at = "", 0.0
+        self._directories = directories
+        self._patience_s = max(PATIENCE_S, ELECTIONS * election_s)
+        self._heard: dict[int, tuple[Introduction, Decision, float]] = {}
+        self._led_at = self._met_at = now
 
-    def hear(self, peer: int, heard: Heard) -> None:
-        if peer in self._core.cluster.members or heard.has_quorum:
-            # Strangers share one place, because any number of them may come.
-            place = peer if peer in self._core.cluster.members else 0
-            self._heard[place] = heard, self._core.loop.time()
+    def hear(self, view: View, peer: int, theirs: Introduction, decision: Decision) -> None:
+        if peer in view.cluster.members:
+            self._heard[peer] = theirs, decision, view.now
+        elif theirs.has_quorum:  # strangers share one place, because any number of them may come
+            self._heard[0] = theirs, decision, view.now
 
-    def members(self) -> dict[int, Reason]:
+    def members(self, own_id: int) -> dict[int, Reason]:
         """Return the members that are known to wait, this one included."""
-        found = {peer: each.waits for peer, (each, _) in self._heard.items() if peer and each.waits}
-        return found | ({self._core.member.raft.id: self.reason} if self.reason else {})
+        found = {peer: _OF_PEER.get(decision) for peer, (_, decision, _) in self._heard.items()}
+        return {i: reason for i, reason in (found | {own_id: self.reason}).items() if i and reason}
 
-    def tick(self, now: float, own: Identity, *, moved: bool, cluster_exists: bool) -> None:
-        """Update the attributes, and log the advice when it has changed.
+    def is_meeting_due(self, now: float) -> bool:
+        """Return True now and then without a leader: connected peers may have found a quorum."""
+        if due := now > max(self._led_at, self._met_at) + MEET_S:
+            self._met_at = now
+        return due
+
+    def tick(self, view: View, *, cluster_exists: bool) -> bool:
+        """Update the attributes. Return whether the advice is due to be logged.
 
         Args:
-            moved: this directory has moved, and the member list does not know of that.
-            cluster_exists: it has no history, and has met a member with one.
+            cluster_exists: this directory has no history, and has met a member with one.
         """
-        self._heard = {i: (each, at) for i, (each, at) in self._heard.items() if now < at + SEEN_S}
-        if self._core.member.raft.leader:
+        now = view.now
+        self._heard = {i: heard for i, heard in self._heard.items() if now < heard[2] + SEEN_S}
+        if view.raft.leader:
             self._led_at, self.reason, self.others_serve, self.advice = now, None, False, ""
-            return
-        if now > max(self._led_at, self._met_at) + MEET_S:
-            # They may have found a quorum without this member since they connected, or a branch.
-            self._met_at = now
-            self._meet_again()
-        heard = [each for each, _ in self._heard.values()]
-        serving_apart = [each for each in heard if each.has_quorum and each.other_branch]
-        left_behind = bool(serving_apart)
-        patience_s = max(PATIENCE_S, ELECTIONS * self._core.election_s)
-        if now < self._led_at + patience_s and not left_behind:
-            return
-        self.others_serve = any(each.has_quorum for each in heard)
-        if left_behind:
-            urls = sorted(url for each in serving_apart for url in each.urls)
-            self.reason, text = Reason.BRANCH, advice.left_behind(self._config.directories, urls)
-        elif own.history is None:
-            self.reason = Reason.NEW
-            text = advice.not_admitted(
-                own, cluster_exists=cluster_exists, others_serve=self.others_serve
-            )
-        elif moved:
-            self.reason, text = Reason.MOVED, self._for_moved(own)
-        else:
-            self.reason, text = None, self._for_quorum(heard)
-        self.on_waiting()
+            return False
+        others_serve = any(theirs.has_quorum for theirs, _, _ in self._heard.values())
+        reason, text = self._diagnose(view, others_serve, cluster_exists)
+        if now < self._led_at + self._patience_s and reason is not Reason.BRANCH:
+            return False
         if text != self.advice:
             # A change may be progress, such as a member's return. Give the election its time.
-            is_first = not self.advice or left_behind
-            self.advice, self._log_at = text, now + (0 if is_first else patience_s / 2)
-        if now >= self._log_at:
+            at_once = not self.advice or reason is Reason.BRANCH
+            self._log_at = now + (0 if at_once else self._patience_s / 2)
+        self.reason, self.others_serve, self.advice = reason, others_serve, text
+        if due := now >= self._log_at:
             self._log_at = now + REPEAT_S
-            log.log(logging.ERROR if left_behind else logging.WARNING, "%s", text)
+        return due
 
-    def _for_moved(self, own: Identity) -> str:
-        own_id, members = self._core.member.raft.id, self._core.cluster.members
-        if self.others_serve:
-            return advice.moved(advice.update_steps(own_id, own.urls, members.values()))
-        info = members.get(own_id)
-        return advice.moved_without_quorum(info.peer_urls if info else ())
-
-    def _for_quorum(self, heard: list[Heard]) -> str:
-        if self.others_serve:
-            return advice.OTHERS_SERVE
-        if moved := [peer for peer, reason in self.members().items() if reason is Reason.MOVED]:
-            return advice.others_have_moved(moved)
-        entries = self._core.member.raft.log
-        return advice.no_quorum(
-            untagged(entries.last_term),
-            entries.last_index,
-            branches=any(each.other_branch for each in heard),
-        )
+    def _diagnose(
+        self, view: View, others_serve: bool, cluster_exists: bool
+    ) -> tuple[Reason | None, str]:
+        own, raft, heard = view.own, view.raft, self._heard.values()
+        apart = [each for each, decision, _ in heard if decision is Decision.REFUSE_OTHER_BRANCH]
+        if serving := [each.identity for each in apart if each.has_quorum]:
+            urls = sorted(url for each in serving for url in each.urls)
+            return Reason.BRANCH, advice.left_behind(self._directories, urls)
+        if own.history is None:
+            return Reason.NEW, advice.not_admitted(own, cluster_exists, others_serve)
+        if view.has_moved(raft.id, own):
+            return Reason.MOVED, advice.moved(view, others_serve)
+        if others_serve:
+            return None, advice.OTHERS_SERVE
+        waits = self.members(raft.id).items()
+        if moved := [i for i, reason in waits if reason is Reason.MOVED and i != raft.id]:
+            return None, advice.others_have_moved(moved)
+        term = untagged(raft.log.last_term)
+        return None, advice.no_quorum(term, raft.last_index, branches=bool(apart))

@@ -156,7 +156,7 @@ class ServerMetrics:
             values["kvstore_server_others_serve"] = int(identities.waiting.others_serve)
             values["kvstore_server_member_waiting"] = {
                 (f"{member_id:x}", reason.value): 1
-                for member_id, reason in identities.waiting.members().items()
+                for member_id, reason in identities.waiting.members(member.raft.id).items()
             }
         return values
 

@@ -12,8 +12,8 @@ from kvstore.client.settings import Settings
 from kvstore.dashboard.monitor.diagnosis import MAX_LAG, problems_of, summary_of
 from kvstore.dashboard.monitor.metrics import Metrics
 from kvstore.dashboard.monitor.state import ClusterState, Comparison, Link, MemberState
-from kvstore.server.identity.values import Conflict
 from kvstore.server.identity.waiting import Reason
+from kvstore.server.main.identities import METRIC_LABELS
 
 
 def cluster(links=(), **last):
@@ -124,7 +124,9 @@ ANY_MEMBER = st.fixed_dictionaries(
         "lag": st.sampled_from([None, MAX_LAG + 1]),
         "alarms": st.lists(st.tuples(st.sampled_from(["NOSPACE", "CORRUPT"]), IDS), max_size=1),
         "unreachable_peers": st.lists(IDS, max_size=1),
-        "refused_peers": st.lists(st.tuples(IDS, st.sampled_from(list(Conflict))), max_size=2),
+        "refused_peers": st.lists(
+            st.tuples(IDS, st.sampled_from(sorted({*METRIC_LABELS.values()}))), max_size=2
+        ),
         "waiting": st.lists(st.tuples(IDS, st.sampled_from(list(Reason))), max_size=1),
     },
     optional={"endpoint": st.just(""), "version": st.just("3.6.0")},

@@ -6,18 +6,24 @@ from itertools import product
 import pytest
 
 from kvstore.server.identity import advice
-from kvstore.server.identity.values import NO_DATA, UNNAMED, Conflict, History, Identity
+from kvstore.server.identity.decisions import Decision
+from kvstore.server.identity.values import NO_DATA, UNNAMED, History, Identity
 from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import MemberInfo
+from tests.server.identity.states import BOTH, DIRECTORY, Member, introduction
 
-BOTH = (False, True)
-DIRECTORY = "/data/m1"
 URLS = ("http://a:1", "http://b:2")
 FLAG_VALUE = "http://a:1,http://b:2"
 
 
 def directory(history=None, seed=NO_DATA, pledge=None):
-    return Identity(9, Claim(1, 1), history, seed, pledge)
+    return Identity(9, Claim(1, 1), history, seed, pledge, URLS)
+
+
+def explain(decision, serves=False, they_serve=None, own=None, other=None):
+    view = Member(own_id=0xAB).view._replace(own=own or directory())
+    theirs = introduction(2, other or directory(), has_quorum=they_serve)
+    return advice.explain(decision, view, theirs, DIRECTORY, serves)
 
 
 def check(text, *facts, replace_own=False, replace_other=False, force=False):
@@ -34,27 +40,35 @@ def test_a_lost_member_is_replaced_only_with_a_quorum_and_forced_only_without(ot
     remedy = advice.if_lost(DIRECTORY, others_serve)
     remedies = {"replace_own": others_serve is not False, "force": not others_serve}
     assert (f"move {DIRECTORY} aside" in remedy) == remedies["replace_own"]
-    text = advice.bootstrapped(0xAB, DIRECTORY, others_serve)
+    text = explain(Decision.STOP_BOOTSTRAPPED, they_serve=others_serve)
     check(text, "member ab has already been bootstrapped", DIRECTORY, remedy, **remedies)
-    text = advice.superseded(0xAB, DIRECTORY, others_serve)
+    text = explain(Decision.STOP_SUPERSEDED, they_serve=others_serve)
     check(text, "member ab ", DIRECTORY, remedy, **remedies)
 
 
 def test_a_member_that_exits_names_its_id_and_its_directory():
-    check(advice.runs_twice(0xAB, DIRECTORY), "member ab ", DIRECTORY, "--name")
-    check(advice.removed(0xAB, DIRECTORY), "(ab)", DIRECTORY, "--join")
+    check(explain(Decision.STOP_DUPLICATE), "member ab ", DIRECTORY, "--name")
+    check(explain(Decision.STOP_REMOVED), "(ab)", DIRECTORY, "--join")
     text, remedy = (
-        advice.in_other_cluster(0xAB, 0xCD, DIRECTORY),
+        explain(Decision.STOP_OTHER_CLUSTER),
         advice.if_lost(DIRECTORY, None),
     )
-    check(text, "(cd)", "member ab ", DIRECTORY, remedy, replace_own=True, force=True)
+    check(text, FLAG_VALUE, "member ab ", DIRECTORY, remedy, replace_own=True, force=True)
 
 
 def test_a_member_is_told_to_join_only_a_side_that_serves():
     for serves, they_serve in product(BOTH, BOTH):
-        check(advice.other_directory(serves=serves), "another data directory", replace_other=serves)
-        check(advice.restored_again(they_serve=they_serve), "snapshot", replace_own=they_serve)
-        text = advice.other_branch(URLS, serves=serves, they_serve=they_serve)
+        check(
+            explain(Decision.REFUSE_OTHER_DIRECTORY, serves),
+            "another data directory",
+            replace_other=serves,
+        )
+        check(
+            explain(Decision.REFUSE_RESTORED_AGAIN, serves, they_serve),
+            "snapshot",
+            replace_own=they_serve,
+        )
+        text = explain(Decision.REFUSE_OTHER_BRANCH, serves, they_serve)
         check(text, FLAG_VALUE, "branches", replace_other=serves)
         assert ("export" in text) == (serves and they_serve)
     check(advice.left_behind(DIRECTORY, URLS), *URLS, DIRECTORY, replace_own=True)
@@ -71,11 +85,11 @@ DESCRIPTIONS = {
 
 def test_a_conflict_describes_the_data_of_both_sides_and_how_to_keep_that_of_one_that_serves():
     for own, other, serves, they_serve in product(DESCRIPTIONS, DESCRIPTIONS, BOTH, BOTH):
-        conflict = Conflict.HISTORY if own.history and other.history else Conflict.SNAPSHOT
-        text = advice.of_conflict(conflict, own, other, serves=serves, they_serve=they_serve)
+        restores = not (own.history and other.history)
+        decision = Decision.REFUSE_OTHER_SEED if restores else Decision.REFUSE_OTHER_HISTORY
+        text = explain(decision, serves, they_serve, own, other)
         facts = DESCRIPTIONS[other], "this member", DESCRIPTIONS[own]
         check(text, *facts, replace_own=they_serve, replace_other=serves)
-        restores = conflict is Conflict.SNAPSHOT
         assert ("same snapshot" in text) == restores
         assert ("discard" in text) == (restores and they_serve and not serves)
 
@@ -99,9 +113,13 @@ def test_a_new_directory_says_whom_it_waits_for():
 
 def test_a_move_is_reported_with_its_urls_ids_and_commands():
     update = advice.update_steps(0xAB, ["http://new:1"], [])
-    check(advice.moved(update), "copy", update)
     check(advice.listed_elsewhere(URLS, update), FLAG_VALUE, update)
-    check(advice.moved_without_quorum(URLS), f"--initial-advertise-peer-urls={FLAG_VALUE} ")
+    member = Member()
+    member.cluster.update(1, URLS)
+    check(
+        advice.moved(member.view, others_serve=False),
+        f"--initial-advertise-peer-urls={FLAG_VALUE} ",
+    )
     check(advice.others_have_moved([0xCD, 0xAB]), "ab, cd")
 
 

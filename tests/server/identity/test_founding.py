@@ -7,8 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.server.identity.founding import SEEN_S, Founding
-from kvstore.server.identity.values import NO_DATA, History, Identity
+from kvstore.server.formats import TAGS_LEVEL
+from kvstore.server.identity.founding import Founding
+from kvstore.server.identity.values import NO_DATA, SEEN_S, History, Identity
 from kvstore.server.members.claim import Claim
 
 NOW = 100.0
@@ -32,8 +33,8 @@ class Founders:
     def __init__(self, size):
         self.ids = range(1, size + 1)
         self.own = {i: founder(i, seed=NO_DATA) for i in self.ids}
-        self.views = {i: Founding(i, self.ids) for i in self.ids}
-        self.draws = count(1)
+        self.draw = count(1).__next__
+        self.views = {i: Founding(i, self.ids, self.draw) for i in self.ids}
 
     def hear(self, one, other):
         own, theirs = self.own[one], self.own[other]
@@ -45,7 +46,7 @@ class Founders:
                 return
             self.views[one].put_off(0.0)
         self.views[one].see(other, theirs, 0.0)
-        self.own[one] = self.views[one].step(own, 0.0, self.draws.__next__)
+        self.own[one] = self.views[one].step(own, 0.0)
 
 
 @given(st.data(), st.integers(2, 7))
@@ -56,7 +57,7 @@ def test_founders_draw_one_history_whatever_the_order_of_meetings_and_crashes(da
     for (one, other), crash in data.draw(meetings):
         founders.hear(one, other)
         if crash:
-            founders.views[one] = Founding(one, founders.ids)
+            founders.views[one] = Founding(one, founders.ids, founders.draw)
     for pair in data.draw(st.permutations(pairs)) * size * 2:
         founders.hear(*pair)
     histories = [own.history.id for own in founders.own.values() if own.history]
@@ -76,7 +77,7 @@ def test_a_founder_that_sees_a_majority_pledges_to_the_lowest_or_founds_with_the
         loyal | {"history": History(3)},
     )
     for states in product(counted + ignored, repeat=len(others)):
-        view, present = Founding(own_id, ids), {own_id: free}
+        view, present = Founding(own_id, ids, draw), {own_id: free}
         view.see(9, founder(9, **loyal), NOW)
         for peer, state in zip(others, states, strict=True):
             if state is not None:
@@ -89,23 +90,23 @@ def test_a_founder_that_sees_a_majority_pledges_to_the_lowest_or_founds_with_the
             expected = replace(own, pledge=pledge_to(lowest))
         elif 2 * (1 + states.count(loyal)) > size:
             named = tuple(map(pledge_to, sorted(present)))
-            expected = replace(own, history=History(7, seed="s", founders=named))
-        assert view.step(own, NOW, draw) == expected, states
+            expected = replace(own, history=History(7, seed="s", founders=named, level=TAGS_LEVEL))
+        assert view.step(own, NOW) == expected, states
 
 
 def test_a_member_that_joins_founds_nothing():
     joiner = founder(1, seed=None)
-    assert Founding(1, [1]).step(joiner, NOW, draw) == joiner
+    assert Founding(1, [1], draw).step(joiner, NOW) == joiner
 
 
 def test_an_introduction_counts_and_a_founding_is_put_off_only_for_a_while():
     for age_s in (0, SEEN_S - 0.25, SEEN_S, SEEN_S + 1):
         recent = age_s < SEEN_S
-        seeing, waiting = Founding(1, (1, 2, 3)), Founding(1, [1])
+        seeing, waiting = Founding(1, (1, 2, 3), draw), Founding(1, [1], draw)
         seeing.see(2, founder(2, pledge=pledge_to(1)), NOW)
         waiting.put_off(NOW)
-        assert bool(seeing.step(founder(1), NOW + age_s, draw).history) == recent
-        assert bool(waiting.step(founder(1), NOW + age_s, draw).history) != recent
+        assert bool(seeing.step(founder(1), NOW + age_s).history) == recent
+        assert bool(waiting.step(founder(1), NOW + age_s).history) != recent
         assert waiting.is_put_off(NOW + age_s) == recent
 
 
@@ -113,17 +114,17 @@ def test_a_pledge_ends_only_when_its_receiver_is_seen_to_have_given_up_or_finish
     own = founder(3, pledge=pledge_to(2))
     endings = ({"claim": Claim(1, 999)}, {"pledge": pledge_to(1)}, {"history": History(3)})
     for state, age_s, size in product(({}, *endings), (0, SEEN_S), (3, 7)):
-        view = Founding(3, range(1, size + 1))
+        view = Founding(3, range(1, size + 1), draw)
         view.see(1, founder(1), NOW)
         view.see(2, founder(2, **state), NOW - age_s)
         released = founder(3, pledge=pledge_to(1) if size == 3 else None)
-        assert view.step(own, NOW, draw) == (released if state and not age_s else own)
+        assert view.step(own, NOW) == (released if state and not age_s else own)
 
 
 def test_a_founder_that_has_pledged_no_longer_counts_on_the_pledges_that_it_had():
-    view = Founding(2, (1, 2, 3))
+    view = Founding(2, (1, 2, 3), draw)
     view.see(3, founder(3, pledge=pledge_to(2)), NOW)
     view.see(1, founder(1), NOW)
-    pledged = view.step(founder(2), NOW, draw)
+    pledged = view.step(founder(2), NOW)
     view.see(1, founder(1, history=History(3)), NOW)
-    assert view.step(pledged, NOW, draw) == founder(2)
+    assert view.step(pledged, NOW) == founder(2)

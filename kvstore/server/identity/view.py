@@ -1,0 +1,71 @@
+"""This member at one moment. The state machines of this package read it, and never change it."""
+
+from __future__ import annotations
+
+import sys
+from typing import NamedTuple
+
+from kvstore.server.identity.decisions import Facts
+from kvstore.server.identity.values import Identity, Introduction, Relation
+from kvstore.server.members.claim import Claim
+from kvstore.server.members.cluster import Cluster
+from raft import Entry, Raft
+
+
+class View(NamedTuple):
+    now: float
+    own: Identity
+    raft: Raft
+    cluster: Cluster
+    applied_index: int
+    has_data: bool  # keys, leases or users, or else entries from before this start to apply
+
+    def facts(self, theirs: Introduction, relation: Relation) -> Facts:
+        """Return the facts that need no memory of earlier introductions."""
+        own = self.own
+        return Facts(
+            relation,
+            has_history=own.history is not None,
+            is_empty=self.is_empty,
+            serves=bool(self.raft.leader) and self.is_recorded,
+            is_sole_voter=self.is_sole_voter,
+            peer_has_history=theirs.identity.history is not None,
+            peer_has_quorum=bool(theirs.has_quorum),
+            id_superseded=own.is_superseded_by(theirs.recorded),
+            id_started=theirs.started and theirs.recorded != own.claim,
+            id_removed=theirs.removed,
+        )
+
+    @property
+    def is_empty(self) -> bool:
+        history = self.own.history
+        if history is None:
+            return not self.own.seed
+        return not (history.seed or history.inherited or self.has_data)
+
+    @property
+    def is_recorded(self) -> bool:
+        """Whether the member list has the claim of this start."""
+        return self.recorded(self.raft.id) == self.own.claim
+
+    @property
+    def is_sole_voter(self) -> bool:
+        return self.raft.conf_state.voters == (self.raft.id,)
+
+    def recorded(self, member_id: int) -> Claim | None:
+        info = self.cluster.members.get(member_id)
+        return info.claim if info else None
+
+    def is_listed_at(self, member_id: int, urls: tuple[str, ...]) -> bool:
+        info = self.cluster.members.get(member_id)
+        return info is not None and not set(urls).isdisjoint(info.peer_urls)
+
+    def has_moved(self, member_id: int, identity: Identity) -> bool:
+        """Return whether a directory has new peer URLs, and the member list does not know of it."""
+        recorded = self.recorded(member_id) == identity.claim
+        return identity.moved and not recorded and not self.is_listed_at(member_id, identity.urls)
+
+    def unapplied(self) -> list[Entry]:
+        log = self.raft.log
+        first = max(self.applied_index, log.snapshot_index) + 1
+        return log.slice(first, log.last_index + 1, sys.maxsize)
