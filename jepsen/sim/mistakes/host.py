@@ -250,10 +250,9 @@ class Host:
         parts.router.on_failure = self.loop.fail
 
     def _check_stop(self) -> None:
-        """A member that serves may be stopped by one of its history only if that has a leader."""
-        same_history = self.sender.directory.history is self.directory.history
+        """A member that serves may be stopped only by one that has a leader."""
         for host in self.hosts.all:
-            if host.speaker is self.sender and same_history and host.leader is None:
+            if host.speaker is self.sender and host.leader is None:
                 stop = f"{host.name} has no quorum, and stops {self.name}, which serves"
                 self.loop.fail(Violation(stop))
 

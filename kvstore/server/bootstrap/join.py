@@ -71,7 +71,9 @@ class Remote:
         if not self.history:
             return None
         voters = {info.id for info in self.members.values() if not info.is_learner}
-        return 2 * (1 + len(self.connected & voters - {member_id})) > len(voters)
+        is_learner = self.answerer in self.members.keys() - voters
+        present = len(self.connected & voters - {member_id}) + (0 if is_learner else 1)
+        return 2 * present > len(voters)
 
     def expects_data_of(self, member_id: int) -> bool:
         """Return whether a member has run in that cluster, or should have been restored with it."""

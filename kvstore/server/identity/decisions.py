@@ -82,7 +82,7 @@ def decide(facts: Facts) -> Decision:
     # A copy from when this member was alone needs nobody, so only a stop keeps it from serving.
     outvoted = same_history and facts.is_sole_voter and facts.peer_has_quorum
     # A directory without data loses nothing when it yields to a history that is not its own.
-    peer_prevails = facts.peer_has_history
+    peer_prevails = facts.peer_has_history and (facts.peer_has_quorum or not facts.serves)
     yields = facts.is_empty and not same_history and peer_prevails
     taken = facts.id_superseded or facts.id_started
     holder_never_started = facts.id_superseded and not facts.id_started

@@ -6,7 +6,7 @@ import sys
 from typing import NamedTuple
 
 from kvstore.server.identity.decisions import Facts
-from kvstore.server.identity.values import Identity, Introduction, Relation
+from kvstore.server.identity.values import UNNAMED, Identity, Introduction, Relation
 from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import Cluster
 from raft import Entry, Raft
@@ -27,7 +27,8 @@ class View(NamedTuple):
             relation,
             has_history=own.history is not None,
             is_empty=self.is_empty,
-            serves=bool(self.raft.leader) and self.is_recorded,
+            # A history without an id records no claims.
+            serves=bool(self.raft.leader) and (self.is_recorded or own.history == UNNAMED),
             is_sole_voter=self.is_sole_voter,
             peer_has_history=theirs.identity.history is not None,
             peer_has_quorum=bool(theirs.has_quorum),

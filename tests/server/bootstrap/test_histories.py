@@ -115,11 +115,14 @@ def alone_while_its_cluster_is_down(hosts):
     return m1.start().serves(), m2
 
 
-@pytest.mark.long
-def test_an_empty_member_that_an_obsolete_cluster_has_stopped_starts_again(hosts):
+def test_a_leftover_member_stops_an_empty_lone_member_only_before_that_serves(hosts):
     m1, m2 = alone_while_its_cluster_is_down(hosts)
     m2.start()
-    assert "is obsolete, stop its members" in m1.refusal()
+    assert m1.logs("is obsolete, stop its members").client.value("k") is None
+    code, said = m1.status()
+    assert code == 1 and "different histories" in said, said
+    m1.stop()
+    assert "is obsolete, stop its members" in m1.start().refusal()
     m2.kill()
     assert m1.start().serves().client.put("k", "v")
 
@@ -164,6 +167,33 @@ def test_a_majority_on_empty_disks_does_not_overwrite_the_member_with_the_data(h
     m2.kill(), m1.mount()
     m1.start()
     assert (m3.serves().client.value("real"), m3.client.value("stray")) == ("1", None)
+
+
+def test_a_leftover_member_does_not_stop_a_new_cluster_that_serves(hosts):
+    m1, m2, m3 = hosts.cluster(3)
+    m3.client.put("old", "1")
+    m3.stop(), m1.wipe(), m2.wipe()
+    start_all(m1, m2)
+
+    m3.start()
+
+    for host in (m1, m2, m3):
+        host.logs(OTHER_HISTORY)
+    assert m1.client.put("new", "1") and m2.client.value("old") is None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("same_cluster_id", [False, True])
+def test_an_empty_member_that_serves_stops_once_its_cluster_has_a_quorum(hosts, same_cluster_id):
+    m1, m2, m3 = grown(hosts) if same_cluster_id else hosts.cluster(3)
+    m2.answers(), m3.answers()
+    m2.kill(), m3.kill(), m1.unmount()
+    m1.flags = [f"--initial-cluster=m1={m1.peer_url}"]
+    m1.start().serves()
+
+    start_all(m2, m3)
+
+    assert "--join-replace" in m1.refusal()
 
 
 def test_founders_may_start_one_after_the_other_and_crash_on_the_way(hosts):
