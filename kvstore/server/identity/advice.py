@@ -82,10 +82,12 @@ def explain(
     decision: Decision, view: View, theirs: Introduction, directories: str, has_quorum: bool
 ) -> str:
     """Return the message for a decision. `has_quorum`: this side has one without the peer."""
-    own_id = view.raft.id
+    own_id, urls = view.raft.id, ",".join(theirs.identity.urls)
+    if_obsolete = f"If the cluster at {urls} is obsolete, stop its members, and this one can run"
     match decision:
         case Decision.STOP_BOOTSTRAPPED:
-            return bootstrapped(own_id, directories, theirs.has_quorum)
+            text = bootstrapped(own_id, directories, theirs.has_quorum)
+            return f"{text}. {if_obsolete}" if view.own.history else text
         case Decision.STOP_SUPERSEDED:
             return superseded(own_id, directories, theirs.has_quorum)
         case Decision.STOP_REMOVED:
@@ -98,10 +100,9 @@ def explain(
             )
         case Decision.STOP_OTHER_CLUSTER | Decision.REFUSE_OTHER_CLUSTER:
             return (
-                f"another cluster, at {','.join(theirs.identity.urls)}, expects its member"
-                f" {own_id:x} at this peer URL, but {directories} has none of its data. If that"
-                " cluster is obsolete, stop its members and start this one again. Otherwise, check"
-                f" that the disk is mounted. {if_lost(directories, None)}"
+                f"another cluster expects its member {own_id:x} at this peer URL, but {directories}"
+                f" has none of its data. {if_obsolete}. Otherwise, check that the disk is mounted."
+                f" {if_lost(directories, theirs.has_quorum)}"
             )
         case Decision.REFUSE_OTHER_HISTORY | Decision.REFUSE_OTHER_SEED:
             return _other_data(view.own, theirs, has_quorum)
@@ -111,7 +112,7 @@ def explain(
                 f" directory. To go back to the snapshot, {_RESTORE}"
             ) + (f". To keep that history, {_replace()}" if theirs.has_quorum else "")
         case Decision.REFUSE_OTHER_BRANCH:
-            return _other_branch(theirs, has_quorum)
+            return _other_branch(urls, has_quorum, bool(theirs.has_quorum))
         case Decision.REFUSE_OTHER_DIRECTORY:
             return (
                 "its id belongs to another data directory, so this one is empty, a copy or an older"
@@ -120,12 +121,11 @@ def explain(
     return _FIXED[decision]
 
 
-def _other_branch(theirs: Introduction, has_quorum: bool) -> str:
-    urls = ",".join(theirs.identity.urls)
+def _other_branch(urls: str, has_quorum: bool, peer_has_quorum: bool) -> str:
     text = f"it runs at {urls}. It and this member are on different branches: {_BRANCHES}"
     if not has_quorum:
-        return text  # `waiting` finds the remedy
-    if not theirs.has_quorum:
+        return f"{text}. Follow the log of each member that stays without a leader"
+    if not peer_has_quorum:
         return f"{text}. This side serves. To take that member back, {_REPLACE_PEER}"
     return (
         f"{text}. Both sides serve, and each may have writes that the other lacks. Choose the side"
@@ -198,6 +198,10 @@ OTHERS_SERVE: Final = (
     "other members have a quorum without this one. If no refusal has been logged, check the network"
     " between this member and their leader"
 )
+OTHER_DATA: Final = (
+    "the members that have a quorum hold other data, and will never accept this directory. Follow"
+    " the refusal in this log"
+)
 
 
 def left_behind(directories: str, urls: Iterable[str]) -> str:
@@ -235,7 +239,7 @@ def not_admitted(own: Identity, cluster_exists: bool, others_serve: bool) -> str
             " quorum without this member, because the others may have writes that it lacks"
         )
         if others_serve:
-            return text
+            return f"{text}. If this lasts, check that their leader reaches this member's peer URL"
         return (
             f"{text}. Start the members that are down, and check the network. If they are lost for"
             f" good, {_force()}"
@@ -245,7 +249,7 @@ def not_admitted(own: Identity, cluster_exists: bool, others_serve: bool) -> str
             f"waiting for member {own.pledge[0]:x} to found the cluster. If it is gone for good,"
             " move this data directory aside, restore it again if it was restored, and restart"
         )
-    return "waiting for a majority of --initial-cluster, to found the cluster"
+    return "waiting for a majority of --initial-cluster, to found the cluster. Start the others"
 
 
 def moved(view: View, others_serve: bool) -> str:

@@ -34,6 +34,11 @@ _OF_PEER: Final = {
     Decision.WAIT_PEER_IS_NEW: Reason.NEW,
     Decision.WAIT_PEER_HAS_MOVED: Reason.MOVED,
 }
+_OTHER_DATA: Final = {
+    Decision.REFUSE_OTHER_HISTORY,
+    Decision.REFUSE_OTHER_SEED,
+    Decision.REFUSE_RESTORED_AGAIN,
+}
 
 
 class Waiting:
@@ -103,6 +108,9 @@ class Waiting:
         if serving := [each.identity for each in apart if each.has_quorum]:
             urls = sorted(url for each in serving for url in each.urls)
             return Reason.BRANCH, advice.left_behind(self._directories, urls)
+        on_serving = {decision for each, decision, _ in heard if each.has_quorum}
+        if others_serve and on_serving <= _OTHER_DATA:
+            return None if own.history else Reason.NEW, advice.OTHER_DATA
         if own.history is None:
             return Reason.NEW, advice.not_admitted(own, cluster_exists, others_serve)
         if view.has_moved(raft.id, own):

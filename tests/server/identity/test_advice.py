@@ -49,11 +49,12 @@ def test_a_lost_member_is_replaced_only_with_a_quorum_and_forced_only_without(ot
 def test_a_member_that_exits_names_its_id_and_its_directory():
     check(explain(Decision.STOP_DUPLICATE), "member ab ", DIRECTORY, "--name")
     check(explain(Decision.STOP_REMOVED), "(ab)", DIRECTORY, "--join")
-    text, remedy = (
-        explain(Decision.STOP_OTHER_CLUSTER),
-        advice.if_lost(DIRECTORY, None),
-    )
-    check(text, FLAG_VALUE, "member ab ", DIRECTORY, remedy, replace_own=True, force=True)
+
+
+def test_a_member_of_a_new_cluster_that_exits_says_where_the_old_cluster_runs():
+    for decision in (Decision.STOP_OTHER_CLUSTER, Decision.STOP_BOOTSTRAPPED):
+        text = explain(decision, they_serve=True, own=directory(History(1)))
+        check(text, "member ab ", DIRECTORY, f"{FLAG_VALUE} is obsolete", replace_own=True)
 
 
 def test_a_member_is_told_to_join_only_a_side_that_serves():
