@@ -88,6 +88,7 @@ class Store:
         on_events: called with the changes of new revisions, and the first of these, after they are
             readable (WCH-25).
         begun: the events of revisions that are only in the index so far; see `begin_puts`.
+        begun_keys: the key of each of these events.
         puts, deletes, ranges, txns: number of requests carried out since start, including those
             inside transactions.
         put_bytes: total size of the keys and values put.
@@ -97,10 +98,12 @@ class Store:
 
     __slots__ = (
         "_attachments",
+        "_begun_values",
         "_pass",
         "_pins",
         "backend",
         "begun",
+        "begun_keys",
         "compact_revision",
         "compaction_hashes",
         "counts",
@@ -126,6 +129,8 @@ class Store:
         """Load the contents of `backend`, unless they are given. Raises CorruptBackend."""
         self.on_events: Callable[[int, Changes], None] = _ignore_events
         self.begun: list[list[Event]] = []
+        self.begun_keys: list[bytes] = []
+        self._begun_values: list[bytes] = []
         self.slice_keys = SLICE_KEYS
         self.puts = self.deletes = self.ranges = self.txns = 0
         self.put_bytes = self.removed_revisions = self.scanned_revisions = 0
@@ -316,6 +321,8 @@ class Store:
             create, version, previous, previous_sub = index.put(key, main, len(events), lease)
             stored = encode_key_value(key, create, mod_field, version, value, lease)
             events.append((PUT, key, stored, previous, previous_sub))
+            self.begun_keys.append(key)
+            self._begun_values.append(stored)
             size += len(key) + len(value)
         self.put_bytes += size
         self.begun.append(events)
@@ -330,14 +337,16 @@ class Store:
         stored = plain_key_value(data, start, at, end, create, main, version)
         self.put_bytes += end - start - (5 if end - at > _SHORT_FIELD_BYTES else 4)  # tags, lengths
         self.begun.append([(PUT, key, stored, previous, previous_sub)])
+        self.begun_keys.append(key)
+        self._begun_values.append(stored)
         return main
 
     def finish_puts(self) -> None:
         """Write the values of all `begun` revisions at once, and publish them."""
         changes, self.begun = self.begun, []
         first = self.revision - len(changes) + 1
-        keys = [event[1] for events in changes for event in events]
-        values = [event[2] for events in changes for event in events]
+        keys, self.begun_keys = self.begun_keys, []
+        values, self._begun_values = self._begun_values, []
         if len(keys) == len(changes):
             revisions = list(map(revision_key, range(first, self.revision + 1), repeat(0)))
         else:

@@ -30,5 +30,5 @@ class HeaderEncoder:
             content = self._ids + b"\x18" + varint(revision) + self._term_bytes
         else:
             content = self._ids + self._term_bytes
-        self._last = b"\x0a" + bytes((len(content),)) + content
+        self._last = b"\x0a%c%b" % (len(content), content)
         return self._last

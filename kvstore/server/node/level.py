@@ -8,14 +8,11 @@ the entry does: it ends before it applies anything of the batch, and a newer ver
 from __future__ import annotations
 
 from collections.abc import Sequence
-from operator import itemgetter
 
 from kvstore.api.errors import Code, EtcdError, Status
 from kvstore.server.formats import FIRST_LEVEL, LEVEL
 from kvstore.server.node.request import LEVEL_AT, NEEDS, level_of
 from raft import CONF_CHANGE, NORMAL, Entry, decode_conf_change
-
-_level_byte = itemgetter(LEVEL_AT)
 
 
 class EntryTooNew(Exception):
@@ -45,11 +42,9 @@ def check_entries(first: int, entries: Sequence[Entry]) -> None:
     Args:
         first: index of the first one.
     """
-    _, kinds, datas = zip(*entries, strict=True)
-    usual = set(kinds) == {NORMAL} and min(map(len, datas)) > LEVEL_AT
-    if usual and max(map(_level_byte, datas)) <= LEVEL:
-        return
     for index, (_, kind, data) in enumerate(entries, first):
+        if kind == NORMAL and len(data) > LEVEL_AT and data[LEVEL_AT] <= LEVEL:
+            continue  # the usual case, without a call
         needs = level_of(data if kind != CONF_CHANGE else _context(data))
         if needs > LEVEL:
             raise EntryTooNew(index, needs)

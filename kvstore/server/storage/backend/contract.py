@@ -247,7 +247,7 @@ class WriteBuffer:
     def put_many(self, table: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Record a new value for each key."""
         sizes = list(map(len, keys))
-        if 0 in sizes or max(sizes, default=0) > MAX_KEY_BYTES:
+        if sizes and (0 in sizes or max(sizes) > MAX_KEY_BYTES):
             raise ValueError(f"a key in table {table} is empty or above {MAX_KEY_BYTES} bytes")
         changes = self.pending[table]
         if isinstance(changes, dict) and len(changes) >= PART_KEYS:
