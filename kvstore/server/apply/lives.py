@@ -61,9 +61,6 @@ class Window:
 
     def take(self, number: int) -> bool:
         """Note that `number` is applied. Returns False if it was before, or is too old."""
-        if number == self.next and not self.missing:
-            self.next = number + 1
-            return True
         if number < self.next:
             if number not in self.missing:
                 return False
@@ -121,14 +118,15 @@ class Lives:
         life, _ = self._of.pop(member, (NO_LIFE, 0))
         self._windows.pop(life, None)
 
-    def window(self, life: int) -> Window | None:
-        """Return what of a life was applied, None if it has not begun or has ended."""
-        return self._windows.get(life)
-
     def take(self, life: int, number: int) -> bool:
         """Return whether to apply an entry, and note that it is applied."""
         window = self._windows.get(life)
-        return life == NO_LIFE if window is None else window.take(number)
+        if window is None:
+            return life == NO_LIFE
+        if number == window.next and not window.missing:  # the usual case, without another call
+            window.next = number + 1
+            return True
+        return window.take(number)
 
     def is_current(self, life: int) -> bool:
         """Whether a life has begun and not ended."""
