@@ -33,7 +33,7 @@ from raft.confchange import (
 from raft.log import Log
 from raft.raft import Raft
 from raft.read_only import MAX_FORWARDED_BATCHES, MAX_PENDING_READS
-from raft.rollbacks import untagged
+from raft.rollbacks import awaits_first_commit, untagged
 from raft.tracker import Progress, ProgressState
 from raft.types import (
     CONF_CHANGE,
@@ -95,6 +95,7 @@ __all__ = [
     "SnapshotMeta",
     "SoftState",
     "Transition",
+    "awaits_first_commit",
     "decode_conf_change",
     "encode_conf_change",
     "untagged",

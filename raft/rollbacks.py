@@ -1,14 +1,14 @@
 """Notices members whose storage was put back to an earlier state (`Config.detect_rollbacks`).
 
 An index and a term name one entry only while no majority forgets. A majority that goes back to
-copies of its disks uses the same terms again, for other entries. Two things keep Raft from taking
-such logs for equal:
+copies of its disks uses the same terms again, for other entries. Three rules keep such logs apart:
 
 - A leader adds a random *tag* to the term of its entries, in the bits above `TERM_MASK`. Entries
   are equal only with equal tags, but they are ordered without them. Elections, the hard state and
   `Message.term` have no tags, so elections go as they always do.
 - Answers name their sender's last committed entry. A member that lacks this entry neither counts
   the answer nor serves the read, and a candidate that lacks it gets no vote from its sender.
+- The driver holds back writes while its member `awaits_first_commit`.
 """
 
 from __future__ import annotations
@@ -47,6 +47,21 @@ def start_tagging(r: Raft) -> None:
         r.entry_term = draw_entry_term(r)
         r.log.append([(r.entry_term, NORMAL, b"")])  # as at the start of every entry term
         r.appends_due = True
+
+
+def awaits_first_commit(r: Raft) -> bool:
+    """Return whether this is a leader with tags that has committed no entry of its term yet.
+
+    Its driver should hold back writes, forwarded ones too, so that every disk stores that commit
+    with them. `Raft.propose` does not enforce this. Otherwise an acknowledged write can be lost:
+
+    1. While C is down, A and B go back to copies of their disks, and elect A.
+    2. A and B store A's empty entry and a write, with the old commit index. A acknowledges it.
+    3. Both restart. A commit index alone is never written, so they forget the new one.
+    4. C returns with a later last term. It has the commit that they name, and gets their votes.
+    5. C replaces the write with its own entries.
+    """
+    return r.log.commit_index < r.term_start and r.tagging and r.role is Role.LEADER
 
 
 def with_commit(r: Raft, m: Message) -> Message:

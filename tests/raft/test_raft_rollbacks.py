@@ -15,6 +15,7 @@ from raft import (
     Raft,
     Role,
     SnapshotMeta,
+    awaits_first_commit,
 )
 
 
@@ -88,6 +89,23 @@ class Rollbacks:
             assert self.data(message.to, last) == self.data(message.from_, last), "a mixed follower"
             self.seen["reads"] += reads
 
+    def settle(self, member):
+        """Deliver all messages, those that a thrifty leader keeps back too."""
+        self.carry_out(member)
+        while self.network:
+            self.deliver()
+            self.members[member].tell_commit()
+            self.carry_out(member)
+
+    def elect(self, member):
+        """Deliver messages only until the member leads, or has lost."""
+        raft = self.members[member]
+        raft.campaign()
+        self.carry_out(member)
+        while self.network and raft.role is not Role.LEADER:
+            self.deliver()
+        return raft
+
     def step(self):
         random = self.random
         member, event = random.choice(list(self.members)), random.random()
@@ -126,3 +144,36 @@ def test_no_rollback_mixes_the_entries_of_two_branches():
 def test_without_tags_the_same_rollbacks_do_mix_them():
     with pytest.raises(AssertionError, match="a mixed"):
         sum((Rollbacks(seed, detect=False).run() for seed in range(60)), Counter())
+
+
+@pytest.mark.parametrize("holds_back", [True, False])
+def test_a_write_outlasts_an_old_branch_only_if_it_waited_for_the_first_commit(holds_back):
+    """The scenario in the docstring of `awaits_first_commit`."""
+    cluster = Rollbacks(seed=0)
+    a, b, c = cluster.members
+    for _ in range(2):
+        for member in (a, b, c):
+            cluster.start(member)
+        cluster.elect(c)
+        cluster.settle(c)
+    cluster.cut_off = {c}
+    for member in (a, b):
+        cluster.disks[member] = cluster.copies[member][0]
+        cluster.start(member)
+
+    leader = cluster.elect(a)
+    cluster.network.clear()  # so that B gets the empty entry and an early write together
+    leader.tick()
+    cluster.carry_out(a)
+    while holds_back and awaits_first_commit(leader):
+        cluster.deliver()
+    leader.propose([b"write"])
+    cluster.settle(a)
+    assert leader.commit_index == 3 and b"write" in cluster.data(b, 3)
+
+    cluster.cut_off = set()
+    for member in (a, b, c):
+        cluster.start(member)
+    cluster.elect(c)
+    cluster.settle(c)
+    assert [b"write" in cluster.data(member, 3) for member in (a, b)] == [holds_back] * 2

@@ -30,6 +30,7 @@ from raft import (
     Ready,
     Role,
     SnapshotMeta,
+    awaits_first_commit,
     untagged,
 )
 from raft.types import TERM_MASK
@@ -174,3 +175,12 @@ def test_without_tags_a_hint_may_name_an_acknowledged_entry():
     follower = make(log=(1, 1), term=2, tags=False)
     follower.step(replace(append(follower, 2, 2), reject_hint=2))
     assert [m.reject_hint for m in settle(follower)] == [2]
+
+
+@pytest.mark.parametrize("tags", [True, False])
+def test_only_a_leader_with_tags_awaits_its_first_commit(tags):
+    leader, deposed = (elected(make(tags=tags, detect_rollbacks=True)) for _ in range(2))
+    assert awaits_first_commit(leader) == tags
+    ack(leader, 2)
+    deposed.step(Message(K.HEARTBEAT, deposed.id, 2, deposed.term + 1))
+    assert not awaits_first_commit(leader) and not awaits_first_commit(deposed)
