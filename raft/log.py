@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 from operator import itemgetter
 
-from raft.types import CONF_CHANGE, ENTRY_OVERHEAD, Entry, HardState, SnapshotMeta
+from raft.types import CONF_CHANGE, ENTRY_OVERHEAD, Entry, EntryTerm, HardState, SnapshotMeta
 
 _data_of = itemgetter(2)
 
@@ -99,25 +99,25 @@ class Log:
         return self.snapshot_index + 1
 
     @property
-    def last_term(self) -> int:
+    def last_term(self) -> EntryTerm:
         """Term of the last entry, or of the snapshot if the log is empty."""
         return self._entries[-1][0] if self._entries else self.snapshot_term
 
-    def term_at(self, index: int) -> int | None:
+    def term_at(self, index: int) -> EntryTerm | None:
         """Term of the entry at `index`. None if the entry is compacted or does not exist yet."""
         at = index - self.snapshot_index
         if at > 0:
             return self._entries[at - 1][0] if index <= self.last_index else None
         return self.snapshot_term if at == 0 else None
 
-    def matches(self, index: int, term: int) -> bool:
+    def matches(self, index: int, term: EntryTerm) -> bool:
         """Whether the entry at `index` has `term` (section 5.3, log matching)."""
         return self.term_at(index) == term
 
-    def is_up_to_date(self, index: int, term: int) -> bool:
+    def is_up_to_date(self, index: int, term: EntryTerm) -> bool:
         """Whether a log ending in (index, term) is at least as up to date (section 5.4.1)."""
-        mask = self.term_mask
-        return (term & mask, index) >= (self.last_term & mask, self.last_index)
+        theirs, ours = term & self.term_mask, self.last_term & self.term_mask
+        return theirs > ours or (theirs == ours and index >= self.last_index)
 
     def slice(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
         """Return entries [lo, hi), cut to max_bytes but never to an empty list. Each entry counts
@@ -146,15 +146,15 @@ class Log:
         count = self.last_index - index
         return self._sizes[-1] - self._sizes[-1 - count] + count * ENTRY_OVERHEAD
 
-    def find_conflict_by_term(self, index: int, term: int) -> int:
+    def find_conflict_by_term(self, index: int, term: EntryTerm) -> int:
         """Return the last index <= `index` whose term is <= `term`. If another log has `term` at
         `index`, the two logs cannot agree beyond that point. Returns snapshot_index - 1 ("needs a
         snapshot") if the point lies before everything known here."""
         stop = min(index, self.last_index) - self.snapshot_index
         mask = self.term_mask
-        term &= mask
-        at = bisect_right(self._entries, term, 0, max(stop, 0), key=lambda entry: entry[0] & mask)
-        if at == 0 and (stop < 0 or self.snapshot_term & mask > term):
+        limit = term & mask
+        at = bisect_right(self._entries, limit, 0, max(stop, 0), key=lambda entry: entry[0] & mask)
+        if at == 0 and (stop < 0 or self.snapshot_term & mask > limit):
             return self.snapshot_index - 1
         return self.snapshot_index + at
 

@@ -16,6 +16,7 @@ from raft.confchange import ConfChange, ConfChangeError
 from raft.types import (
     CONF_CHANGE,
     ENTRY_OVERHEAD,
+    NO_TERM,
     NORMAL,
     DropReason,
     Entry,
@@ -47,7 +48,7 @@ def propose(r: Raft, datas: Sequence[bytes]) -> None:
     elif r.forwarded_bytes + size > r.config.max_uncommitted_bytes:
         raise ProposalDropped(DropReason.UNCOMMITTED_LIMIT)
     r.forwarded_bytes += size
-    r.forwarded_entries.extend([(0, NORMAL, data) for data in datas])
+    r.forwarded_entries.extend([(NO_TERM, NORMAL, data) for data in datas])
 
 
 def propose_conf_change(r: Raft, change: ConfChange) -> None:
@@ -57,7 +58,7 @@ def propose_conf_change(r: Raft, change: ConfChange) -> None:
     if r.role is Role.LEADER:
         _append_conf_change(r, change, data)
     else:
-        _forward_entries(r, [(0, CONF_CHANGE, data)])
+        _forward_entries(r, [(NO_TERM, CONF_CHANGE, data)])
 
 
 def _check_proposable(r: Raft) -> None:

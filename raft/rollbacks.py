@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from raft.types import NORMAL, TAG_BITS, TERM_MASK, Message, MessageKind, Role
+from raft.types import NO_TERM, NORMAL, TAG_BITS, TERM_MASK, EntryTerm, Message, MessageKind, Role
 
 if TYPE_CHECKING:
     from raft.raft import Raft
@@ -24,16 +24,15 @@ _TO_LEADER = (MessageKind.APPEND_RESPONSE, MessageKind.HEARTBEAT_RESPONSE, Messa
 _TO_CANDIDATE = (MessageKind.VOTE_RESPONSE, MessageKind.PRE_VOTE_RESPONSE)
 
 
-def untagged(term: int) -> int:
+def untagged(term: EntryTerm) -> int:
     """Return the term in which an entry's leader was elected."""
     return term & TERM_MASK
 
 
-def draw_entry_term(r: Raft) -> int:
+def draw_entry_term(r: Raft) -> EntryTerm:
     """Return the term for a leader's entries. A tag is never 0."""
-    if not r.tagging:
-        return r.term
-    return r.random.randrange(1, 1 << TAG_BITS) << TERM_MASK.bit_length() | r.term
+    tag = r.random.randrange(1, 1 << TAG_BITS) if r.tagging else 0
+    return EntryTerm(tag << TERM_MASK.bit_length() | r.term)
 
 
 def start_tagging(r: Raft) -> None:
@@ -68,7 +67,7 @@ def with_commit(r: Raft, m: Message) -> Message:
     """Name this member's last committed entry in a message to its leader."""
     if r.config.detect_rollbacks:
         m.commit = r.log.commit_index
-        m.log_term = r.log.term_at(m.commit) or 0
+        m.log_term = r.log.term_at(m.commit) or NO_TERM
     return m
 
 

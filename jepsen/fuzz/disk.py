@@ -43,10 +43,12 @@ from kvstore.server.storage.wal.record import (
     encode_segment,
 )
 from kvstore.server.storage.wal.replay import HEADER_SALT, replay, segment_name
-from raft import HardState
+from raft import EntryTerm, HardState
 
 _SEGMENT_BYTES: Final = 8192
-_HEADER: Final = SegmentHeader(1, _SEGMENT_BYTES, 99, 0, 0, HardState(), META.conf_state, b"member")
+_HEADER: Final = SegmentHeader(
+    1, _SEGMENT_BYTES, 99, 0, EntryTerm(0), HardState(), META.conf_state, b"member"
+)
 _PATH: Final = segment_name(1, 1)
 _PAGE_BYTES: Final = 4096
 """LMDB's pages on most machines."""

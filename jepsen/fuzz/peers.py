@@ -13,10 +13,14 @@ from kvstore.server.storage.backend.contract import LEASES
 from kvstore.server.storage.codec import decode_entries, encode_entries
 from kvstore.server.storage.errors import CodecError
 from kvstore.server.storage.snapshot_stream import decode_chunk, encode_chunk
-from raft import ConfState, Entry, Message, MessageKind, SnapshotMeta
+from raft import ConfState, Entry, EntryTerm, Message, MessageKind, SnapshotMeta
 
-ENTRIES: Final[Sequence[Entry]] = [(3, 0, b""), (3, 1, b"first"), (4, 2, b"second" * 9)]
-META: Final = SnapshotMeta(12, 3, ConfState((1, 2), (), (3,), (), False))
+ENTRIES: Final[Sequence[Entry]] = [
+    (EntryTerm(3), 0, b""),
+    (EntryTerm(3), 1, b"first"),
+    (EntryTerm(4), 2, b"second" * 9),
+]
+META: Final = SnapshotMeta(12, EntryTerm(3), ConfState((1, 2), (), (3,), (), False))
 
 _DECODERS: Final = {
     FrameType.MESSAGE: codec.decode_message,
@@ -45,7 +49,7 @@ def _read(parts: Sequence[bytes]) -> tuple[list[object], str] | None:
 
 
 def _frame_seeds() -> list[bytes]:
-    append = Message(MessageKind.APPEND, 1, 2, 4, 3, 7, ENTRIES, 6)
+    append = Message(MessageKind.APPEND, 1, 2, 4, EntryTerm(3), 7, ENTRIES, 6)
     install = Message(MessageKind.SNAPSHOT, 1, 2, 4, snapshot=META)
     heartbeat = Message(MessageKind.HEARTBEAT, 1, 2, 4, commit=6, context=9)
     return [

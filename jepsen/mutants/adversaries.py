@@ -19,7 +19,7 @@ from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
 from kvstore.testing.world.loop import Violation
 from kvstore.testing.world.node import REQUEST_TIMEOUT_S, Node
-from raft import Message, MessageKind, Role, untagged
+from raft import EntryTerm, Message, MessageKind, Role, untagged
 
 FROM_LEADER = (MessageKind.APPEND, MessageKind.HEARTBEAT)
 
@@ -92,7 +92,7 @@ def overtaken_write(stage: Stage) -> None:
     stage.until(lambda: commits_own(successor))
     stage.acknowledged(stage.put(successor))
     stage.connect(old, successor)
-    stage.until(lambda: untagged(raft(old).log.term_at(index) or 0) != term, 4.0)
+    stage.until(lambda: untagged(raft(old).log.term_at(index) or EntryTerm(0)) != term, 4.0)
     if stage.loop.now >= done_at or raft(old).log.term_at(index) is None:
         raise Missed
     old.disk.stuck_until = done_at + 4.0

@@ -7,7 +7,7 @@ from typing import Any
 
 from jepsen.mutants.registry import Patches, Sim, aimed, mutant
 from jepsen.mutants.second_guards import without_rollback_guards
-from raft import Message, MessageKind, Raft, Role, election, quorum
+from raft import Message, MessageKind, Raft, Role, election, quorum, untagged
 from raft import raft as dispatch
 from raft.log import Log
 from raft.quorum import VoteResult, joint_vote
@@ -69,7 +69,7 @@ def term_not_persisted(patch: Patches) -> None:
     def hand_out(original: Any, self: Raft, out: Any) -> None:
         original(self, out)
         if out.hard_state is not None:
-            term = min(out.hard_state.term, self.log.last_term)
+            term = min(out.hard_state.term, untagged(self.log.last_term))
             out.hard_state = out.hard_state._replace(term=term, vote=0)
 
 

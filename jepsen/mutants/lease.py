@@ -17,7 +17,7 @@ from kvstore.server.node.lease_keeper import LeaseKeeper
 from kvstore.server.node.member import Member
 from kvstore.server.node.request import Kind, encode
 from kvstore.server.node.state_machine import StateMachine
-from raft import ProposalDropped
+from raft import EntryTerm, ProposalDropped
 
 EARLY = ("a lease lasts its time",)
 STATES = ("equal index, equal state", "equal revision, equal events", "dense revisions")
@@ -104,7 +104,7 @@ def deposed_leader_keeps_its_expiries(patch: Patches) -> None:
 @mutant("followers expire nothing", "LSE-23, scenario 3", *EARLY)
 def followers_expire_leases(patch: Patches) -> None:
     @patch.around(StateMachine, "_term_began")
-    def began(original: Any, self: StateMachine, term: int) -> None:
+    def began(original: Any, self: StateMachine, term: EntryTerm) -> None:
         if not self.applier.lessor.is_primary:
             self.applier.lessor.promote(self.applier.now, 0.0)
 

@@ -15,6 +15,7 @@ from kvstore.server.node.header import HeaderEncoder
 from kvstore.server.node.member import Member
 from kvstore.server.node.proposals import Proposals, _number
 from kvstore.server.node.request import HEADER_SIZE, Kind
+from raft import EntryTerm
 
 TWICE = ("a value is written once",)
 LIES = ("a refused write never shows",)
@@ -109,7 +110,7 @@ def a_restart_goes_on_with_the_last_life(patch: Patches) -> None:
 @mutant("the header has the revision of the answer", "GEN-04", *ANSWERS)
 def header_revision_lags(patch: Patches) -> None:
     @patch.around(HeaderEncoder, "encode")
-    def encode(original: Any, self: HeaderEncoder, revision: int, term: int) -> bytes:
+    def encode(original: Any, self: HeaderEncoder, revision: int, term: EntryTerm) -> bytes:
         return bytes(original(self, revision - (revision % 16 == 0), term))
 
 
@@ -166,7 +167,8 @@ def answered_when_proposed(patch: Patches) -> None:
         if kind != Kind.PUT:
             return original(self, kind, body, done, *rest)
         number = original(self, kind, body, lambda result: None, *rest)
-        answer = self.header.encode(self.applier.store.revision + 1, self.applied_term)
+        term = self.machine.applied_entry_term
+        answer = self.header.encode(self.applier.store.revision + 1, term)
         self._schedule(lambda: done(answer))
         return number
 

@@ -15,14 +15,14 @@ from kvstore.server.peer.handshake import Standing, Verdict
 from kvstore.server.peer.transport import PeerTransport
 from kvstore.server.storage.codec import Blocks
 from kvstore.testing.world.surroundings import Surroundings
-from raft import ConfState, Entry, Message, MessageKind, SnapshotMeta
+from raft import ConfState, Entry, EntryTerm, Message, MessageKind, SnapshotMeta
 
 STANDSTILL = ("liveness", "calm")
 
 
 @mutant("each forwarded proposal reaches the leader", "RFT-08", "calm")
 def forwarded_batches_known_by_their_length(patch: Patches) -> None:
-    blocks: dict[tuple[int, int, int], bytes] = {}
+    blocks: dict[tuple[int, int, EntryTerm], bytes] = {}
 
     @patch.around(Blocks, "encode")
     def encode(original: Any, self: Blocks, first_index: int, entries: Sequence[Entry]) -> bytes:

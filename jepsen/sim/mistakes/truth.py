@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kvstore.testing.world.loop import Violation
-from raft import Message
+from raft import EntryTerm, Message
 
 if TYPE_CHECKING:
     from jepsen.sim.mistakes.host import Host
@@ -35,7 +35,7 @@ class History:
     """Both as of `committed`."""
     holders: dict[int, Directory] = field(default_factory=dict)
     """Member id -> the directory that has begun to speak for it last."""
-    terms: dict[int, int] = field(default_factory=dict)
+    terms: dict[int, EntryTerm] = field(default_factory=dict)
     """Index -> term, of entries that were applied."""
     revisions: dict[int, list[bytes]] = field(default_factory=dict)
     """The keys that each revision has written."""
@@ -147,7 +147,7 @@ def _take_over(speaker: Speaker, member_id: int) -> None:
         )
 
 
-def check_applied(speaker: Speaker, index: int, term: int) -> None:
+def check_applied(speaker: Speaker, index: int, term: EntryTerm) -> None:
     """All members of a history apply the same entry at an index."""
     if speaker.directory.history.has_branches:
         return

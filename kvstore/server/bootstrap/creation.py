@@ -10,7 +10,7 @@ from kvstore.server.members.cluster import Cluster
 from kvstore.server.node.member import store_applied
 from kvstore.server.storage.backend.contract import Backend, store_format
 from kvstore.server.storage.wal.log import Recovered, Wal
-from raft import HardState, SnapshotMeta
+from raft import HardState, SnapshotMeta, untagged
 
 
 def create_at(
@@ -35,6 +35,6 @@ def create_and_open(
         "seed": identity_file.seed_of(backend, alone=alone) if founds else None,
     }
     metadata = json.dumps(header).encode()
-    hard_state = HardState(term=position.term, vote=0, commit=position.index)
+    hard_state = HardState(term=untagged(position.term), vote=0, commit=position.index)
     wal = Wal.create(str(wal_dir), metadata, hard_state=hard_state, snapshot=position)
     return wal, Recovered(metadata, hard_state, position, [])

@@ -30,7 +30,7 @@ from kvstore.server.mvcc.store import Store
 from kvstore.server.node.bootstrap import first_position
 from kvstore.server.snapshot import schema
 from kvstore.server.storage.backend.contract import AUTH, LEASES, Backend
-from raft import SnapshotMeta
+from raft import EntryTerm, SnapshotMeta
 
 _WITHOUT_DATA: Final = frozenset(
     ("range", "authenticate", "auth_status", "user_get", "user_list", "role_get", "role_list",
@@ -75,7 +75,8 @@ def examine(database: Database, segments: Sequence[Path], snap_dir: Path) -> Ori
     if not all(request.WhichOneof("kind") for request in unconfirmed):
         raise _log_ahead()
     # Clients such as Patroni distrust a cluster whose term goes back.
-    position = first_position([own])._replace(index=log.last_index, term=log.hard_state.term)
+    term = EntryTerm(log.hard_state.term)
+    position = first_position([own])._replace(index=log.last_index, term=term)
     return Origin(cluster_id, own, [stored[own]], position, unconfirmed)
 
 

@@ -14,11 +14,11 @@ from bisect import bisect_right
 from typing import Final, NamedTuple
 
 from kvstore.server.storage.backend.contract import META, Backend
-from raft import untagged
+from raft import EntryTerm, untagged
 
 _PREFIX: Final = b"term/"
 _END: Final = b"term0"
-SOME_UNTAGGED: Final = 0
+SOME_UNTAGGED: Final = EntryTerm(0)
 """Stands for the term of a compacted entry from before the first row."""
 
 
@@ -26,7 +26,7 @@ class Position(NamedTuple):
     """An entry of the log."""
 
     log_index: int
-    term: int
+    term: EntryTerm
 
 
 class AppliedTerms:
@@ -35,19 +35,19 @@ class AppliedTerms:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._firsts: list[int] = []
-        self._terms: list[int] = []
+        self._terms: list[EntryTerm] = []
 
     def load(self) -> None:
         for key, value in self._backend.scan(META, _PREFIX, _END):
             self._firsts.append(int.from_bytes(key[len(_PREFIX) :], "big"))
-            self._terms.append(int.from_bytes(value, "big"))
+            self._terms.append(EntryTerm(int.from_bytes(value, "big")))
 
     def delete(self) -> None:
         """Drop the stored rows, which belong to another log."""
         for key in [key for key, _ in self._backend.scan(META, _PREFIX, _END)]:
             self._backend.delete(META, key)
 
-    def begin(self, index: int, term: int) -> None:
+    def begin(self, index: int, term: EntryTerm) -> None:
         """Apply a leader's first entry of a term."""
         # Before the first tag there may be members of 0.5.0, whose databases must stay the same.
         if self._terms or _is_tagged(term):
@@ -55,18 +55,18 @@ class AppliedTerms:
             self._terms.append(term)
             self._backend.put(META, _PREFIX + index.to_bytes(8, "big"), term.to_bytes(8, "big"))
 
-    def at(self, index: int) -> int:
+    def at(self, index: int) -> EntryTerm:
         """Return the term of an applied entry."""
         row = bisect_right(self._firsts, index)
         return self._terms[row - 1] if row else SOME_UNTAGGED
 
 
-def differ(one: int, other: int) -> bool:
+def differ(one: EntryTerm, other: EntryTerm) -> bool:
     """Return whether two entries at the same index are known to differ, by their terms."""
     if SOME_UNTAGGED in (one, other):
         return _is_tagged(one) or _is_tagged(other)
     return one != other
 
 
-def _is_tagged(term: int) -> bool:
-    return untagged(term) != term
+def _is_tagged(term: EntryTerm) -> bool:
+    return EntryTerm(untagged(term)) != term

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from raft import ConfState, HardState, SnapshotMeta
+from raft import ConfState, EntryTerm, HardState, SnapshotMeta
 
 FIRST_INDEX = 1
 FIRST_TERM = 1
@@ -18,4 +18,4 @@ FIRST_HARD_STATE = HardState(term=FIRST_TERM, vote=0, commit=FIRST_INDEX)
 
 def first_position(voters: Iterable[int]) -> SnapshotMeta:
     """Return the position at which all members of a new cluster with these voters start."""
-    return SnapshotMeta(FIRST_INDEX, FIRST_TERM, ConfState(voters=tuple(sorted(voters))))
+    return SnapshotMeta(FIRST_INDEX, EntryTerm(FIRST_TERM), ConfState(tuple(sorted(voters))))

@@ -1,13 +1,13 @@
 """Response headers, assembled as bytes.
 
 Every response carries a ``ResponseHeader`` (GEN-01). Only revision and term vary, so the constant
-part is encoded once.
+part is encoded once. The encoder takes an entry's term, and removes its tag.
 """
 
 from __future__ import annotations
 
 from kvstore.server.mvcc.keyvalue import varint
-from raft import untagged
+from raft import EntryTerm, untagged
 
 
 class HeaderEncoder:
@@ -15,17 +15,17 @@ class HeaderEncoder:
 
     def __init__(self, cluster_id: int, member_id: int) -> None:
         self._ids = b"\x08" + varint(cluster_id) + b"\x10" + varint(member_id)
-        self._term = self._revision = -1
+        self._term, self._revision = EntryTerm(-1), -1
         self._term_bytes = self._last = b""
 
-    def encode(self, revision: int, raft_term: int) -> bytes:
+    def encode(self, revision: int, entry_term: EntryTerm) -> bytes:
         """Return tag, length and content of the header field. Revision 0 is omitted (GEN-05)."""
-        if revision == self._revision and raft_term == self._term:
+        if revision == self._revision and entry_term == self._term:
             return self._last  # reads between two writes have the same header
         self._revision = revision
-        if raft_term != self._term:
-            self._term = raft_term
-            self._term_bytes = b"\x20" + varint(untagged(raft_term)) if raft_term else b""
+        if entry_term != self._term:
+            self._term = entry_term
+            self._term_bytes = b"\x20" + varint(untagged(entry_term)) if entry_term else b""
         if revision:
             content = self._ids + b"\x18" + varint(revision) + self._term_bytes
         else:

@@ -86,7 +86,7 @@ class Core:
     def header(self, revision: int) -> bytes:
         """Return the header field of a response that does not come from the log."""
         member = self.member
-        return member.header.encode(revision, member.applied_term)
+        return member.header.encode(revision, member.machine.applied_entry_term)
 
     async def confirm(self, call: Call, request: Any) -> None:
         """Catch up with the leader, then check the caller by the newest rules.

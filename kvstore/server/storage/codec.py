@@ -20,7 +20,7 @@ from collections.abc import Iterable, Sequence
 from itertools import accumulate, chain, groupby, pairwise, repeat
 
 from kvstore.server.storage.errors import CodecError
-from raft import Entry
+from raft import Entry, EntryTerm
 
 _HEAD = struct.Struct("<QII")
 _RUN = struct.Struct("<QI")
@@ -106,7 +106,7 @@ def decode_entries(data: bytes | memoryview, offset: int = 0) -> tuple[int, list
 
 def _decode_terms(
     data: bytes | memoryview, offset: int, run_count: int, count: int
-) -> Iterable[int]:
+) -> Iterable[EntryTerm]:
     """Return each entry's term, in order. The caller has checked that the runs are in `data`."""
     if run_count == 1:
         term, length = _RUN.unpack_from(data, offset)

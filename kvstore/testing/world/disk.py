@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from kvstore.server.storage.wal.log import Batch, Recovered
 from kvstore.server.storage.wal.replay import LogState, Replay
 from kvstore.testing.world.loop import Loop, Process
-from raft import SnapshotMeta, untagged
+from raft import EntryTerm, SnapshotMeta, untagged
 
 SEGMENT_BATCHES = 16
 """Batches in a segment: small, so that segments are released often."""
@@ -87,13 +87,14 @@ class Disk:
     def close(self) -> None:
         """The run has ended."""
 
-    def holds(self, index: int, term: int, *, any_tag: bool = False) -> bool:
+    def holds(self, index: int, term: EntryTerm | int, *, any_tag: bool = False) -> bool:
         """Whether the entry at `index` of `term` is durable here, by itself or in a snapshot.
         With `any_tag`, the term is given without its tag."""
         at = index - self._log.base_index - 1
         entries = self._log.entries
-        found = entries[at][0] if 0 <= at < len(entries) else 0
-        return at < 0 or (at < len(entries) and term == (untagged(found) if any_tag else found))
+        if not 0 <= at < len(entries):
+            return at < 0
+        return term == (untagged(entries[at][0]) if any_tag else entries[at][0])
 
 
 class DiskWriter:

@@ -73,7 +73,7 @@ def test_each_response_has_the_revision_and_the_untagged_term_of_its_own_entry(r
         pb.CompactionResponse(header=header(4, term)),
     ]
     assert results == [response.SerializeToString() for response in wanted]
-    assert replica.machine.applied_term == TAG | term + 1
+    assert replica.machine.applied_entry_term == TAG | term + 1
 
 
 def test_a_write_is_readable_by_the_time_its_caller_is_answered(replica):
@@ -189,7 +189,7 @@ def test_a_snapshot_takes_the_place_of_the_entries_that_wait(replica, steps):
         replica.machine.step(0.0)
     replica.catch_up()
     machine = replica.machine
-    assert (machine.applied_index, machine.applied_term, machine.conf_state) == meta
+    assert (machine.applied_index, machine.applied_entry_term, machine.conf_state) == meta
     assert (replica.store.revision, machine.removals, served, announced) == (1, {}, [None], [50])
 
 

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from kvstore.server.formats import LOG
 from kvstore.server.storage.codec import decode_entries, encode_entries
 from kvstore.server.storage.errors import CodecError, WrongFormat
-from raft import ConfState, Entry, HardState, SnapshotMeta
+from raft import ConfState, Entry, EntryTerm, HardState, SnapshotMeta
 
 _HARD_STATE, _SNAPSHOT, _ENTRIES = 1, 2, 4
 _THREE = struct.Struct("<QQQ")
@@ -66,7 +66,7 @@ class SegmentHeader:
     segment_bytes: int
     salt: int
     last_index: int
-    last_term: int
+    last_term: EntryTerm
     hard_state: HardState
     conf_state: ConfState
     metadata: bytes

@@ -27,7 +27,7 @@ from kvstore.server.storage.wal.frame import (
     read_frame,
 )
 from kvstore.server.storage.wal.record import Batch, SegmentHeader, decode_batches, decode_segment
-from raft import ConfState, Entry, HardState, SnapshotMeta
+from raft import ConfState, Entry, EntryTerm, HardState, SnapshotMeta
 
 HEADER_SALT = 0
 """Salt of a segment's first frame. That frame contains the salt of all others."""
@@ -80,7 +80,7 @@ class LogState:
     hard_state: HardState = field(default_factory=HardState)
     conf_state: ConfState = field(default_factory=ConfState)
     last_index: int = 0
-    last_term: int = 0
+    last_term: EntryTerm = SnapshotMeta().term
 
     def check(self, batch: Batch) -> None:
         """Raise `ValueError` if a batch cannot follow: it leaves a gap, its snapshot is not ahead
@@ -147,7 +147,7 @@ class Replay:
     segments: list[Segment] = field(default_factory=list)
     state: LogState = field(default_factory=LogState)
     base_index: int = 0
-    base_term: int = 0
+    base_term: EntryTerm = SnapshotMeta().term
     entries: list[Entry] = field(default_factory=list)
     last_frame: bytes = b""
     """The last valid frame of the last segment, as it is stored."""
