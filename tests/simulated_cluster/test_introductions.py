@@ -1,4 +1,4 @@
-"""What a running member concludes from the introduction of another."""
+"""A running member draws the right conclusions from the introduction of another."""
 
 from dataclasses import replace
 

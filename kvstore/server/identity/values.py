@@ -14,6 +14,7 @@ from typing import Any, Final
 from kvstore.server.formats import CLAIMS_LEVEL
 from kvstore.server.members.claim import Claim, claim_of, number_of, pair_of
 from kvstore.server.members.terms import Position
+from raft import EntryTerm
 
 NO_DATA: Final = ""
 """The seed of a cluster that begins empty."""
@@ -202,4 +203,7 @@ def _history(found: Any) -> History:
 
 
 def _position(found: Any) -> Position | None:
-    return None if found is None else Position(*pair_of(found))
+    if found is None:
+        return None
+    index, term = pair_of(found)
+    return Position(index, EntryTerm(term))
