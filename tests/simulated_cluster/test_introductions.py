@@ -8,6 +8,7 @@ from kvstore.server.identity.processes import HEAD_START_S
 from kvstore.server.identity.values import decode_introduction, encode
 from kvstore.server.members.claim import Claim
 from kvstore.server.members.terms import Position
+from kvstore.server.node.retirement import TOLD_LIMIT_S
 from tests.harness.story import Story
 
 TAG_BIT = 1 << 50
@@ -93,3 +94,18 @@ def test_moved_members_go_on_without_a_claim_only_once_they_are_a_majority(voter
     for count, (peer, theirs) in enumerate(moved, 1):
         expected = "" if 2 * count > voters else NOT_CLAIMED
         assert objection(member, peer, theirs, listed=False) == expected
+
+
+@pytest.mark.parametrize("has_leader", [False, True])
+def test_one_peer_that_reports_a_removal_stops_only_a_member_without_a_leader(has_leader):
+    """After a rollback, the removal may be on the branch that was discarded."""
+    story = settled()
+    member, peer = story.followers
+    if not has_leader:
+        story.isolate(member)
+        story.until(lambda: not member.member.raft.leader)
+
+    member.enter(lambda: member.parts.membership.told_removed(peer.id))
+    story.run(TOLD_LIMIT_S + 1)
+
+    assert member.up == has_leader

@@ -126,12 +126,13 @@ class Membership:
         if self._identities is not None:
             self._identities.tick(now)
         retirement = self.retirement
+        voters = [info.id for info in self._cluster.voters() if info.id != self._own_id]
+        retirement.note_leader(self._core.member.raft.leader, voters)
         if not retirement.noticed or self._stopping:
             return
         if not self._said:
             self._said = True
             log.error("%s", self.removal, extra={"member_id": f"{self._own_id:x}"})
-        voters = [info.id for info in self._cluster.voters() if info.id != self._own_id]
         if retirement.due(voters, now):
             self._stopping = True
             self.stop()

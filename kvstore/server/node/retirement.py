@@ -48,6 +48,17 @@ class Retirement:
         if self._told_at is None:
             self._told_at = now
 
+    def note_leader(self, leader: int, voters: Collection[int]) -> None:
+        """Drop the report of a minority while a leader works with this member.
+
+        After a rollback, the removal may be on a discarded branch. A true report is repeated.
+        """
+        if leader and leader not in self._tellers and not self._majority_knows(voters):
+            self._told_at = None
+
+    def _majority_knows(self, voters: Collection[int]) -> bool:
+        return len(self._tellers.intersection(voters)) > len(voters) // 2
+
     def serves(self, now: float) -> bool:
         """Whether clients are still served. A member that stays longer only votes."""
         return self._applied_at is None or now - self._applied_at < STAY_S
@@ -60,7 +71,7 @@ class Retirement:
         """
         if not self.noticed:
             return False
-        known = len(self._tellers.intersection(voters)) > len(voters) // 2
+        known = self._majority_knows(voters)
         if self._applied_at is None:
             assert self._told_at is not None
             return known or now - self._told_at >= TOLD_LIMIT_S

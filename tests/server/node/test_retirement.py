@@ -69,3 +69,16 @@ def test_the_end_is_due_with_a_majority_or_at_the_limit_counted_from_the_first_n
         assert retirement.noticed
         assert retirement.due(range(voters), 100.0 + after_s) == due
         assert retirement.serves(100.0 + after_s) == (not applied or after_s < STAY_S)
+
+
+def test_a_leader_overrules_the_report_of_a_minority_that_it_is_not_part_of():
+    voters = [2, 3, 4]
+    for tellers, leader, applied in product(([2], [2, 3]), (0, 1, 2, 4), (False, True)):
+        retirement = Retirement()
+        for teller in tellers:
+            retirement.told(teller, 10.0)
+        if applied:
+            retirement.applied(10.0)
+        retirement.note_leader(leader, voters)
+        is_overruled = tellers == [2] and leader in (1, 4) and not applied
+        assert retirement.noticed == retirement.due(voters, 10.0 + STAY_LIMIT_S) != is_overruled
