@@ -101,8 +101,8 @@ def explain(
         case Decision.STOP_OTHER_CLUSTER | Decision.REFUSE_OTHER_CLUSTER:
             return (
                 f"another cluster expects its member {own_id:x} at this peer URL, but {directories}"
-                f" has none of its data. {if_obsolete}. Otherwise, check that the disk is mounted."
-                f" {if_lost(directories, theirs.has_quorum)}"
+                f" has none of its data. {if_obsolete}. Otherwise, this member must not run until"
+                f" its disk is mounted. {if_lost(directories, theirs.has_quorum)}"
             )
         case Decision.REFUSE_OTHER_HISTORY | Decision.REFUSE_OTHER_SEED:
             return _other_data(view.own, theirs, has_quorum)
@@ -199,8 +199,8 @@ OTHERS_SERVE: Final = (
     " between this member and their leader"
 )
 OTHER_DATA: Final = (
-    "the members that have a quorum hold other data, and will never accept this directory. Follow"
-    " the refusal in this log"
+    "other members hold other data, and will never accept this directory. Start the members with"
+    " this one's data that are down. If that does not help, follow the refusal in this log"
 )
 
 

@@ -27,13 +27,13 @@ class Claims:
     """The claims that wait at this member. `connected` follows the ids of the connected peers."""
 
     def __init__(self, connected: Container[int]) -> None:
-        self.waiting: dict[int, tuple[Identity, float]] = {}
+        self.pending: dict[int, tuple[Identity, float]] = {}
         self._connected = connected
         self._granted: dict[int, int] = {}
 
     def add(self, view: View, member_id: int, claimant: Identity) -> list[bytes]:
         """Note a claim to an id that no other directory is known to have, and take a `step`."""
-        self.waiting[member_id] = claimant, view.now
+        self.pending[member_id] = claimant, view.now
         return self.step(view)
 
     def granted(self, view: View, member_id: int) -> int:
@@ -52,13 +52,13 @@ class Claims:
     def step(self, view: View) -> list[bytes]:
         """Grant the waiting claims if this member may. Return those that it must propose."""
         proposals = []
-        for member_id, (claimant, seen_at) in list(self.waiting.items()):
+        for member_id, (claimant, seen_at) in list(self.pending.items()):
             info, claim = view.cluster.members.get(member_id), claimant.claim
             # A claimant that still runs asks again. One that has stopped must not get the id at
             # the next restart of a holder that is connected now.
             stale = view.now > seen_at + SEEN_S or member_id in self._connected
             if info is None or info.claim == claim or stale:
-                del self.waiting[member_id]
+                del self.pending[member_id]
             elif _may_grant(view, member_id):
                 self._granted[member_id] = claim.token
             elif view.raft.role is Role.LEADER and view.cluster.level >= CLAIMS_LEVEL:

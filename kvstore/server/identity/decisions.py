@@ -34,7 +34,7 @@ class Facts(NamedTuple):
 
 
 class Action(Enum):
-    """A wait ends by itself in a healthy cluster. A refusal needs an operator."""
+    """A wait ends by itself in a healthy cluster. A refusal is logged for the operator."""
 
     ACCEPT = auto()
     WAIT = auto()

@@ -114,7 +114,7 @@ class Introductions:
     def _note(self, view: View, peer: int, theirs: Introduction, decision: Decision) -> Outcome:
         outcome, processes = Outcome(decision, view.own), self.processes
         self.waiting.hear(view, peer, theirs, decision)
-        if decision.action in (Action.ACCEPT, Action.WAIT):
+        if view.own.history and decision.action in (Action.ACCEPT, Action.WAIT):
             self.moves.see(view, peer, theirs)
         claims_its_id = decision in (Decision.WAIT_PEER_IS_NEW, Decision.WAIT_PEER_HAS_MOVED)
         if decision is Decision.ACCEPT:
@@ -127,20 +127,19 @@ class Introductions:
             outcome.proposals = self.claims.add(view, peer, theirs.identity)
         return outcome
 
-    def revoke(self, view: View) -> Iterator[tuple[int, Decision]]:
-        """Yield the accepted peers that have since lost their id, or the grant of it."""
+    def revoke(self, view: View) -> Iterator[int]:
+        """Yield the accepted peers whose facts have changed, so that they must be met again."""
         for peer, identity in list(self.accepted.items()):
+            superseded = identity.is_superseded_by(in_force(view, peer))
             lapsed = self.claims.has_lapsed(view, peer, identity.claim)
-            if identity.is_superseded_by(in_force(view, peer)):
+            # An upgraded member learns the id of its history while it is connected.
+            other_history = not view.own.relation_to(identity).allows_one_history
+            if superseded or other_history or (lapsed and view.has_moved(peer, identity)):
                 del self.accepted[peer]
-                yield peer, Decision.REFUSE_OTHER_DIRECTORY
-            elif lapsed and view.has_moved(peer, identity):
-                del self.accepted[peer]
-                yield peer, Decision.WAIT_PEER_HAS_MOVED
+                yield peer
 
     def tick(self, view: View) -> list[bytes]:
         """Forget the peers that have left. Return the claims that this member must propose."""
-        self.processes.tick()
-        self.processes.forget_all_but(view.cluster.members)
+        self.processes.tick(view.cluster.members)
         self.accepted = {i: each for i, each in self.accepted.items() if i in view.cluster.members}
         return self.claims.step(view)

@@ -86,20 +86,15 @@ class Processes:
     def has_duplicate(self) -> bool:
         return any(self._clock() < last + SEEN_S for _, last in self._duplicates.values())
 
-    def tick(self) -> None:
-        """Note which processes have sent something."""
+    def tick(self, members: Container[int]) -> None:
+        """Note which processes have sent something, and forget the strangers that have gone."""
         stats, now = self.stats, self._clock()
-        for peer, (received, _) in list(self._heard.items()):
+        for peer, (received, at) in list(self._heard.items()):
             if peer not in stats.processes:
                 del self._heard[peer]
             elif stats.received[peer] != received:
                 self._heard[peer] = stats.received[peer], now
-
-    def forget_all_but(self, members: Container[int]) -> None:
-        """Drop silent processes of ids that are neither listed nor connected."""
-        stats, now = self.stats, self._clock()
-        for peer, (_, at) in list(self._heard.items()):
-            if peer not in members and peer not in stats.connected and now >= at + SILENT_S:
+            elif peer not in members and peer not in stats.connected and now >= at + SILENT_S:
                 for table in (self._heard, self._listed, self._unlisted, stats.processes):
                     table.pop(peer, None)
                 stats.ended.discard(peer)

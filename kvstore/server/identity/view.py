@@ -6,7 +6,7 @@ import sys
 from typing import NamedTuple
 
 from kvstore.server.identity.decisions import Facts
-from kvstore.server.identity.values import UNNAMED, Identity, Introduction, Relation
+from kvstore.server.identity.values import Identity, Introduction, Relation
 from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import Cluster
 from raft import Entry, Raft
@@ -18,7 +18,7 @@ class View(NamedTuple):
     raft: Raft
     cluster: Cluster
     applied_index: int
-    has_data: bool  # keys, leases or users, or else entries from before this start to apply
+    has_data: bool  # it was written to, or its log has yet to be replayed
 
     def facts(self, theirs: Introduction, relation: Relation) -> Facts:
         """Return the facts that need no memory of earlier introductions."""
@@ -27,8 +27,7 @@ class View(NamedTuple):
             relation,
             has_history=own.history is not None,
             is_empty=self.is_empty,
-            # A history without an id records no claims.
-            serves=bool(self.raft.leader) and (self.is_recorded or own.history == UNNAMED),
+            serves=self._serves(relation),
             is_sole_voter=self.is_sole_voter,
             peer_has_history=theirs.identity.history is not None,
             peer_has_quorum=bool(theirs.has_quorum),
@@ -36,6 +35,13 @@ class View(NamedTuple):
             id_started=theirs.started and theirs.recorded != own.claim,
             id_removed=theirs.removed,
         )
+
+    def _serves(self, relation: Relation) -> bool:
+        history, has_leader = self.own.history, bool(self.raft.leader)
+        if history is not None and history.inherited and self.recorded(self.raft.id) is None:
+            return has_leader  # claims begin only at the end of the upgrade
+        # A leftover of another history keeps dialing, so it would otherwise hit the next election.
+        return self.is_recorded and (has_leader or not relation.allows_one_history)
 
     @property
     def is_empty(self) -> bool:

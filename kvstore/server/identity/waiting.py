@@ -30,7 +30,7 @@ class Reason(StrEnum):
     """The members that have a quorum are on another branch."""
 
 
-_OF_PEER: Final = {
+_REASONS: Final = {
     Decision.WAIT_PEER_IS_NEW: Reason.NEW,
     Decision.WAIT_PEER_HAS_MOVED: Reason.MOVED,
 }
@@ -42,7 +42,7 @@ _OTHER_DATA: Final = {
 
 
 class Waiting:
-    """The recent decisions on all peers, and their sum for this member.
+    """Draws its conclusions from the recent decisions on all peers.
 
     Attributes:
         reason: why this member waits, if it does so for more than a quorum.
@@ -67,11 +67,11 @@ class Waiting:
 
     def members(self, own_id: int) -> dict[int, Reason]:
         """Return the members that are known to wait, this one included."""
-        found = {peer: _OF_PEER.get(decision) for peer, (_, decision, _) in self._heard.items()}
+        found = {peer: _REASONS.get(decision) for peer, (_, decision, _) in self._heard.items()}
         return {i: reason for i, reason in (found | {own_id: self.reason}).items() if i and reason}
 
-    def is_meeting_due(self, now: float) -> bool:
-        """Return True now and then without a leader: connected peers may have found a quorum."""
+    def take_due_meeting(self, now: float) -> bool:
+        """Return whether to meet the connected peers again, which may have found a quorum."""
         if due := now > max(self._led_at, self._met_at) + MEET_S:
             self._met_at = now
         return due
@@ -80,7 +80,7 @@ class Waiting:
         """Update the attributes. Return whether the advice is due to be logged.
 
         Args:
-            cluster_exists: this directory has no history, and has met a member with one.
+            cluster_exists: this directory has no history, and has met data that it may need.
         """
         now = view.now
         self._heard = {i: heard for i, heard in self._heard.items() if now < heard[2] + SEEN_S}
@@ -108,8 +108,10 @@ class Waiting:
         if serving := [each.identity for each in apart if each.has_quorum]:
             urls = sorted(url for each in serving for url in each.urls)
             return Reason.BRANCH, advice.left_behind(self._directories, urls)
-        on_serving = {decision for each, decision, _ in heard if each.has_quorum}
-        if others_serve and on_serving <= _OTHER_DATA:
+        other_data = [each for each, decision, _ in heard if decision in _OTHER_DATA]
+        own_data_served = any(each.has_quorum for each, _, _ in heard if each not in other_data)
+        # A member with data that sees no quorum at all needs the advice on regaining one.
+        if other_data and not own_data_served and (others_serve or own.history is None):
             return None if own.history else Reason.NEW, advice.OTHER_DATA
         if own.history is None:
             return Reason.NEW, advice.not_admitted(own, cluster_exists, others_serve)

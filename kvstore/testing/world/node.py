@@ -387,7 +387,8 @@ class Node:
         self.loop.after(0, f"{self.name} stops, removed", self._stop, self.process)
 
     def _stop(self) -> None:
-        if self.server.refusal not in ("", self.parts.membership.removal):
+        identities = self.parts.identities
+        if identities and identities.refusal and not identities.is_removed:
             raise Violation(f"{self.name} gives up its own directory: {self.server.refusal}")
         applied = self.id in self.cluster.removed
         self.observer.count(f"removed member stopped ({'applied' if applied else 'told'})")

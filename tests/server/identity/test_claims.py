@@ -84,7 +84,7 @@ def test_a_claim_waits_for_a_leader_only_while_it_is_wanted_and_the_id_is_unused
     elif event == "removed":
         member.cluster.remove(2)
     member.lead()
-    assert len(member.protocol.tick(member.view)) == len(member.claims.waiting) == (event == "none")
+    assert len(member.protocol.tick(member.view)) == len(member.claims.pending) == (event == "none")
 
 
 def test_a_member_that_needs_a_quorum_goes_by_the_claim_that_its_whole_log_would_record():

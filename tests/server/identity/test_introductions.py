@@ -43,14 +43,22 @@ def newcomer(voters=3, **fields):
 def test_no_report_of_a_peer_without_a_quorum_stops_a_member_that_serves(history):
     reports = ({"recorded": claim(1, 2)}, {"started": True}, {"removed": True}, {"connected": 11})
     for voters, has_data, other, report in product((1, 3), BOTH, HISTORIES, reports):
-        # A cluster with a member of 0.4.0 serves without any claim.
-        member = Member(voters, history=history, started=history != UNNAMED)
+        # A member that is upgraded from 0.4.0 serves before it has a claim.
+        member = Member(voters, history=history, started=not history.inherited)
         member.has_data = has_data
         member.lead()
         for has_quorum in (False, None, False, None):
             theirs = introduction(2, directory(2, history=other), has_quorum=has_quorum, **report)
             assert member.meet(2, theirs).decision.action is not Action.STOP, theirs
             member.now += DUPLICATE_S / 2
+
+
+@pytest.mark.parametrize("has_served", BOTH)
+def test_a_leftover_member_does_not_stop_a_new_cluster_during_an_election(has_served):
+    member = Member(claim=claim(1, 1 if has_served else 2))
+    member.has_data = False
+    outcome = member.meet(2, introduction(2, directory(2, history=History(99)), started=True))
+    assert outcome.decision.action is (Action.REFUSE if has_served else Action.STOP)
 
 
 def test_another_history_stops_only_a_directory_that_has_never_had_data():
@@ -67,8 +75,9 @@ def test_another_history_stops_only_a_directory_that_has_never_had_data():
 
 def test_a_superseded_directory_stops_unless_it_serves_with_others():
     theirs = introduction(2, recorded=claim(1, 3), has_quorum=True)
-    for voters, leader, number in product((1, 3), (0, 1), (1, 2)):
-        member = Member(voters, claim=claim(1, number))
+    for voters, leader, number, history in product((1, 3), (0, 1), (1, 2), HISTORIES[3:5]):
+        member = Member(voters, claim=claim(1, number), history=history)
+        theirs = replace(theirs, identity=directory(2, history=history))
         member.raft.leader = leader
         is_spared = leader and number == 1 and voters > 1
         expected = Decision.ACCEPT if is_spared else Decision.STOP_SUPERSEDED
@@ -102,7 +111,7 @@ def test_a_moved_directory_beside_its_original_accepts_only_peers_that_have_reco
 def test_an_old_or_empty_directory_of_a_started_member_is_refused_and_claims_nothing(fields):
     member = Member()
     outcome = member.meet(2, introduction(2, directory(2, **fields)))
-    assert outcome.decision is Decision.REFUSE_OTHER_DIRECTORY and not member.claims.waiting
+    assert outcome.decision is Decision.REFUSE_OTHER_DIRECTORY and not member.claims.pending
 
 
 def test_a_second_process_replaces_the_first_only_after_that_has_gone():
@@ -153,7 +162,7 @@ def test_a_leader_drops_a_directory_as_soon_as_its_log_has_the_claim_of_another(
     for peer in (2, 3):
         assert member.meet(peer, introduction(peer)).decision is Decision.ACCEPT
     member.lead()
-    assert list(member.protocol.revoke(member.view)) == [(2, Decision.REFUSE_OTHER_DIRECTORY)]
+    assert list(member.protocol.revoke(member.view)) == [2]
     assert member.meet(2, introduction(2)).decision is Decision.WAIT_ID_IS_CLAIMED
     assert list(member.protocol.accepted) == [3]
 
@@ -167,9 +176,17 @@ def test_a_copy_is_dropped_when_its_grant_lapses_before_its_claim_is_recorded():
         member.applied_index += not lapses
         if recorded:
             member.cluster.record_claim(2, claim(2, 2), False)
-        dropped = [(2, Decision.WAIT_PEER_HAS_MOVED)] if lapses and not recorded else []
+        dropped = [2] if lapses and not recorded else []
         assert list(member.protocol.revoke(member.view)) == dropped
         assert (2 in member.protocol.accepted) == (not dropped)
+
+
+def test_an_upgraded_member_drops_other_histories_once_it_knows_the_id_of_its_own():
+    member = Member(history=UNNAMED)
+    for peer in (2, 3):
+        member.meet(peer, introduction(peer, directory(peer, history=replace(UNNAMED, id=peer))))
+    member.own = directory(1, history=replace(UNNAMED, id=2))
+    assert list(member.protocol.revoke(member.view)) == [3]
 
 
 # The contents of an introduction.
@@ -268,6 +285,11 @@ def test_a_new_directory_needs_the_grants_of_half_the_voters(voters):
         voter.meet(1, member.introduce(peer))
         member.meet(peer, voter.introduce(1))
     assert member.own.history == HISTORY
+
+
+def test_a_peer_that_admits_a_directory_is_still_refused_if_its_own_id_is_taken():
+    stale = introduction(2, directory(2, claim=Claim(1, 999)), recorded=claim(1))
+    assert Member(history=None).meet(2, stale).decision is Decision.REFUSE_OTHER_DIRECTORY
 
 
 def test_a_repeated_join_claims_the_next_number_and_waits_for_that_to_be_recorded():

@@ -67,7 +67,8 @@ def test_every_wait_has_advice_that_works_whatever_was_decided_on_the_peers(own)
         assert (waiting.reason is Reason.BRANCH) == left_behind
         assert (waiting.reason is Reason.NEW) == (not member.own.history and not left_behind)
         # Those that serve other data never accept this member, and their list must not change.
-        is_hopeless = bool(serving) and serving <= set(OTHER_DATA)
+        refuses = any(decision in OTHER_DATA for decision, _ in filter(None, peers))
+        is_hopeless = serving <= set(OTHER_DATA) if serving else refuses and not member.own.history
         assert ("never accept" in waiting.advice) == is_hopeless, waiting.advice
         is_move = own == "moved" and not (left_behind or is_hopeless)
         assert (waiting.reason is Reason.MOVED) == is_move
@@ -148,6 +149,6 @@ def test_only_a_member_without_a_leader_meets_its_peers_again(leader):
     member.raft.leader = leader
     for _ in range(20):
         tick(member, 0.25)
-        if member.waiting.is_meeting_due(member.now):
+        if member.waiting.take_due_meeting(member.now):
             meetings.append(member.now - NOW)
     assert meetings == ([] if leader else [MEET_S + 0.25, 2 * (MEET_S + 0.25)])
