@@ -37,11 +37,14 @@ class View(NamedTuple):
         )
 
     def _serves(self, relation: Relation) -> bool:
-        history, has_leader = self.own.history, bool(self.raft.leader)
-        if history is not None and history.inherited and self.recorded(self.raft.id) is None:
-            return has_leader  # claims begin only at the end of the upgrade
-        # A leftover of another history keeps dialing, so it would otherwise hit the next election.
-        return self.is_recorded and (has_leader or not relation.allows_one_history)
+        history, has_served = self.own.history, self.recorded(self.raft.id) is not None
+        if history is None:
+            return False
+        if not relation.allows_one_history:
+            # A leftover member keeps dialing, and would hit the next election or restart.
+            return has_served
+        is_upgrading = history.inherited and not has_served  # claims begin when that is over
+        return bool(self.raft.leader) and (self.is_recorded or is_upgrading)
 
     @property
     def is_empty(self) -> bool:

@@ -115,13 +115,14 @@ def alone_while_its_cluster_is_down(hosts):
     return m1.start().serves(), m2
 
 
-def test_a_leftover_member_stops_an_empty_lone_member_only_before_that_serves(hosts):
+def test_a_leftover_member_stops_an_empty_lone_member_only_if_that_has_never_served(hosts):
     m1, m2 = alone_while_its_cluster_is_down(hosts)
     m2.start()
     assert m1.logs("is obsolete, stop its members").client.value("k") is None
     code, said = m1.status()
     assert code == 1 and "different histories" in said, said
     m1.stop()
+    m1.start().serves().wipe()
     assert "is obsolete, stop its members" in m1.start().refusal()
     m2.kill()
     assert m1.start().serves().client.put("k", "v")
@@ -179,6 +180,8 @@ def test_a_leftover_member_does_not_stop_a_new_cluster_that_serves(hosts):
 
     for host in (m1, m2, m3):
         host.logs(OTHER_HISTORY)
+    m1.kill()
+    m1.start().serves()
     assert m1.client.put("new", "1") and m2.client.value("old") is None
 
 

@@ -54,8 +54,8 @@ def test_no_report_of_a_peer_without_a_quorum_stops_a_member_that_serves(history
 
 
 @pytest.mark.parametrize("has_served", BOTH)
-def test_a_leftover_member_does_not_stop_a_new_cluster_during_an_election(has_served):
-    member = Member(claim=claim(1, 1 if has_served else 2))
+def test_a_leftover_member_does_not_stop_a_new_cluster_at_an_election_or_a_restart(has_served):
+    member = Member(claim=claim(1, 2), started=has_served)
     member.has_data = False
     outcome = member.meet(2, introduction(2, directory(2, history=History(99)), started=True))
     assert outcome.decision.action is (Action.REFUSE if has_served else Action.STOP)
@@ -228,6 +228,24 @@ def test_a_moved_member_says_so_until_it_is_listed_and_exchanges_the_urls_of_mem
     assert member.introduce(2).identity.moved
     member.cluster.update(1, NEW_URLS)
     assert not member.introduce(2).identity.moved
+
+
+def test_a_meeting_is_remembered_under_the_id_of_its_peer():
+    member, entry = Member(), Position(SNAPSHOT_INDEX, TERM)
+    member.meet(2, introduction(2, committed=entry))
+    member.meet(3, introduction(3, moved(3)), listed=False)
+    assert (member.introduce(2).answer, member.introduce(3).answer) == (entry, None)
+    assert (member.stats.processes, member.waiting.members(1)) == ({2: 20}, {3: "moved"})
+
+
+def test_a_member_whose_move_is_recorded_behaves_like_one_that_has_not_moved():
+    member = Member(urls=NEW_URLS, moved=True)
+    for _ in range(3):
+        assert member.meet(2, introduction(2, connected=11)).decision is Decision.ACCEPT
+        outcome = member.meet(3, introduction(3, moved(3)), listed=False)
+        member.waiting.tick(member.view, cluster_exists=False)
+        assert (outcome.decision, member.waiting.reason) == (Decision.WAIT_PEER_HAS_MOVED, None)
+        member.now += HEAD_START_S
 
 
 # Admission.
