@@ -195,4 +195,4 @@ def test_every_refusal_and_stop_has_advice_that_works_in_its_state(table):
 def test_the_manual_has_every_row_of_the_table_in_its_order():
     page = (Path(__file__).parents[3] / "docs/internals/identity.md").read_text()
     source = inspect.getsource(inspect.getmodule(Decision))
-    assert re.findall(r"(?m)`([A-Z_]+)` \|$", page) == re.findall(r"Decision\.(\w+)", source)
+    assert re.findall(r"\| `([A-Z_]+)`", page) == re.findall(r"Decision\.(\w+)", source)
