@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvstore.dashboard.monitor.commands import shell_word
-from kvstore.dashboard.monitor.histories import OTHER_HISTORY, history_problems
+from kvstore.dashboard.monitor.histories import OTHER_HISTORY, have_different_data, history_problems
 from kvstore.dashboard.monitor.remedies import REPLACE, with_quorum
 from kvstore.dashboard.monitor.silence import REFUSED
 from kvstore.dashboard.monitor.state import ClusterState, MemberState, Problem
@@ -100,7 +100,7 @@ def problems_of(
         return [of_sides(sides)]  # all other advice assumes one cluster, and might favour a side
     names = {member.id: member.name for member in state.members}
     problems = history_problems(endpoints, names)
-    problems += [*_of_data(state), *_of_cluster(state), *_of_space(state)]
+    problems += [*_of_data(state), *_of_cluster(state, endpoints), *_of_space(state)]
     problems += _of_silent(state)
     for member in state.members:
         problems += _of_member(member, state)
@@ -145,9 +145,9 @@ def _of_data(state: ClusterState) -> Iterator[Problem]:
     yield with_quorum(state.quorum, "data", cause, f"{stop}, {REPLACE}.", command)
 
 
-def _of_cluster(state: ClusterState) -> Iterator[Problem]:
+def _of_cluster(state: ClusterState, endpoints: Sequence[MemberState]) -> Iterator[Problem]:
     answering = _answering(state)
-    yield from waiting_problems(state, answering)
+    yield from waiting_problems(state, answering, comparable=not have_different_data(endpoints))
     if error := next((member.login_error for member in answering if member.login_error), ""):
         text = f"The cluster refuses the login ({error}). Pass a user and the right password."
         yield Problem("login", text, "kvstore status --user root")

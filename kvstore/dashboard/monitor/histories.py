@@ -17,7 +17,10 @@ from kvstore.dashboard.monitor.waiting import BRANCH
 from kvstore.dashboard.monitor.words import listing
 
 OTHER_HISTORY: Final = "its data has another history"
-_CHECK: Final = "Stop the wrong one and check that its disk is mounted."
+_CHECK: Final = (
+    "Stop the wrong one and check that its disk is mounted. If it serves, first export the keys"
+    " that you need."
+)
 _REPLACE_WRONG: Final = f"If its data is not needed and the right side serves, {REPLACE}."
 _CAUSES: Final = (
     "A member was founded anew on an empty disk, or not all were restored, or an old member has"
@@ -27,7 +30,7 @@ _REASONS: Final[Mapping[str, str]] = {
     "history": f"their data has different histories. {_CAUSES}",
     "snapshot": (
         "they would begin with different data. One was restored from another snapshot, or was not"
-        " restored."
+        " restored. To go back to a snapshot, stop all members, and restore each from the same one."
     ),
     "directory": (
         "the member id belongs to another data directory or running process. A directory is empty,"
@@ -54,6 +57,13 @@ def main_history(answers: Sequence[tuple[MemberState, int]]) -> str:
 def is_foreign(state: MemberState, history: str) -> bool:
     """Return whether an endpoint is known to have a history other than `history`."""
     return bool(history) and state.history not in ("", history)
+
+
+def have_different_data(endpoints: Sequence[MemberState]) -> bool:
+    """Return whether the endpoints or their peers differ in their history or their first data."""
+    refused = {reason for state in endpoints for _, reason in state.refused_peers}
+    histories = {state.history for state in endpoints if state.history}
+    return len(histories) > 1 or not refused.isdisjoint(("history", "snapshot"))
 
 
 def history_problems(endpoints: Sequence[MemberState], names: Mapping[str, str]) -> list[Problem]:

@@ -34,8 +34,14 @@ def serves_elsewhere(state: ClusterState) -> bool:
     return not state.quorum and any(member.others_serve for member in state.members)
 
 
-def waiting_problems(state: ClusterState, answering: list[MemberState]) -> Iterator[Problem]:
-    """Yield a problem for each member that waits, and one for a missing quorum."""
+def waiting_problems(
+    state: ClusterState, answering: list[MemberState], *, comparable: bool
+) -> Iterator[Problem]:
+    """Yield a problem for each member that waits, and one for a missing quorum.
+
+    Args:
+        comparable: all logs are of one history, so that one of them is the newest.
+    """
     names, waiting = {member.id: member.name for member in state.members}, reasons(state)
     quorum = state.quorum or serves_elsewhere(state)
     for id_, reason in sorted(waiting.items()):
@@ -43,7 +49,8 @@ def waiting_problems(state: ClusterState, answering: list[MemberState]) -> Itera
             yield Problem(reason, text, LOOK_AGAIN)
     if answering and not quorum and "moved" not in waiting.values():
         with_data = [member for member in answering if waiting.get(member.id) != "new"]
-        yield _no_quorum(with_data, branches=any(map(_refuses_branch, answering)))
+        branches = any(map(_refuses_branch, answering))
+        yield _no_quorum(with_data if comparable else [], branches=branches)
 
 
 def serving_sides(endpoints: Sequence[MemberState]) -> list[list[MemberState]]:

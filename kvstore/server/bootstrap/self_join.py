@@ -185,6 +185,11 @@ def _add(config: Config, client: Client, members: Sequence[MemberInfo]) -> None:
                 f"{error.details()}: {named}. If it is abandoned, run `kvstore member remove"
                 f" {learners[0].id:x}`"
             ) from None
+        if error.details() == errors.UNHEALTHY.message:
+            raise _NotYet(
+                f"{error.details()}. If this lasts, start the members that `kvstore status` misses,"
+                " or remove them with `kvstore member remove`"
+            ) from None
         if error.details() in _PASSING:
             raise _NotYet(error.details()) from None
         raise

@@ -145,8 +145,9 @@ def _other_data(own: Identity, theirs: Introduction, has_quorum: bool) -> str:
     else:
         text = (
             f"its data is of {_history(other)}, and this member's of {_history(own)}. One of the"
-            " two was founded again on an empty disk, restored or forced to be a new cluster. Stop"
-            " the wrong one and check that its disk is mounted"
+            " two was founded again on an empty disk, restored or forced to be a new cluster."
+            " Stop the wrong one and check that its disk is mounted. If it serves, first export the"
+            " keys that you need"
         )
     if has_quorum:
         text += f". To keep this member's data instead, stop the other, {_REPLACE_PEER}"
@@ -215,20 +216,23 @@ def left_behind(directories: str, urls: Iterable[str]) -> str:
     )
 
 
-def no_quorum(term: int, index: int, *, branches: bool) -> str:
-    """Args: term, index: of the last entry in this member's log."""
+def no_quorum(term: int, index: int, *, diverged: bool) -> str:
+    """`term` and `index` are those of the last entry. They say nothing about a diverged log."""
     text = (
         f"this member is in no quorum. Its log ends at term {term}, index {index}. Start the"
         " members that are down, and check the network. If they are lost for good or refuse to"
         " start,"
     )
-    if branches:
+    if diverged:
         return (
             f"{text} {_force('one whose data you want to keep')}. Some members are on another"
-            " branch, so each side has writes that the other lacks. Those from after a rollback are"
-            " on the members that were put back"
+            " branch or history, so each side may have writes that the other lacks. Those from"
+            " after a rollback are on the members that were put back"
         )
-    return f"{text} {_force()}. The newest data has the highest term and then the highest index"
+    return (
+        f"{text} {_force()}. The newest data has the highest term and then the highest index,"
+        " unless members have refused each other: then choose by their data"
+    )
 
 
 def not_admitted(own: Identity, cluster_exists: bool, others_serve: bool) -> str:

@@ -123,4 +123,4 @@ class Waiting:
         if moved := [i for i, reason in waits if reason is Reason.MOVED and i != raft.id]:
             return None, advice.others_have_moved(moved)
         term = untagged(raft.log.last_term)
-        return None, advice.no_quorum(term, raft.last_index, branches=bool(apart))
+        return None, advice.no_quorum(term, raft.last_index, diverged=bool(apart or other_data))

@@ -2,6 +2,7 @@
 
 import re
 from dataclasses import replace
+from itertools import product
 
 import pytest
 from hypothesis import given
@@ -158,6 +159,16 @@ def test_without_a_quorum_the_longest_log_of_the_latest_term_is_the_newest():
     state.quorum = False
     state.members[0] = replace(state.members[0], last_log_term=2, last_log_index=9, applied_index=7)
     assert "c has the newest data" in problems_of(state)[0].text
+
+
+def test_no_member_is_called_the_newest_among_members_with_different_data():
+    for history, reason in product(("", "1", "2"), set(METRIC_LABELS.values())):
+        state = cluster(history="1", refused_peers=[("x", reason)])
+        state.quorum = False
+        endpoints = [*state.members, MemberState(endpoint="other", history=history)]
+        [text] = [each.text for each in problems_of(state, (), endpoints) if each.kind == "quorum"]
+        is_comparable = history != "2" and reason == "directory"
+        assert ("newest" in text, "you want to keep" in text) == (is_comparable, not is_comparable)
 
 
 def test_two_branches_that_both_serve_are_left_to_the_operators_choice():

@@ -1,9 +1,11 @@
 """Joining checks before it changes anything, and says what is missing."""
 
+import re
+
 import pytest
 
 from kvstore.testing import wait_until
-from tests.harness.hosts import READY, VOTES, WAIT_S, unused_url
+from tests.harness.hosts import READY, VOTES, WAIT_S, start_all, unused_url
 
 pytestmark = pytest.mark.medium
 
@@ -119,3 +121,15 @@ def test_a_join_says_whether_its_endpoint_is_silent_or_has_no_quorum(hosts):
     m2.kill()
     hosts.new("a").join(m2).logs(f"no member answers at {m2.endpoint}")
     hosts.new("b").join(m1).logs(f"no quorum answers through {m1.endpoint}")
+
+
+@pytest.mark.long
+def test_a_join_that_waits_for_a_missing_founder_names_the_way_out(hosts):
+    m1, m2, _ = hosts.founders(3)
+    start_all(m1, m2)
+    new = hosts.new("new").join(m1).logs("kvstore member remove")
+    [missing] = re.findall(r"member remove (\w+)", m1.status()[1])
+    wait_until(
+        lambda: "removed" in m1.etcdctl("member", "remove", missing), WAIT_S, "it is removed"
+    )
+    assert len(new.logs(VOTES).listed()) == 3

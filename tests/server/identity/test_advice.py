@@ -97,7 +97,7 @@ def test_a_conflict_describes_the_data_of_both_sides_and_how_to_keep_that_of_one
 
 def test_without_a_quorum_the_newest_data_wins_unless_there_are_branches():
     for branches in BOTH:
-        text = advice.no_quorum(3, 17, branches=branches)
+        text = advice.no_quorum(3, 17, diverged=branches)
         check(text, "term 3, index 17", force=True)
         assert ("newest" in text, "you want to keep" in text) == (not branches, branches)
 

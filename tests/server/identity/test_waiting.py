@@ -70,6 +70,8 @@ def test_every_wait_has_advice_that_works_whatever_was_decided_on_the_peers(own)
         refuses = any(decision in OTHER_DATA for decision, _ in filter(None, peers))
         is_hopeless = serving <= set(OTHER_DATA) if serving else refuses and not member.own.history
         assert ("never accept" in waiting.advice) == is_hopeless, waiting.advice
+        # Terms and indexes of different histories cannot be compared.
+        assert not (refuses and "newest data" in waiting.advice)
         is_move = own == "moved" and not (left_behind or is_hopeless)
         assert (waiting.reason is Reason.MOVED) == is_move
         assert ("kvstore member update" in waiting.advice) == (is_move and bool(serving))
