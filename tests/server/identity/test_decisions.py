@@ -138,7 +138,7 @@ def test_an_empty_directory_in_the_place_of_a_member_stops_whenever_the_rules_ab
             assert not f.id_removed or f.has_history or f.id_superseded, f
 
 
-# The operator is told the truth.
+# The messages are true, and their advice works.
 
 CLAIMED_BY_MESSAGE = {
     "WAIT_TO_REJOIN": lambda f: (
