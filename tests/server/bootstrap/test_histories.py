@@ -189,6 +189,7 @@ def test_a_leftover_member_does_not_stop_a_new_cluster_that_serves(hosts):
 @pytest.mark.parametrize("same_cluster_id", [False, True])
 def test_an_empty_member_that_serves_stops_once_its_cluster_has_a_quorum(hosts, same_cluster_id):
     m1, m2, m3 = grown(hosts) if same_cluster_id else hosts.cluster(3)
+    m1.client.put("real", "1")  # as in etcd, the next entry makes the last promotion durable
     m2.answers(), m3.answers()
     m2.kill(), m3.kill(), m1.unmount()
     m1.flags = [f"--initial-cluster=m1={m1.peer_url}"]
