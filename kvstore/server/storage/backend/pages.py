@@ -156,17 +156,25 @@ class _Walk:
                 if flags != _TABLE:
                     raise self._damaged(leaf, "it has a value in place of a table")
                 self._check_tree(_Tree(*_TREE.unpack_from(self._content, value)))
+        transaction = 0
         for leaf in self._check_tree(self._meta.free, ordered=False):
             for flags, size, value in self._nodes(leaf):
-                self._check_free(flags, size, value)
+                earlier, transaction = transaction, self._number(value - _NUMBER.size)  # the key
+                if transaction <= earlier:
+                    raise self._damaged(leaf, "its keys are out of order")
+                self._check_free(leaf, flags, size, value)
 
-    def _check_free(self, flags: int, size: int, value: int) -> None:
-        """Check one list of free pages: their count, then their numbers."""
+    def _check_free(self, leaf: int, flags: int, size: int, value: int) -> None:
+        """Check one list of free pages: their count, then their numbers in falling order."""
         if flags == _BIG:
             value = self._number(value) * self._page_bytes + _PAGE.size
         pages = struct.unpack_from(f"={size // _NUMBER.size}Q", self._content, value)
-        for page in pages[1 : 1 + pages[0]]:
+        free = list(pages[1 : 1 + pages[0]])
+        for page in free:
             self._meet(page)
+        # LMDB takes the pages between two of the list for free if their distance fits.
+        if len(free) != pages[0] or free != sorted(free, reverse=True):
+            raise self._damaged(leaf, "its list of free pages is invalid")
 
     def _check_tree(self, tree: _Tree, *, ordered: bool = True) -> list[int]:
         """Check a tree and return its leaves in order.
@@ -236,6 +244,8 @@ class _Walk:
         """Check the pages of one large value. The number of its first page is at `position`."""
         first = self._number(position)
         count = (_PAGE.size + size - 1) // self._page_bytes + 1
+        if (first + count) * self._page_bytes > len(self._content):
+            raise IndexError("end of a value")
         for number in range(first, first + count):
             self._meet(number)
         number, _, kind, _, _ = _PAGE.unpack_from(self._content, first * self._page_bytes)

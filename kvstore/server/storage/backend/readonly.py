@@ -140,6 +140,7 @@ def scan_pairs(
     comes after its last pair.
     """
     key, seed, unpack_from, total = start, SEEDS[table], CRC.unpack_from, 0
+    previous = b""
     try:
         with txn.cursor(db) as cursor:
             for key, raw in cursor if cursor.set_range(start) else ():
@@ -149,6 +150,9 @@ def scan_pairs(
                 crc = crc32(value, crc32(key, seed))
                 if crc != unpack_from(raw)[0]:
                     raise CorruptBackend(table, key, _MISMATCH)
+                if key <= previous:  # a torn page can have new values in the order of the old ones
+                    raise CorruptBackend(table, key, "the key is out of order")
+                previous = key
                 total += crc
                 yield key, value
         if not start and end is None and sums is not None:
