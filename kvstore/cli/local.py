@@ -67,7 +67,9 @@ def parser() -> Parser:
         f"({DEFAULT_DATA_DIR}, with --tls {DEFAULT_TLS_DIR})",
     )
     where.add_argument(
-        "--ephemeral", action="store_true", help="use a temporary directory, removed at the end"
+        "--ephemeral",
+        action="store_true",
+        help="use a temporary directory, never synced and removed at the end",
     )
     parser.add_argument(
         "--tls",
@@ -140,6 +142,7 @@ def _run(options: argparse.Namespace, printer: Printer) -> None:
             printer.write(f"kvstore fault will not reach this cluster: {error}\n")
         cluster = LocalCluster(ports, data_dir, folder, faults=options.faults)
         stack.callback(cluster.close)
+        cluster._disposable = options.ephemeral
         check_log_is_inside(cluster.members[0])  # several members could never share one log
         dashboard = None
         if not options.no_ui:

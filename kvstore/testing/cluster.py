@@ -70,6 +70,8 @@ class Cluster:
     """
 
     _new_layout: Callable[..., Layout] = Layout
+    _disposable = False
+    """Whether nobody needs the data after a power cut, so that the members need not sync it."""
 
     def __init__(
         self,
@@ -184,11 +186,14 @@ class Cluster:
     def command(self, number: int) -> list[str]:
         """Return the full command line of a member."""
         member = self.members[number]
+        program = member.program or self.program
+        skips_syncs = self._disposable and program == PROGRAM  # an old etcd lacks the flag
         return [
             *member.place.inside,
-            *(member.program or self.program),
+            *program,
             *self._layout.flags(member, [self.members[i] for i in self.numbers]),
             *(["--bcrypt-cost=4"] if self._admin.users else []),  # the cheapest logins
+            *(["--unsafe-no-fsync"] if skips_syncs else []),
             *self.flags,
         ]
 

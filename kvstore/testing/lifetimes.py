@@ -31,6 +31,7 @@ def temporary(
     WATCHDOG.add(path)
     try:
         with contextlib.closing(Cluster(directory=directory, **options)) as cluster:
+            cluster._disposable = True
             yield cluster
     finally:
         if not keep_data():

@@ -317,6 +317,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="etcd_loads", description=__doc__.splitlines()[0])
     add_selection(parser, list(LOADS))
     add_members(parser)
+    parser.add_argument("--unsafe-no-fsync", action="store_true", help="give both that flag")
     parser.add_argument("--rounds", type=positive(int), default=ROUNDS, help="default %(default)s")
     parser.add_argument(
         "--json", type=Path, default=BUILD / "bench-clients.json", help="default %(default)s"
@@ -342,14 +343,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the loads and print the table. Return 1 if a server fails, 2 if nothing can run."""
     options = parse(arguments)
     servers, members = programs(options.server), options.members
+    flags = ["--unsafe-no-fsync"] if options.unsafe_no_fsync else []
     samples = {name: {server: [] for server in servers} for name in runnable(options.only)}
     if not samples:
         return 2
     for turn, name in itertools.product(range(options.rounds), samples):
         for server in in_turn(list(servers), turn):
             profile = profiles.path(name) if options.profile and server == "kvstore" else None
+            program = (*servers[server], *flags)
             try:
-                sample = measure(LOADS[name], servers[server], members, options.scale, profile)
+                sample = measure(LOADS[name], program, members, options.scale, profile)
             except (BenchFailed, TimeoutError, subprocess.TimeoutExpired, grpc.RpcError) as error:
                 print(f"{name} failed on {server}: {str(error) or 'timed out'}", file=sys.stderr)
                 return 1
@@ -361,7 +364,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         about["etcd"] = etcd_version(servers["etcd"])
     print(f"\n{about}\n\n{table(samples)}")
     options.json.parent.mkdir(parents=True, exist_ok=True)
-    result = {"machine": about, "members": members, "scale": options.scale, "samples": samples}
+    result = {
+        "machine": about,
+        "members": members,
+        "flags": flags,
+        "scale": options.scale,
+        "samples": samples,
+    }
     options.json.write_text(json.dumps(result, indent=2, default=asdict) + "\n")
     return 0
 

@@ -261,6 +261,7 @@ def test_an_ephemeral_cluster_with_logs_and_no_dashboard_shows_just_that_and_lea
         cluster.process.send_signal(signal.SIGTERM)
         assert cluster.end() == 0
     assert "Dashboard" not in cluster.printed
+    assert "--unsafe-no-fsync is set" in cluster.printed
     assert "Stopped; nothing is kept" in cluster.printed
     assert list(tmp_path.iterdir()) == []
 

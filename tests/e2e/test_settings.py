@@ -13,7 +13,7 @@ from tests.harness.etcdctl import ok
 def test_ignored_settings_get_one_log_line_each_and_lose_no_write(tmp_path: Path) -> None:
     log = tmp_path / "new directory" / "etcd.log"
     with Cluster(1, tmp_path / "cluster") as cluster:
-        cluster.launch(0, "--unsafe-no-fsync=true")
+        cluster.launch(0, "--enable-pprof=true")
         cluster.wait_ready(0)
         ok(cluster.etcdctl("put", "a", "1"))
         cluster.members[0].kill()

@@ -27,9 +27,9 @@ TEXTS_THAT_TUNE = (
 )
 NOT_TUNING = re.compile(
     "join|discovery|initial-cluster|force|proxy|tracing|socket|rotation|^version"
-    "|auto-tls|cert-auth|san-verification"
+    "|auto-tls|cert-auth|san-verification|unsafe"
 )
-"""Switches and numbers that concern other servers, shared ports, files or identities."""
+"""Switches and numbers that concern other servers, shared ports, files, identities or syncs."""
 
 
 def tunes(flag):

@@ -20,6 +20,7 @@ from pathlib import Path
 from kvstore.server.bootstrap.adoption import PLAN, adopt_database, adopt_etcd, finish_adoption
 from kvstore.server.bootstrap.creation import create_at
 from kvstore.server.bootstrap.errors import DataDirError as DataDirError
+from kvstore.server.bootstrap.errors import LogMismatch
 from kvstore.server.bootstrap.errors import MemberRemoved as MemberRemoved
 from kvstore.server.bootstrap.etcd_log import etcd_segments
 from kvstore.server.bootstrap.first_start import JOINING as JOINING
@@ -49,9 +50,9 @@ from kvstore.server.storage.backend.contract import (
 )
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.backend.pages import check_pages, is_lmdb
-from kvstore.server.storage.durable import make_directory
+from kvstore.server.storage.durable import make_directory, sync_path
 from kvstore.server.storage.errors import CorruptBackend, WalCorrupt, WrongFormat
-from kvstore.server.storage.wal.log import Wal
+from kvstore.server.storage.wal.log import Recovered, Wal
 from kvstore.server.storage.wal.replay import Retention
 from raft import SnapshotMeta
 
@@ -64,10 +65,19 @@ UNFINISHED = "member.restoring"
 
 def explain(config: Config, error: Exception) -> str:
     """Return the text for an error that ended the start. If data is damaged, say what to do."""
-    if not isinstance(error, CorruptBackend | WalCorrupt):
+    if not isinstance(error, CorruptBackend | WalCorrupt | LogMismatch):
         return str(error)
-    remedy = advice.if_lost(config.directories, others_serve=None)
-    return f"the data in {config.data_dir} is damaged: {error}. {remedy}"
+    damage = f"the data in {config.data_dir} is damaged: {error}."
+    if config.unsafe_no_fsync:
+        damage += " With --unsafe-no-fsync, a power cut can do that."
+        if not isinstance(error, CorruptBackend):
+            damage += (
+                " If no other member can start, go on with the writes that the database has: move"
+                f" {_wal_dir(config)} aside, and start once with --force-new-cluster."
+            )
+    elif isinstance(error, LogMismatch):
+        return f"{error}: one of the two was replaced or lost. Put back both from the same moment"
+    return f"{damage} {advice.if_lost(config.directories, others_serve=None)}"
 
 
 def lock(data_dir: Path, wal_dir: str = "") -> int:
@@ -251,20 +261,33 @@ def _check_and_open(
     cluster = Cluster.load(backend)
     if applied is None or cluster is None:
         raise DataDirError(f"{path} is not a backend of this server")
-    last = recovered.snapshot.index + len(recovered.entries)
-    if applied.index < recovered.snapshot.index or applied.index > last:
-        edge = f"to {last}" if applied.index > last else f"from {recovered.snapshot.index}"
-        raise DataDirError(
-            f"{path} is at log index {applied.index}, outside of the log in {wal_dir} ({edge}):"
-            " one of the two was replaced or lost. Put back both from the same moment"
-        )
+    if problem := _mismatch(applied, recovered, wal_dir):
+        raise LogMismatch(f"{path} is at log index {applied.index}, {problem}")
     member_id = metadata.member_id
     if metadata.cluster_id != cluster.cluster_id:
         raise DataDirError(f"{path} belongs to another cluster than the log in {wal_dir}")
     _check_owner(config, cluster, member_id)
     remove_leftovers(snap_dir)
+    if not config.unsafe_no_fsync:
+        # A run with that flag, or a copy, may have left them in the kernel's cache. Every write
+        # that is acknowledged from now on depends on them.
+        sync_path(str(path))
+        wal.sync_segments()
     contents = reader.contents(backend) if reader else None
     return State(member_id, cluster, backend, snap_dir, recovered, applied, False, contents), wal
+
+
+def _mismatch(applied: SnapshotMeta, recovered: Recovered, wal_dir: Path) -> str:
+    """Return why the log lacks the entry that the database has applied last, "" if it has it."""
+    start, entries = recovered.snapshot, recovered.entries
+    count = applied.index - start.index
+    if not 0 <= count <= len(entries):
+        edge = f"to {start.index + len(entries)}" if count > 0 else f"from {start.index}"
+        return f"outside of the log in {wal_dir} ({edge})"
+    # An older log may still have the entries that a later leader has replaced.
+    if (entries[count - 1][0] if count else start.term) != applied.term:
+        return f"where the log in {wal_dir} has another entry"
+    return ""
 
 
 def check_versions(tables: Readable, name: str) -> None:

@@ -9,3 +9,7 @@ class DataDirError(Exception):
 
 class MemberRemoved(DataDirError):
     """The directory belongs to a member that was removed from its cluster."""
+
+
+class LogMismatch(DataDirError):
+    """The database and the log are from different moments."""

@@ -17,6 +17,7 @@ from kvstore.server.bootstrap.memory import MlockFailed, lock_memory
 from kvstore.server.config.config import Config, ConfigError, DiscoveryFailed
 from kvstore.server.config.urls import same_addresses
 from kvstore.server.storage.backend.contract import Backend
+from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.errors import CopyFailed, StorageError
 from kvstore.server.storage.wal.log import Wal
 
@@ -75,9 +76,22 @@ def apply_flags(config: Config, state: State, wal: Wal) -> State:
             "the address space (ulimit -v) limits the database to less than its quota",
             extra={"limit-bytes": state.backend.capacity},
         )
+    if config.unsafe_no_fsync:
+        _stop_syncing(state.backend, wal)
     if config.memory_mlock:
         lock_memory()
     return state
+
+
+def _stop_syncing(backend: Backend, wal: Wal) -> None:
+    """Call this last: a migration or a first start must not be left half done by a power cut."""
+    log.warning(
+        "--unsafe-no-fsync is set: a power cut or a crash of the operating system can destroy this"
+        " member's data, including old writes. Use the flag only for data that you can throw away"
+    )
+    assert isinstance(backend, LmdbBackend)
+    backend.stop_syncing()
+    wal.stop_syncing()
 
 
 def _check_restored_members(config: Config, state: State) -> None:

@@ -177,6 +177,8 @@ class Config:
     0: never."""
     memory_mlock: bool = False
     """Keep touched memory in RAM."""
+    unsafe_no_fsync: bool = False
+    """Once the member has started, sync neither its log nor its database's commits."""
     quota_backend_bytes: int = DEFAULT_QUOTA_BACKEND_BYTES
     """Backend size in bytes above which NOSPACE is raised; 0 or less: no limit. Status and the
     metric show a negative number as it is. (The flag differs: its 0 means 2 GiB.)"""

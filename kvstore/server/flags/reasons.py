@@ -53,5 +53,4 @@ REASONS: Final[Mapping[str, str]] = {
     "downgrade-check-time": "this server does not support downgrades of the cluster version",
     "socket-reuse-address": "SO_REUSEADDR is always set, as in Go",
     "enable-pprof": "there is no Go runtime to profile",
-    "unsafe-no-fsync": "an acknowledged write is always on disk",
 }

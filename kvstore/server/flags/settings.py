@@ -149,6 +149,7 @@ def _convert(settings: Settings, report: Report) -> Config:
         join=checked(lambda: read_join(read)),
         force_new_cluster=read.switch("force-new-cluster"),
         bootstrap_defrag_megabytes=read.number("bootstrap-defrag-threshold-megabytes"),
+        unsafe_no_fsync=read.switch("unsafe-no-fsync"),
         memory_mlock=read.switch("memory-mlock"),
         quota_backend_bytes=_quota(read.number("quota-backend-bytes")),
         backend_batch_interval_s=read.seconds("backend-batch-interval") or DEFAULT_BATCH_INTERVAL_S,

@@ -381,8 +381,8 @@ FLAGS: Final[tuple[Flag, ...]] = (
     *_group(
         "unsafe",
         _on("force-new-cluster", Kind.BOOL, "false", "restart as a one member cluster"),
-        _void("unsafe-no-fsync", Kind.BOOL, "false",
-             "no fsync"),
+        _on("unsafe-no-fsync", Kind.BOOL, "false",
+             "do not sync writes, for tests: a power cut can destroy the data"),
     ),
     *_group(
         "general",

@@ -18,7 +18,7 @@ from typing import Final, Protocol
 from kvstore.server.bootstrap.datadir import State
 from kvstore.server.config.config import Config
 from kvstore.server.members.urls import is_tls, is_unix, split_host_port
-from kvstore.server.node.ports import LogWriter, Network
+from kvstore.server.node.ports import LogWriter, Network, Schedule
 from kvstore.server.peer.secure import without_idle_auto
 from kvstore.server.peer.snapshots import Source
 from kvstore.server.peer.stats import Stats
@@ -26,6 +26,7 @@ from kvstore.server.peer.transport import PeerHandler, PeerTransport, Replied
 from kvstore.server.scheduling.scheduler import after_input
 from kvstore.server.storage.ring import open_ring
 from kvstore.server.storage.wal import ring_writer
+from kvstore.server.storage.wal.direct_writer import DirectWriter
 from kvstore.server.storage.wal.log import Wal
 from kvstore.server.storage.wal.ring_writer import RingWriter
 from kvstore.server.storage.wal.writer import WalWriter
@@ -87,11 +88,15 @@ class Outside(Protocol):
         """Run `work` in the loop's next iteration, after the input that has arrived by then."""
 
     def log_writer(
-        self, persisted: Callable[[int], None], observe: Callable[[int, float, float], None]
+        self,
+        persisted: Callable[[int], None],
+        observe: Callable[[int, float, float], None],
+        soon: Schedule,
     ) -> Log:
         """Args:
         persisted: gets the token of each batch once it is durable, on the event loop.
         observe: gets the bytes, write seconds and sync seconds of each write, on any thread.
+        soon: runs a function after the present event, before its answers are sent.
         """
 
     def on_full_disk(self, make_room: Callable[[], None]) -> None:
@@ -122,8 +127,13 @@ class Machine:
         after_input(work)
 
     def log_writer(
-        self, persisted: Callable[[int], None], observe: Callable[[int, float, float], None]
+        self,
+        persisted: Callable[[int], None],
+        observe: Callable[[int, float, float], None],
+        soon: Schedule,
     ) -> Log:
+        if self._config.unsafe_no_fsync:
+            return DirectWriter(self._wal, soon, persisted, self.fatal, metrics=observe)
         ring = open_ring(ring_writer.CAPACITY)
         if ring is not None:
             return RingWriter(self._wal, ring, persisted, self.fatal, metrics=observe)

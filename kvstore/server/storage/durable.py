@@ -46,3 +46,9 @@ def replace_durably(source: str, target: str) -> None:
     """Rename within one directory, atomically replacing `target`, and make the rename durable."""
     os.replace(source, target)
     sync_directory(os.path.dirname(target) or ".")
+
+
+def sync_path(path: str) -> None:
+    """Make the data of an existing file durable."""
+    with open(path, "rb") as file:
+        sync_data(file.fileno())

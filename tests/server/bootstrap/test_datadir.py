@@ -6,7 +6,9 @@ import fcntl
 import mmap
 import os
 import shutil
+from contextlib import nullcontext
 from dataclasses import replace
+from itertools import product
 from pathlib import Path
 
 import lmdb
@@ -18,6 +20,7 @@ from kvstore.server.members.cluster import Cluster, MemberInfo
 from kvstore.server.mvcc.store import Store
 from kvstore.server.node.bootstrap import first_position
 from kvstore.server.node.member import load_applied, store_applied
+from kvstore.server.storage import durable
 from kvstore.server.storage.backend.contract import META, REVISIONS
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.backend.readonly import LmdbFile
@@ -197,8 +200,40 @@ def test_a_backend_ahead_of_its_log_is_refused(tmp_path: Path) -> None:
     store_applied(state.backend, state.applied._replace(index=50))
     state.backend.commit()
     state.backend.close()
-    with pytest.raises(datadir.DataDirError, match="one of the two was replaced or lost"):
+    with pytest.raises(datadir.DataDirError, match="at log index 50, outside") as refused:
         opened(config)
+    assert "one of the two was replaced or lost" in datadir.explain(config, refused.value)
+
+
+@pytest.mark.parametrize(("index", "term"), list(product(range(1, 5), range(1, 4))))
+def test_a_member_starts_only_if_its_log_has_the_entry_that_it_applied_last(tmp_path, index, term):
+    """An old log can have entries that were never committed, which would be applied next."""
+    config = config_for(tmp_path)
+    state, wal = datadir.open_state(config)
+    wal.append([Batch(HardState(3, 0, 1), 2, [(2, 0, b""), (3, 0, b"")])])
+    wal.close()
+    store_applied(state.backend, state.applied._replace(index=index, term=term))
+    state.backend.commit()
+    state.backend.close()
+    with nullcontext() if index == term else pytest.raises(datadir.LogMismatch):
+        opened(config).backend.close()
+
+
+def test_a_start_syncs_every_file_that_a_run_without_syncs_has_written(tmp_path, monkeypatch):
+    config = config_for(tmp_path)
+    state, wal = datadir.open_state(config)
+    wal.stop_syncing()
+    for index in (2, 3):
+        wal.append([Batch(None, index, [(1, 0, b"")])])
+        wal._rotate(wal._tail, 0)
+    wal.close()
+    state.backend.close()
+    synced = set()
+    monkeypatch.setattr(durable, "sync_data", lambda fd: synced.add(os.fstat(fd).st_ino))
+    opened(config).backend.close()
+    files = [state.snap_dir / "db", *Path(config.data_dir).rglob("*.wal")]
+    assert len(files) == 4
+    assert synced >= {file.stat().st_ino for file in files}
 
 
 @pytest.mark.parametrize(

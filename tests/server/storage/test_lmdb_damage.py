@@ -7,8 +7,10 @@ zeros, single bits, a missing end. Flipped bits in values are in `test_lmdb_back
 from __future__ import annotations
 
 import os
+import struct
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 from random import Random
 
@@ -17,11 +19,14 @@ from lmdb.verify import verify
 
 from kvstore.server.storage.backend.contract import LEASES, META, REVISIONS, TABLES
 from kvstore.server.storage.backend.lmdb import LmdbBackend
-from kvstore.server.storage.backend.pages import check_pages
+from kvstore.server.storage.backend.pages import _last_commit, check_pages
 from kvstore.server.storage.backend.readonly import LmdbFile
 from kvstore.server.storage.errors import CorruptBackend
 from tests.harness.sampling import rest_long
 from tests.server.storage.damaged_pages import PAGE_BYTES, row
+
+HEADER = 16
+"""Bytes of a page before the offsets of its nodes."""
 
 
 @pytest.mark.parametrize("damages", rest_long([40, 250]))
@@ -41,6 +46,81 @@ def test_drawn_damage_is_refused_or_harmless(tmp_path: Path, damages: int) -> No
     assert [line for line in outcomes if not line.endswith(("refused", "harmless"))] == []
     assert len(outcomes) == damages
     assert sum(line.endswith("refused") for line in outcomes) > damages / 2
+
+
+@pytest.mark.parametrize("seed", rest_long([3, 4, 5]))
+@pytest.mark.medium
+def test_a_power_cut_without_syncs_leaves_one_commit_or_is_refused(tmp_path, seed):
+    program = (sys.executable, "-m", "tests.server.storage.unsynced_commits")
+    printed = subprocess.check_output(
+        [*program, tmp_path, str(seed), "600"], text=True, timeout=300
+    )
+    assert min(printed.count("recovered"), printed.count("refused")) > 200
+
+
+def damaged(path, damage, value=b"value"):
+    """Write two leases in each of four commits, and let `damage` change the file's bytes."""
+    with closing(LmdbBackend(path)) as backend:
+        for commit in range(4):
+            backend.put(LEASES, b"key 1", b"commit %d" % commit)
+            backend.put(LEASES, b"key 2", value if commit == 3 else b"")
+            backend.put(META, b"applied", b"%d" % commit)
+            backend.commit()
+    content = bytearray(path.read_bytes())
+    damage(content)
+    path.write_bytes(content)
+    return path
+
+
+def swap(content, at, size):
+    content[at : at + 2 * size] = content[at + size : at + 2 * size] + content[at : at + size]
+
+
+def test_keys_out_of_order_are_refused_though_the_sum_is_right(tmp_path):
+    def damage(content):
+        swap(content, content.index(b"commit 3") // PAGE_BYTES * PAGE_BYTES + HEADER, 2)
+
+    backend = LmdbBackend(damaged(tmp_path / "db", damage))
+    with closing(backend), pytest.raises(CorruptBackend, match="out of order"):
+        list(backend.scan(LEASES, b"", None))
+
+
+def test_a_large_value_without_its_last_page_is_refused(tmp_path):
+    """Reading it would end the process with SIGBUS."""
+
+    def damage(content):
+        assert content[-PAGE_BYTES:].startswith(b"vvv")
+        del content[-PAGE_BYTES:]
+
+    with pytest.raises(CorruptBackend, match="was it cut short"):
+        check_pages(str(damaged(tmp_path / "db", damage, b"v" * 9 * PAGE_BYTES)))
+
+
+def test_a_page_of_another_table_in_the_place_of_the_sums_is_refused(tmp_path):
+    def damage(content):
+        leases = content.index(b"commit 3") // PAGE_BYTES * PAGE_BYTES
+        for at in range(0, len(content), PAGE_BYTES):
+            has_two_nodes = content[at + 12] == HEADER + 4
+            if has_two_nodes and b"leases" in content[at : at + PAGE_BYTES]:
+                # the first 8 bytes are the page's number
+                content[at + 8 : at + PAGE_BYTES] = content[leases + 8 : leases + PAGE_BYTES]
+
+    with pytest.raises(CorruptBackend, match="table 'sums'"):
+        LmdbBackend(damaged(tmp_path / "db", damage))
+
+
+@pytest.mark.parametrize("part", ["keys", "pages", "count"])
+def test_lists_of_free_pages_that_would_mislead_a_commit_are_refused(tmp_path, part):
+    def damage(content):
+        leaf = _last_commit(content).free.root * PAGE_BYTES
+        count = leaf + struct.unpack_from("H", content, leaf + HEADER)[0] + 16  # header and key
+        if part == "count":
+            content[count] += 1
+        else:
+            swap(content, *((leaf + HEADER, 2) if part == "keys" else (count + 8, 8)))
+
+    with pytest.raises(CorruptBackend, match=r"out of order|list of free pages is invalid"):
+        check_pages(str(damaged(tmp_path / "db", damage)))
 
 
 @pytest.mark.parametrize("table", [META, LEASES])

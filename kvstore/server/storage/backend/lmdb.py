@@ -4,7 +4,7 @@
 
 - Every commit is a full `sync` with `metasync`. The log may be released up to a commit, and without
   metasync a power cut can lose the last one. This costs about 0.2 ms per commit, on a thread that
-  nobody waits for.
+  nobody waits for. `stop_syncing` gives that up.
 - Never writemap: it causes SIGBUS on a full disk.
 - `lock=True`, although there is only one process. Without the reader table, a commit could reuse
   pages that a scan is reading.
@@ -84,7 +84,7 @@ class LmdbBackend:
         """Open or create the file. LMDB keeps a lock file next to it (`path` + `-lock`).
 
         An existing file may have been damaged since it was closed, so its pages are checked before
-        LMDB trusts them. Whole tables are compared with their sums when they are scanned. Two
+        LMDB trusts them. Whole tables are compared with their sums when they are scanned. The
         tables that are never scanned later are checked here.
 
         Raises `CorruptBackend`, and `BackendFailed` for other failures.
@@ -94,9 +94,12 @@ class LmdbBackend:
             check_pages(self._path)
         self._buffer = WriteBuffer()
         self._committed = False
+        self._syncs = True
         self._failure: BackendFailed | None = None
         self._open(map_size, min(map_size, MIN_MAP_BYTES))
         try:
+            # An old page of another table in the place of the sums would pass for "no sums yet".
+            list(scan_pairs(self._snapshot, self._tables[SUMS][0], SUMS, b"", None, None))
             for table in (META, AUTH):
                 for _ in self.scan(table, b"", None):
                     pass
@@ -108,7 +111,7 @@ class LmdbBackend:
         created = not os.path.exists(self._path)
         self._packed = False
         try:
-            self._env = _open(self._path, map_size, least)
+            self._env = _open(self._path, map_size, least, syncs=self._syncs)
             self._tables: dict[str, Table] = {
                 table: (self._env.open_db(table.encode()), seed) for table, seed in SEEDS.items()
             }
@@ -120,6 +123,18 @@ class LmdbBackend:
         except (lmdb.Error, OSError) as error:
             raise BackendFailed("open", self._path, write_cause(self._path, error)) from error
         self._read = self._snapshot.get
+
+    def stop_syncing(self) -> None:
+        """Commit without syncs from now on. No scan or commit may be in progress.
+
+        A power cut can then leave pages of different commits. The checks of pages and sums refuse
+        such a file, unless it holds exactly one of those commits.
+        """
+        map_size = int(self._env.info()["map_size"])
+        self._snapshot.abort()
+        self._env.close()  # the binding takes this option only when it opens a file
+        self._syncs = False
+        self._open(map_size, min(map_size, MIN_MAP_BYTES))
 
     @property
     def pending_bytes(self) -> int:
@@ -370,7 +385,7 @@ class OldLmdbFile:
         self._env = None
 
 
-def _open(path: str, map_size: int, least: int) -> lmdb.Environment:
+def _open(path: str, map_size: int, least: int, *, syncs: bool) -> lmdb.Environment:
     """Open the environment with a map of `least` bytes or more, in which the file can grow."""
     used = os.path.getsize(path) if os.path.exists(path) else 0
     while used * _MAX_MAP_SHARE > map_size:
@@ -388,8 +403,8 @@ def _open(path: str, map_size: int, least: int) -> lmdb.Environment:
         map_size=fitting_map(map_size, max(least, used + used // 4)),
         max_dbs=len(SEEDS),
         mode=0o600,
-        sync=True,
-        metasync=True,
+        sync=syncs,
+        metasync=syncs,
         writemap=False,
         lock=True,
         **version,

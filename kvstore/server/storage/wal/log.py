@@ -28,6 +28,7 @@ from kvstore.server.storage.durable import (
     replace_durably,
     sync_data,
     sync_directory,
+    sync_path,
     write_all,
 )
 from kvstore.server.storage.errors import (
@@ -142,6 +143,7 @@ class Wal:
         self._sequence = -1
         self._tail: _Tail | None = None
         self._failed = False
+        self._syncs = True
         self.make_room: Callable[[], None] | None = None
         """Called on the writing thread if a new segment does not fit, before a second attempt."""
 
@@ -223,6 +225,18 @@ class Wal:
             raise
         return wal, recovered
 
+    def stop_syncing(self) -> None:
+        """From now on, what the methods call durable survives only the end of the process.
+
+        After a power cut, `open` then finds the log as it was at some earlier time, or refuses it.
+        """
+        self._syncs = False
+
+    def sync_segments(self) -> None:
+        """Make every segment durable, whoever has written it. Raises OSError."""
+        for path, _ in self._segments:
+            sync_path(path)
+
     def append(self, batches: Sequence[Batch]) -> Appended:
         """Make batches durable together: one frame, one write, one fdatasync.
 
@@ -234,6 +248,16 @@ class Wal:
         state, payload = self._encode(batches)
         if not _fits(tail, payload):
             tail = self._rotate(tail, largest_frame(len(payload)))
+        appended = self._write_frame(tail, BATCH, payload)
+        self._state = state
+        return appended
+
+    def append_if_it_fits(self, batches: Sequence[Batch]) -> Appended | None:
+        """Do `append`, or return None if that would need a new segment."""
+        tail = self._writable()
+        state, payload = self._encode(batches)
+        if not _fits(tail, payload):
+            return None
         appended = self._write_frame(tail, BATCH, payload)
         self._state = state
         return appended
@@ -289,7 +313,8 @@ class Wal:
             path, _ = self._segments[0]
             try:
                 os.unlink(path)
-                sync_directory(self._directory)
+                if self._syncs:
+                    sync_directory(self._directory)
             except OSError as error:
                 raise self._fail("remove", path, error) from error
             del self._segments[0]
@@ -324,7 +349,7 @@ class Wal:
         size = frame_bytes(len(parts[1]))
         end = tail.offset + size
         zeros = b""
-        if end > tail.zeroed and size < LARGE_FRAME_BYTES:
+        if self._syncs and end > tail.zeroed and size < LARGE_FRAME_BYTES:
             zeros = _ZEROS[: max(0, tail.size - end)]
         return Write(tail, (*parts, zeros), size, crc, state)
 
@@ -357,7 +382,8 @@ class Wal:
 
     def _sync(self, tail: _Tail) -> None:
         try:
-            sync_data(tail.fd)
+            if self._syncs:
+                sync_data(tail.fd)
         except OSError as error:
             raise self._fail("fdatasync", tail.path, error) from error
 
@@ -407,8 +433,11 @@ class Wal:
             preallocate(fd, size)
             frame = b"".join(parts)
             write_all(fd, frame, 0)
-            sync_file(fd)
-            replace_durably(path + _TEMPORARY, path)
+            if self._syncs:
+                sync_file(fd)
+                replace_durably(path + _TEMPORARY, path)
+            else:
+                os.replace(path + _TEMPORARY, path)
         except OSError as error:
             if fd >= 0:
                 os.close(fd)

@@ -75,7 +75,9 @@ class Disk:
         if call in SYNCS:
             return self._sync(path, name)
         result = real(target, *arguments, **options)
-        if call == "open":
+        if call == "unlink":
+            self._dirty.pop(name, None)
+        elif call == "open":
             self.descriptors[result] = path
             if arguments[0] & os.O_CREAT:
                 self._durable[name].clear()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import math
 import os
 from contextlib import closing, suppress
 from random import Random
@@ -10,7 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
-from kvstore.server.storage.errors import WalFailed
+from kvstore.server.storage.errors import WalCorrupt, WalFailed
 from kvstore.server.storage.wal.log import Batch, Wal
 from kvstore.server.storage.wal.replay import replay
 from raft import ConfState, HardState, SnapshotMeta
@@ -58,6 +59,7 @@ class Model(NamedTuple):
         return (
             self.snapshot.index <= index <= max(released, self.snapshot.index)
             and (recovered.metadata, recovered.hard_state) == (METADATA, self.hard_state)
+            and dropped <= len(self.entries)
             and recovered.entries == self.entries[dropped:]
             and term == (self.entries[dropped - 1][0] if dropped else self.snapshot.term)
             and conf_state == self.snapshot.conf_state
@@ -152,3 +154,37 @@ def test_what_was_acknowledged_or_recovered_survives_any_later_crash(disk, seed)
             disk.cut_power(history.coin)
     history.run_process()
     assert history.appends > 8
+
+
+@pytest.mark.parametrize("seed", rest_long(range(20), after=4))
+def test_without_syncs_a_kill_loses_nothing_and_a_power_cut_leaves_an_earlier_log_or_none(
+    disk, seed
+):
+    history = History(disk, random := Random(seed))
+    calls, outcomes = set(), set()
+    with closing(Wal.open(disk.directory, segment_bytes=2048)[0]) as wal:
+        wal.stop_syncing()
+        disk.before = lambda call, path: calls.add(call)
+        for _ in range(20):
+            batch, model = history.allowed[-1].next_batch(random)
+            history.allowed.append(model)
+            wal.append_if_it_fits([batch]) or wal.append([batch])
+            if random.random() < 0.3:
+                history.released = model.hard_state.commit
+                wal.release(history.released)
+            assert model.matches(
+                replay(disk.after_power_cut(lambda: True)).recovered(), history.released
+            )
+            for kept in (0, 0.5, 0.9, 0.97):
+                files = disk.after_power_cut(lambda kept=kept: random.random() < kept)
+                try:
+                    # The first segments or all may be gone. The member's database shows that.
+                    if files:
+                        found = replay(files).recovered()
+                        assert any(each.matches(found, math.inf) for each in history.allowed)
+                        outcomes.add("recovered")
+                except WalCorrupt:
+                    outcomes.add("refused")
+    assert outcomes == {"recovered", "refused"}
+    assert calls >= {"replace", "unlink"}
+    assert calls.isdisjoint(SYNCS)

@@ -1,0 +1,134 @@
+"""Writes the log from the event loop, and leaves to a thread what would keep the loop for long.
+
+That is large groups, new segments, and removing old ones. Only one of the two uses the log at a
+time. While one group is written, the next batches queue up and become one group.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Any
+
+from kvstore.server.storage.wal.log import Appended, Batch, Wal
+from kvstore.server.storage.wal.writer import GROUP_BYTES
+
+_Release = int
+
+
+class LoopWriter(ABC):
+    """Owns a `Wal`. Call all methods on the event loop; none waits for the disk.
+
+    `on_done(token)` is called with the highest written token, never from within `submit`. Tokens
+    are submitted in rising order, so it also covers all earlier ones. After the first error,
+    `on_error(error)` is called once, and nothing more is written or reported: the process must end.
+    `metrics(bytes, write_seconds, sync_seconds)` is called for each group.
+    """
+
+    def __init__(
+        self,
+        wal: Wal,
+        on_done: Callable[[int], None],
+        on_error: Callable[[BaseException], None],
+        metrics: Callable[[int, float, float], None] | None,
+        group_bytes: int = GROUP_BYTES,
+    ) -> None:
+        self._wal = wal
+        self._on_done = on_done
+        self._on_error = on_error
+        self._metrics = metrics
+        self._group_bytes = group_bytes
+        self._loop = asyncio.get_running_loop()
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="wal-writer")
+        self._thread.submit(int)  # start it now: when it is needed, there may be too many threads
+        self._waiting: list[tuple[int, Batch] | _Release] = []
+        self._busy = False
+        self._idle = asyncio.Event()
+        self._idle.set()
+
+    def submit(self, token: int, batch: Batch) -> None:
+        """Queue a batch. `token` must be greater than all earlier ones."""
+        self._waiting.append((token, batch))
+        if not self._busy:
+            self._go_on()
+
+    def release(self, index: int) -> None:
+        """Queue `Wal.release(index)`. It runs between two groups."""
+        self._waiting.append(index)
+        if not self._busy:
+            self._go_on()
+
+    async def close(self) -> None:
+        """Wait until all queued batches are written, then close the `Wal`.
+
+        A later `release` does nothing: the last commit of the backend comes after this.
+        """
+        await self._idle.wait()
+        self._busy = True
+        self._thread.shutdown()
+        self._wal.close()
+
+    def _go_on(self) -> None:
+        """Start the next work: a group of batches, or the removal of old segments."""
+        self._busy = True
+        self._idle.clear()
+        first = self._waiting[0]
+        if isinstance(first, _Release):
+            del self._waiting[0]
+            self._on_thread(partial(self._wal.release, first))
+            return
+        token, batches, size = self._next_group()
+        try:
+            if not self._on_loop(token, batches, size):
+                self._on_thread(partial(self._wal.append, batches), token)
+        except Exception as error:
+            self._fail(error)
+
+    def _next_group(self) -> tuple[int, list[Batch], int]:
+        """Take batches off the queue. Return the last token, the batches, and their size."""
+        batches: list[Batch] = []
+        token = size = 0
+        for work in self._waiting:
+            if isinstance(work, _Release) or size >= self._group_bytes:
+                break
+            token, batch = work
+            batches.append(batch)
+            size += batch.size
+        del self._waiting[: len(batches)]
+        return token, batches, size
+
+    @abstractmethod
+    def _on_loop(self, token: int, batches: list[Batch], size: int) -> bool:
+        """Start to write a group, and call `_ended` later. Return False if it needs the thread."""
+
+    def _on_thread(self, work: Callable[[], Any], token: int = 0) -> None:
+        future = self._loop.run_in_executor(self._thread, work)
+        future.add_done_callback(partial(self._returned, token))
+
+    def _returned(self, token: int, work: asyncio.Future[Any]) -> None:
+        """Continue after a work of the thread."""
+        error = work.exception()
+        if error is not None:
+            self._fail(error)
+        else:
+            self._ended(token, work.result() if token else None)
+
+    def _ended(self, token: int, appended: Appended | None) -> None:
+        """Start the next work before this one is reported: the disk should not wait for that."""
+        self._busy = False
+        if self._waiting:
+            self._go_on()
+        if appended is not None:
+            if self._metrics is not None:
+                self._metrics(*appended)
+            self._on_done(token)
+        if not self._busy:
+            self._idle.set()
+
+    def _fail(self, error: BaseException) -> None:
+        """Report an error. The writer stays busy, so it starts nothing more."""
+        self._idle.set()
+        self._on_error(error)
