@@ -44,7 +44,7 @@ def main(directory, stack):
     publish(2)
     second.frozen.update(cluster.endpoints)
     goes_on("moved")
-    eventually(lambda: third.open and not second.open)
+    eventually(lambda: bool(third.open) and not second.open)
 
 
 if __name__ == "__main__":

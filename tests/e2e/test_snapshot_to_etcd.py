@@ -53,7 +53,7 @@ class Load:
 
     def __enter__(self) -> Load:
         self._thread.start()
-        wait_until(lambda: self.written > 20 or self.failed, 30, "the load runs")
+        wait_until(lambda: self.written > 20 or bool(self.failed), 30, "the load runs")
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -68,7 +68,7 @@ def test_etcd_goes_on_where_our_cluster_was(ours: Cluster, tmp_path: Path) -> No
     with Load(ours.members[ours.leader()].endpoint) as load:
         path = save(ours, ours.followers()[0], tmp_path / "snapshot.db")
         seen = load.written
-        wait_until(lambda: load.written > seen or load.failed, 30, "writes go on")
+        wait_until(lambda: load.written > seen or bool(load.failed), 30, "writes go on")
     assert load.failed == []
     status = json.loads(run(*ETCDUTL, "status", path, "--write-out=json").stdout)
     revision = status["revision"]

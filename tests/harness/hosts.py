@@ -139,9 +139,9 @@ class Host:
     def reports(self, *texts: str) -> str:
         """Wait until ``kvstore status`` fails with all these texts, and return its output."""
 
-        def output() -> str:
+        def output() -> str | None:
             code, said = self.status()
-            return said if code == 1 and all(text in said for text in texts) else ""
+            return said if code == 1 and all(text in said for text in texts) else None
 
         return wait_until(output, WAIT_S, f"status reports {texts}")
 

@@ -94,7 +94,7 @@ def error_of(action):
         except (ApiError, ControlPlaneError) as error:
             if not TIMED_OUT.search(str(error)):  # as on a busy machine
                 errors.append(str(error))
-        return errors
+        return bool(errors)
 
     wait_until(fails, 60, "the request fails", 0.1)
     return errors[0]

@@ -115,7 +115,7 @@ def test_one_direction_alone_can_be_cut(cluster: Cluster) -> None:
     before = held(cluster)
     cluster.cut(leader, follower)
     assert put(cluster, leader, DEADLINE_S)
-    wait_until(lambda: grown(before, cluster), DEADLINE_S, "packets are dropped")
+    wait_until(lambda: bool(grown(before, cluster)), DEADLINE_S, "packets are dropped")
     assert grown(before, cluster) == {(leader, follower)}
     cluster.heal()
     cluster.wait_ready(timeout_s=DEADLINE_S)
@@ -158,7 +158,9 @@ def test_a_cluster_goes_on_while_packets_are_lost(cluster: Cluster) -> None:
     pairs = {(a, b) for a in cluster.numbers for b in cluster.numbers if a != b}
     before = held(cluster)
     cluster.links.change(pairs, lossy)
-    wait_until(lambda: put(cluster, 0) and grown(before, cluster), DEADLINE_S, "packets are lost")
+    wait_until(
+        lambda: put(cluster, 0) and bool(grown(before, cluster)), DEADLINE_S, "packets are lost"
+    )
     assert grown(before, cluster) <= pairs
     cluster.heal()
 
@@ -192,7 +194,7 @@ def test_connections_die_without_a_word_and_new_ones_take_their_place(cluster: C
     before = held(cluster)
     assert cluster.links.lose(victim) > 0
     others = {pair for i in cluster.numbers for pair in ((victim, i), (i, victim)) if i != victim}
-    wait_until(lambda: grown(before, cluster), DEADLINE_S, "packets are dropped")
+    wait_until(lambda: bool(grown(before, cluster)), DEADLINE_S, "packets are dropped")
     assert grown(before, cluster) <= others
     cluster.heal()
     wait_until(lambda: put(cluster, victim), DEADLINE_S, "new connections carry it")

@@ -90,7 +90,7 @@ def test_the_only_member_is_killed_and_healed_and_links_to_the_dashboard(visit, 
 def test_stopping_the_cluster_removes_the_probes_keys(tmp_path, base):
     with local(tmp_path, base, "--size=1") as ui:
         ui.call("probe", on=True)
-        wait_until(lambda: ui.call("faults")["probe"]["acknowledged"], WAIT_S, "a write")
+        wait_until(lambda: ui.call("faults")["probe"]["acknowledged"] > 0, WAIT_S, "a write")
     with local(tmp_path, base, "--size=1") as ui:
         answer = ui.call("children")
         assert answer["view"]["newest"] > 2 and answer["rows"] == []
