@@ -6,6 +6,7 @@ import errno
 import fcntl
 import os
 import struct
+import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -21,7 +22,9 @@ _FSTORE: Final = struct.Struct("Iiqqq")
 
 _F_OFD_SETLK: Final[int] = getattr(fcntl, "F_OFD_SETLK", 0)
 HAS_OPEN_FILE_LOCKS: Final = bool(_F_OFD_SETLK)
-"""Whether `lock_range` works. Only Linux has it."""
+"""Whether `lock_range` works. On macOS, only recent builds of Python have it."""
+_TYPE_COMES_FIRST: Final = sys.platform == "linux"
+"""The order in ``struct flock``, which POSIX leaves open."""
 
 
 def sync_file(fd: int) -> None:
@@ -163,4 +166,8 @@ def lock_range(fd: int, operation: int, length: int = 0, start: int = 0, whence:
     }
     if (kind := kinds.get(operation & ~fcntl.LOCK_NB)) is None:
         raise ValueError("unrecognized lockf argument")
-    fcntl.fcntl(fd, _F_OFD_SETLK, struct.pack("hhqqi4x", kind, whence, start, length, 0))
+    if _TYPE_COMES_FIRST:
+        request = struct.pack("hhqqi4x", kind, whence, start, length, 0)
+    else:
+        request = struct.pack("qqihh", start, length, 0, kind, whence)
+    fcntl.fcntl(fd, _F_OFD_SETLK, request)
