@@ -138,7 +138,7 @@ def _run(options: argparse.Namespace, printer: Printer) -> None:
         server = None
         try:
             server = stack.enter_context(FaultServer(data_dir))
-        except OSError as error:  # some shared folders cannot hold sockets
+        except OSError as error:
             printer.write(f"kvstore fault will not reach this cluster: {error}\n")
         cluster = LocalCluster(ports, data_dir, folder, faults=options.faults)
         stack.callback(cluster.close)

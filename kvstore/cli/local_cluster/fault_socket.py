@@ -3,14 +3,19 @@
 The server greets with an empty line. Then the client sends a `Request` and gets an `Answer`, each
 as one line of JSON. A socket's address holds about 100 bytes, so both ends briefly change into a
 directory with a longer path. They must do that before they start any thread.
+
+Some file systems, such as WSL's /mnt/c, cannot hold a socket or keep it private. Then it is in a
+private directory in /tmp. Both ends compute that path: a file that named it could be forged.
 """
 
 from __future__ import annotations
 
 import contextlib
 import json
+import os
 import socket
 import socketserver
+import stat
 import threading
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, field
@@ -21,6 +26,8 @@ DEFAULT_DATA_DIR: Final = Path(".kvstore", "local")
 DEFAULT_TLS_DIR: Final = Path(".kvstore", "tls")
 """The default with ``--tls``: a cluster cannot change from one to the other."""
 SOCKET_FILE: Final = "fault.sock"
+SPARE_ROOT: Final = Path("/tmp")
+"""Not TMPDIR, which may differ between two shells."""
 MAX_ADDRESS_BYTES: Final = 100
 GREETING_S: Final = 30.0
 """Longest wait for the server's greeting, seconds."""
@@ -46,14 +53,48 @@ class Answer:
     error: str = ""
 
 
+def _spare_path(data_dir: Path) -> Path:
+    found = data_dir.stat()  # the same for every spelling of the path
+    return SPARE_ROOT / f"kvstore-sockets-{os.geteuid()}" / f"{found.st_dev}-{found.st_ino}"
+
+
+def _is_private(path: Path) -> bool:
+    found = path.lstat()
+    is_own = found.st_uid == os.geteuid() and not stat.S_ISLNK(found.st_mode)
+    return is_own and not found.st_mode & (stat.S_IRWXG | stat.S_IRWXO)
+
+
+def socket_path(data_dir: Path) -> Path:
+    """Return where the socket of a directory's cluster is, if one runs."""
+    with contextlib.suppress(OSError):
+        spare = _spare_path(data_dir)
+        if _is_private(spare.parent) and spare.is_socket():
+            return spare
+    return data_dir / SOCKET_FILE
+
+
 @contextlib.contextmanager
-def _address(data_dir: Path) -> Iterator[str]:
-    path = data_dir / SOCKET_FILE
+def _address(path: Path) -> Iterator[str]:
     if len(bytes(path)) <= MAX_ADDRESS_BYTES:
         yield str(path)
     else:
-        with contextlib.chdir(data_dir):
-            yield SOCKET_FILE
+        with contextlib.chdir(path.parent):
+            yield path.name
+
+
+def _listen(path: Path) -> socket.socket:
+    """Return a socket to which only this user can connect. Raises OSError."""
+    with contextlib.ExitStack() as undo:
+        listener = undo.enter_context(socket.socket(socket.AF_UNIX))
+        with _address(path) as address:
+            listener.bind(address)
+        undo.callback(path.unlink)
+        path.chmod(0o600)  # nobody can connect before listen()
+        if not _is_private(path):
+            raise PermissionError(f"other users could use {path}")
+        listener.listen(socket.SOMAXCONN)
+        undo.pop_all()
+    return listener
 
 
 def _line(message: Request | Answer) -> bytes:
@@ -62,7 +103,7 @@ def _line(message: Request | Answer) -> bytes:
 
 def connect(data_dir: Path) -> socket.socket:
     """Connect to the cluster in a directory. Raises OSError."""
-    with contextlib.ExitStack() as stack, _address(data_dir) as address:
+    with contextlib.ExitStack() as stack, _address(socket_path(data_dir)) as address:
         connection = stack.enter_context(socket.socket(socket.AF_UNIX))
         connection.settimeout(GREETING_S)
         connection.connect(address)
@@ -81,26 +122,26 @@ def ask(connection: socket.socket, request: Request) -> Answer:
     return Answer(error="the cluster stopped before it answered")
 
 
-class FaultServer(socketserver.ThreadingUnixStreamServer):
-    """Listens in a directory that the caller has locked. Raises OSError."""
+class FaultServer(socketserver.ThreadingTCPServer):  # Windows lacks the subclass for AF_UNIX
+    """Listens for a directory that the caller has locked. Raises OSError."""
 
     daemon_threads = True
-    request_queue_size = socket.SOMAXCONN
 
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / SOCKET_FILE
         self._answer: Callable[[Request], Answer] | None = None
-        if self._path.is_socket():  # left by a run that was killed
-            self._path.unlink()
+        for stale in (socket_path(data_dir), self._path):
+            if stale.is_socket():  # left by a run that was killed
+                stale.unlink()
         try:
-            with _address(data_dir) as address:
-                super().__init__(address, socketserver.BaseRequestHandler)
-        except OSError as error:
-            raise OSError(f"cannot create {self._path}: {error.strerror}") from error
-
-    def server_activate(self) -> None:
-        Path(str(self.server_address)).chmod(0o600)  # nobody can connect before listen()
-        super().server_activate()
+            self.socket = _listen(self._path)
+        except OSError:
+            self._path = _spare_path(data_dir)
+            self._path.parent.mkdir(0o700, exist_ok=True)
+            if not _is_private(self._path.parent):
+                raise PermissionError(f"other users could use {self._path.parent}") from None
+            self.socket = _listen(self._path)
+        socketserver.BaseServer.__init__(self, str(self._path), socketserver.BaseRequestHandler)
 
     def serve(self, answer: Callable[[Request], Answer]) -> None:
         """Begin to answer requests, each in its own thread."""
