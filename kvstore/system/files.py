@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import struct
 import sys
@@ -12,6 +11,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
+
+from kvstore.system import WINDOWS
+from kvstore.system.posix import fcntl
 
 _UNSUPPORTED: Final = frozenset((errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY))
 """How file systems refuse an operation that they lack. On macOS the first two differ."""
@@ -52,6 +54,8 @@ def sync_if_supported(fd: int) -> None:
 
 def sync_directory(path: str | os.PathLike[str]) -> None:
     """Make created, renamed and removed entries of a directory durable."""
+    if WINDOWS:  # it cannot open a directory
+        return
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         sync_file(fd)

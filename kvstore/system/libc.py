@@ -17,14 +17,13 @@ _MCL_CURRENT, _MCL_FUTURE, _MCL_ONFAULT = 1, 2, 4
 
 _LMDB_SEMAPHORE: Final = re.compile(rb"/MDB[rw][!-~]{10}(?=\0)")
 
-_libc: Final = ctypes.CDLL(None, use_errno=True)
+LIBC: Final = ctypes.CDLL("msvcrt" if sys.platform == "win32" else None, use_errno=True)
 
 
 def set_malloc_thresholds(trim_bytes: int, mmap_bytes: int) -> bool:
     """Set them as in mallopt(3). Returns False unless the library is glibc."""
-    return hasattr(_libc, "mallopt") and bool(
-        _libc.mallopt(_M_TRIM_THRESHOLD, trim_bytes)
-        and _libc.mallopt(_M_MMAP_THRESHOLD, mmap_bytes)
+    return hasattr(LIBC, "mallopt") and bool(
+        LIBC.mallopt(_M_TRIM_THRESHOLD, trim_bytes) and LIBC.mallopt(_M_MMAP_THRESHOLD, mmap_bytes)
     )
 
 
@@ -32,7 +31,7 @@ def lock_touched_pages() -> bool:
     """Keep each page in RAM once it is touched. Returns False except on Linux; raises OSError."""
     if sys.platform != "linux":
         return False
-    if _libc.mlockall(_MCL_CURRENT | _MCL_FUTURE | _MCL_ONFAULT):
+    if LIBC.mlockall(_MCL_CURRENT | _MCL_FUTURE | _MCL_ONFAULT):
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
     return True
@@ -40,7 +39,7 @@ def lock_touched_pages() -> bool:
 
 def adopt_orphans() -> bool:
     """Become the parent of every descendant whose parent ends. Returns False except on Linux."""
-    return hasattr(_libc, "prctl") and not _libc.prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
+    return hasattr(LIBC, "prctl") and not LIBC.prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
 
 
 def remove_lmdb_semaphores(data_dir: Path) -> None:
@@ -52,4 +51,4 @@ def remove_lmdb_semaphores(data_dir: Path) -> None:
     with suppress(OSError):
         for lock in data_dir.glob("member/snap/*-lock"):
             for name in _LMDB_SEMAPHORE.findall(lock.read_bytes()):
-                _libc.sem_unlink(name)
+                LIBC.sem_unlink(name)

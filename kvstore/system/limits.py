@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import resource
 from typing import Final
+
+from kvstore.system.posix import resource
 
 OPEN_MAX: Final = 10_240
 """The soft limit that every macOS accepts. Some refuse more, although the hard one is infinite."""

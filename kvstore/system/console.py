@@ -1,0 +1,34 @@
+"""Arguments and standard streams that carry the same bytes on Windows as elsewhere."""
+
+from __future__ import annotations
+
+import errno
+import io
+import sys
+
+from kvstore.system import WINDOWS
+
+
+def encode_word(word: str | bytes) -> bytes:
+    """Return the bytes of an argument, or of a result of `decode_word`."""
+    if isinstance(word, bytes):
+        return word
+    return word.encode(sys.getfilesystemencoding(), "surrogateescape")
+
+
+def decode_word(data: bytes) -> str:
+    """Like `os.fsdecode`, which on Windows refuses bytes that are not UTF-8."""
+    return data.decode(sys.getfilesystemencoding(), "surrogateescape")
+
+
+def use_utf8() -> None:
+    """Replace the code page and the CRLF that Windows gives to redirected streams."""
+    for stream in (sys.stdin, sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(encoding="utf-8", errors=stream.errors, newline="\n")
+
+
+def is_closed_pipe(error: OSError) -> bool:
+    """Return whether a write has failed because its reader has gone."""
+    as_on_windows = WINDOWS and error.errno == errno.EINVAL and not error.filename
+    return isinstance(error, BrokenPipeError) or as_on_windows
