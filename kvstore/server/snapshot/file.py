@@ -88,7 +88,8 @@ def open_snapshot(
                 f"{path}: snapshot missing hash but --skip-hash-check=false. The file is cut short"
                 " or not a snapshot, unless it is a copy of a member's db file"
             )
-        ours = is_lmdb(os.pread(file.fileno(), SECTOR_BYTES, 0))
+        file.seek(0)
+        ours = is_lmdb(file.read(SECTOR_BYTES))
         source = held.enter_context(exported(path, scratch, progress)) if ours else file
         with mmap.mmap(source.fileno(), 0, access=mmap.ACCESS_READ) as data:
             try:

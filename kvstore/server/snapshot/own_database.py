@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -16,6 +15,7 @@ from kvstore.server.storage.backend.contract import META, Readable, load_format
 from kvstore.server.storage.backend.pages import check_pages, is_lmdb
 from kvstore.server.storage.backend.readonly import LmdbFile
 from kvstore.server.storage.errors import StorageError
+from kvstore.system.posix import fcntl
 
 
 class _Reporting:

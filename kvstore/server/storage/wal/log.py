@@ -13,7 +13,6 @@ directory open (flock). Its methods are not thread-safe; `wal.writer` owns it.
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import re
 from collections.abc import Callable, Sequence
@@ -61,6 +60,7 @@ from kvstore.server.storage.wal.replay import (
 )
 from kvstore.server.storage.wal.segment_file import segment_files
 from kvstore.system.files import sync_file, write_parts
+from kvstore.system.posix import fcntl
 from raft import HardState, SnapshotMeta
 
 __all__ = ["Appended", "Batch", "Recovered", "Wal", "Write"]
