@@ -13,7 +13,6 @@ data are lost, as on a failing drive.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import shutil
 import struct
@@ -22,6 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.system import needs_linux
+from kvstore.system.posix import fcntl
 
 SIZE_BYTES: Final = 256 * 1024 * 1024
 """Size of the sparse image file."""

@@ -9,7 +9,6 @@ which many containers never reap.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import signal
 import subprocess
@@ -21,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.system import procfs
+from kvstore.system.posix import fcntl
 from kvstore.testing.watchdog import WATCHDOG
 
 _PLACEHOLDER: Final = ("/bin/sh", "-c", "read _")

@@ -17,6 +17,7 @@ from types import FrameType
 from typing import Final, NoReturn
 
 from kvstore.system import needs_linux
+from kvstore.system.libc import LIBC
 
 _CLONE_NEWNS: Final = 0x00020000
 _CLONE_NEWPID: Final = 0x20000000
@@ -24,10 +25,7 @@ _CLONE_NEWNET: Final = 0x40000000
 _MS_REC_PRIVATE: Final = 0x4000 | 1 << 18
 _MS_NOSUID_NODEV_NOEXEC: Final = 2 | 4 | 8
 _PR_SET_PDEATHSIG: Final = 1
-_PASSED_ON: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _PROXIES: Final = ("http_proxy", "https_proxy", "grpc_proxy", "all_proxy")
-
-_libc: Final = ctypes.CDLL(None, use_errno=True)
 
 
 def enter() -> None:
@@ -45,9 +43,9 @@ def enter() -> None:
         _stand_for(child)
     # Its own process group, so that Ctrl-C reaches it only once, through the waiting process.
     os.setpgrp()
-    _check(_libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
-    _check(_libc.mount(None, b"/", None, _MS_REC_PRIVATE, None))
-    _check(_libc.mount(b"proc", b"/proc", b"proc", _MS_NOSUID_NODEV_NOEXEC, None))
+    _check(LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
+    _check(LIBC.mount(None, b"/", None, _MS_REC_PRIVATE, None))
+    _check(LIBC.mount(b"proc", b"/proc", b"proc", _MS_NOSUID_NODEV_NOEXEC, None))
     for name in _PROXIES:  # nothing outside can be reached from here
         os.environ.pop(name, None)
         os.environ.pop(name.upper(), None)
@@ -57,7 +55,7 @@ def _stand_for(child: int) -> NoReturn:
     def pass_on(number: int, _: FrameType | None) -> None:
         os.kill(child, number)
 
-    for number in _PASSED_ON:
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, pass_on)
     _, status = os.waitpid(child, 0)
     code = os.waitstatus_to_exitcode(status)
@@ -78,7 +76,7 @@ def _new_network() -> int:
 def _unshare(flags: int) -> None:
     if why := needs_linux("a namespace"):
         raise OSError(why)
-    _check(_libc.unshare(flags))  # os.unshare comes with Python 3.12
+    _check(LIBC.unshare(flags))  # os.unshare comes with Python 3.12
 
 
 def _check(result: int) -> None:

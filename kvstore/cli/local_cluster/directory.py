@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import json
 import shutil
 import tempfile
@@ -12,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.system.posix import fcntl
 from kvstore.testing.watchdog import WATCHDOG
 
 SHAPE_FILE: Final = "local.json"
