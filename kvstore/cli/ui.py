@@ -24,6 +24,7 @@ from kvstore.client.settings import Settings
 from kvstore.dashboard.app import serving
 from kvstore.dashboard.faults import Faults
 from kvstore.dashboard.monitor.commands import shell_word
+from kvstore.system import WINDOWS, needs_posix
 
 HOST: Final = "127.0.0.1"
 MAX_PORT: Final = 65_535
@@ -55,9 +56,11 @@ def _arguments(arguments: Sequence[str], environment: Mapping[str, str]) -> argp
     options = (used := parser(environment)).read(arguments)
     if not 0 <= options.port <= MAX_PORT:
         used.error(f"--port must be 0 to {MAX_PORT} (set to {options.port})")
+    if options.data_dir and (why := needs_posix("kvstore ui --data-dir")):
+        used.exit(2, f"{why}\n")
     if options.data_dir and not options.write:
         used.error("--data-dir allows faults, so it needs --write")
-    if options.data_dir and not (options.data_dir / fault_socket.SOCKET_FILE).is_socket():
+    if options.data_dir and not fault_socket.socket_path(options.data_dir).is_socket():
         used.error(f"--data-dir {options.data_dir}: no kvstore local runs there")
     return options
 
@@ -100,8 +103,9 @@ async def _run(options: argparse.Namespace, settings: Settings) -> None:
         if not token:
             return
         loop.add_reader(sys.stdin, stop.set)  # the pipe closes when the parent ends
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        loop.add_signal_handler(number, stop.set)
+    if not WINDOWS:  # there, asyncio.run cancels this task on Ctrl-C
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            loop.add_signal_handler(number, stop.set)
     async with serving(listener, token, settings, write=options.write, faults=faults):
         if options.inherit is None:
             mode = "can change keys" if options.write else "is read-only (--write allows changes)"
