@@ -31,6 +31,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
+from kvstore.system import needs_posix
 from kvstore.testing.simulation import plugin as simulation
 
 if TYPE_CHECKING:
@@ -150,6 +151,8 @@ def _etcd_variables(request: pytest.FixtureRequest) -> None:
     for name in ("etcd", "etcd_cluster", "shared_etcd", "shared_etcd_cluster", "control_plane"):
         for used in definitions.get(name, ())[-1:]:
             if used.func.__module__ == __name__ or name in used.argnames:
+                if why := needs_posix(f"the fixture {name}"):
+                    pytest.fail(why, pytrace=False)
                 return _export(request, None)
     return None
 
