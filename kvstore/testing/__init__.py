@@ -11,6 +11,8 @@ Names are imported on first use, because every pytest run in the environment loa
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from kvstore.system import needs_posix
+
 _EXPORTS = {
     "cluster": ("Cluster",),
     "faults.injection": ("FaultMissed", "FaultUnavailable", "Injection"),
@@ -38,6 +40,8 @@ else:
             return import_module(f"{__name__}.{name}")
         for module, names in _EXPORTS.items():
             if name in names:
+                if module.startswith("simulation.") and (why := needs_posix(name)):
+                    raise ImportError(why)
                 return getattr(import_module(f"{__name__}.{module}"), name)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 

@@ -30,6 +30,7 @@ import grpc
 
 from kvstore.client import AsyncClient, Client, open_channel
 from kvstore.pb import rpc_pb2
+from kvstore.system import needs_posix, silence_grpc_forks
 from kvstore.testing import membership, probes
 from kvstore.testing.admin import Admin, send_by_grpc
 from kvstore.testing.calls.own_user import OwnUser
@@ -58,6 +59,8 @@ from kvstore.testing.namespaces import Namespaces
 from kvstore.testing.probes import ASK_S
 from kvstore.testing.processes import PROGRAM, START_S, STOP_S, Member, NotInTime, wait_until
 from kvstore.testing.security import ROOT, User, parse_users
+
+silence_grpc_forks()
 
 
 class Cluster:
@@ -108,6 +111,8 @@ class Cluster:
         users: enable authentication with these users. A password alone gives access to all keys, a
             `User` to some. Root is always added, by default with the password "root".
         """
+        if why := needs_posix("a test cluster"):
+            raise RuntimeError(why)
         if size not in range(1, 10):
             raise ValueError(f"size: {size!r} is not in 1..9")
         for option, words in (("program", program), ("flags", flags)):

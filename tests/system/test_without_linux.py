@@ -113,3 +113,34 @@ tune(sock := socket.socket(), peer_sockets(21))
 print(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPALIVE))
 """
     assert run("-c", script) == "7\n"
+
+
+def test_file_locks_work_in_a_simulation(tmp_path: Path) -> None:
+    options = ("-p", "no:cacheprovider", f"--basetemp={tmp_path}", "-k", "lockf and waits")
+    assert "1 passed" in run("-m", "pytest", *options, "tests/testing/simulation/test_kills.py")
+
+
+def test_grpcio_logs_nothing_when_a_test_starts_programs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("GRPC_VERBOSITY", raising=False)
+    script = """
+import pathlib, subprocess, sys
+from kvstore.testing import Cluster
+with Cluster(1, pathlib.Path(sys.argv[1])) as cluster:
+    cluster.start()
+    with cluster.client(timeout_s=60).mirror("a"):
+        for _ in range(20):
+            subprocess.run(["true"])
+"""
+    assert run("-c", script, str(tmp_path)) == ""
+
+
+@pytest.mark.parametrize(("name", "left"), [("GRPC_VERBOSITY", "info"), ("GRPC_TRACE", "None")])
+def test_a_user_who_asks_for_grpcios_logs_keeps_them(
+    name: str, left: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("GRPC_VERBOSITY", raising=False)
+    monkeypatch.setenv(name, "info")
+    script = "import os, kvstore.system as s; s.silence_grpc_forks()"
+    assert run("-c", f"{script}; print(os.getenv('GRPC_VERBOSITY'))") == f"{left}\n"

@@ -35,6 +35,9 @@ _set_lock, _which, _access = fcntl.F_OFD_SETLK, shutil.which, os.access
 
 
 class System(types.ModuleType):
+    def __new__(cls, *arguments):
+        return types.ModuleType(*arguments)  # importlib makes every module with type(sys)
+
     @property
     def platform(self):
         """Libraries get the truth, or they would load Apple's modules."""
