@@ -7,7 +7,9 @@ import signal
 import sys
 
 from kvstore.cli import signals
-from kvstore.cli.main import collect_rarely
+from kvstore.cli.main import asks_for_help, collect_rarely
+from kvstore.system import WINDOWS, needs_posix
+from kvstore.system.console import use_utf8
 from kvstore.text.spelling import did_you_mean, meant
 
 _USAGE = """Usage:
@@ -24,9 +26,22 @@ _USAGE = """Usage:
 """
 
 
+def _help_or_refusal(words: list[str]) -> int:
+    if words[0] == "chaos" and asks_for_help(words):
+        from jepsen.chaos.arguments import parser
+
+        use_utf8()
+        parser().print_help()
+        return 0
+    sys.stderr.write(needs_posix(f"python -m jepsen {words[0]}") + "\n")
+    return 2
+
+
 def main() -> int:
     """Run the command; return its exit code."""
-    words = sys.argv[1:]
+    words, names = sys.argv[1:], re.findall(r"-m jepsen (\w+)", _USAGE)
+    if WINDOWS and words and words[0] in names:
+        return _help_or_refusal(words)
     if words[:1] == ["chaos"]:
         from jepsen.chaos.cli import main as chaos
 
@@ -65,7 +80,7 @@ def main() -> int:
         return fuzz(words[1:])
     wants_help = words[:1] in (["help"], ["-h"], ["--help"])
     if words and not wants_help:
-        close = did_you_mean(meant(words[0], re.findall(r"-m jepsen (\w+)", _USAGE)))
+        close = did_you_mean(meant(words[0], names))
         sys.stderr.write(f"jepsen: unknown command {words[0]!r}{close}\n")
     sys.stderr.write(_USAGE)
     return 0 if wants_help else 2

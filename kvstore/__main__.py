@@ -7,7 +7,8 @@ import sys
 def main() -> int:
     """Run the command; return its exit code."""
     # As `kvstore.cli.signals.hold`, but before any import that takes time.
-    signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM))
+    if hasattr(signal, "pthread_sigmask"):
+        signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM))
     from kvstore.cli.main import main as run
 
     return run()

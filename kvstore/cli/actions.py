@@ -25,6 +25,7 @@ from kvstore.client import Client, ClientError, InvalidSetting, parse_endpoints
 from kvstore.client.channels import uses_tls
 from kvstore.client.endpoints import split_endpoints
 from kvstore.client.settings import Settings
+from kvstore.system.console import is_closed_pipe
 
 EXIT_ERROR: Final = 1
 EXIT_BAD_CONNECTION: Final = 2
@@ -232,7 +233,7 @@ def run(
     except OSError as error:
         output.drop_unwritten()
         text = f"{error.filename}: {error.strerror}" if error.filename else str(error)
-        return 0 if isinstance(error, BrokenPipeError) else _fail(text, EXIT_ERROR)
+        return 0 if is_closed_pipe(error) else _fail(text, EXIT_ERROR)
     except KeyboardInterrupt:
         output.ignore_unstarted_calls()
         return EXIT_CTRL_C

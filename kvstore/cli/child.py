@@ -9,6 +9,8 @@ import subprocess
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
+from kvstore.system.console import decode_word
+
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 CHECK_S: Final = 0.2
 """Time between two looks for signals while a command runs."""
@@ -28,7 +30,7 @@ def on_signals(handler: Callable[[int], None], numbers: Iterable[int] = SIGNALS)
 
 def start(command: Sequence[str], variables: Mapping[str, bytes]) -> subprocess.Popen[bytes]:
     """Start a command with further variables, and without standard input. Raises OSError."""
-    decoded = {name: os.fsdecode(value) for name, value in variables.items()}
+    decoded = {name: decode_word(value) for name, value in variables.items()}
     return subprocess.Popen(command, stdin=subprocess.DEVNULL, env=os.environ | decoded)
 
 

@@ -82,6 +82,9 @@ SYNONYMS: Final = {
     "backup": "snapshot save",
     "restore": "snapshot restore",
 }
+NOT_ON_WINDOWS: Final = {
+    name for name, each in COMMANDS.items() if not each.connects and name not in ("version", "help")
+}
 
 NOT_HERE: Final = {
     "gateway": "a TCP forwarder; use any TCP load balancer, or give clients several endpoints",

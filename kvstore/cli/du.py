@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, fields
@@ -16,6 +15,7 @@ from kvstore.client.history import REPLAY_OPTIONS
 from kvstore.client.settings import Settings
 from kvstore.dashboard.monitor.usage import ROWS, Row, Usage, measure
 from kvstore.server.snapshot.progress import Progress
+from kvstore.system.console import encode_word
 from kvstore.text.printable import printable
 from kvstore.text.table import table
 
@@ -29,7 +29,7 @@ async def _measure(settings: Settings, prefix: bytes, rows: int, progress: Progr
 def _du(call: Invocation) -> None:
     if call.options.limit < 1:
         raise BadArguments("--limit must be 1 or more")
-    settings, prefix = call.settings, os.fsencode("".join(call.words))
+    settings, prefix = call.settings, encode_word("".join(call.words))
     with progress_on(sys.stderr, "versions") as progress:
         usage = asyncio.run(_measure(settings, prefix, call.options.limit, progress))
     call.show("\n\n".join(_parts(usage)), asdict(usage))

@@ -16,6 +16,7 @@ from kvstore.cli.global_flags import add_flags
 from kvstore.cli.history_output import Change, History, as_json, text_lines
 from kvstore.cli.key_output import SHOW_SECRETS
 from kvstore.client import Client, Compacted
+from kvstore.system.console import encode_word
 
 REPLAY_S: Final = 30.0
 """Time allowed to replay the history, unless ``--command-timeout`` is longer."""
@@ -31,7 +32,7 @@ def main(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) 
 
 def _print_history(call: Invocation) -> None:
     options = call.options
-    key, timeout_s = os.fsencode(options.key_name), max(REPLAY_S, options.command_timeout)
+    key, timeout_s = encode_word(options.key_name), max(REPLAY_S, options.command_timeout)
     with failing_as(EXIT_ERROR, options.endpoints):
         history = read(call.client, key, timeout_s)
     if options.write_out == "json":

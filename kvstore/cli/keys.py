@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import os
 import sys
 from typing import Any, Final
 
@@ -11,6 +10,7 @@ from kvstore.cli.actions import Action, BadArguments, Flag, Invocation, number, 
 from kvstore.cli.global_flags import integer
 from kvstore.cli.key_output import DECODE_FLAGS, as_text, check_decoding
 from kvstore.client import prefix_end
+from kvstore.system.console import encode_word
 
 _SORT: Final = {"KEY": 0, "VERSION": 1, "CREATE": 2, "MODIFY": 3, "VALUE": 4}
 _ORDER: Final = {"": 0, "ASCEND": 1, "DESCEND": 2}
@@ -22,7 +22,7 @@ RANGE_NEEDS: Final = "command needs one argument as key and an optional argument
 
 def put_fields(options: argparse.Namespace) -> dict[str, Any]:
     """Return the fields of a put. Without a second operand, the value is empty."""
-    key, *value = map(os.fsencode, options.words)
+    key, *value = map(encode_word, options.words)
     if options.ignore_value and value:
         raise BadArguments("put command needs only 1 argument when 'ignore-value' is set")
     names = ("lease", "prev_kv", "ignore_value", "ignore_lease")
@@ -59,7 +59,7 @@ def delete_fields(options: argparse.Namespace) -> dict[str, Any]:
 
 def key_range(options: argparse.Namespace, operands: list[str]) -> dict[str, Any]:
     """Return the fields ``key`` and ``range_end``, by one or two operands and `RANGE_FLAGS`."""
-    words = [os.fsencode(word) for word in operands]
+    words = [encode_word(word) for word in operands]
     if options.prefix and options.from_key:
         raise BadArguments("`--prefix` and `--from-key` cannot be set at the same time, choose one")
     if not (options.prefix or options.from_key):

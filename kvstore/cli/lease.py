@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from typing import Final
 
@@ -22,6 +21,7 @@ from kvstore.cli.field_output import of_response
 from kvstore.cli.output import fields_of
 from kvstore.client import Unavailable
 from kvstore.pb import rpc_pb2
+from kvstore.system.console import decode_word
 
 RENEW_AFTER: Final = 1 / 3
 """Share of the TTL."""
@@ -53,7 +53,7 @@ def _time_to_live(call: Invocation) -> None:
         lease = call.client.get_lease(lease_id, keys=call.options.keys)
     text = f"granted with TTL({lease.grantedTTL}s), remaining({lease.TTL}s)"
     if call.options.keys:
-        text += f", attached keys([{' '.join(map(os.fsdecode, lease.keys))}])"
+        text += f", attached keys([{' '.join(map(decode_word, lease.keys))}])"
     if not lease.grantedTTL and lease.TTL == -1:
         text = "already expired"
     record = {"id": lease.ID, "ttl": lease.TTL, "granted-ttl": lease.grantedTTL}

@@ -17,6 +17,7 @@ from kvstore.cli.global_flags import integer
 from kvstore.cli.key_output import as_text
 from kvstore.cli.output import ignore_unstarted_calls
 from kvstore.client import Lock
+from kvstore.system.console import encode_word
 
 
 def _interrupt(_: int) -> None:
@@ -27,7 +28,7 @@ def _interrupt(_: int) -> None:
 def _name(call: Invocation) -> bytes:
     if not call.words[0]:
         raise BadArguments("the name must not be empty")
-    return os.fsencode(call.words[0])
+    return encode_word(call.words[0])
 
 
 def _acquire(call: Invocation, wait: Callable[[], Lock]) -> Lock:
@@ -51,7 +52,7 @@ def _lock(call: Invocation) -> None:
     lock = _acquire(call, lambda: call.client.lock(name, ttl=call.options.ttl))
     if not command:
         return _hold(call, lock)
-    variables = {"ETCD_LOCK_KEY": os.fsencode(lock.key), "ETCD_LOCK_REV": b"%d" % lock.revision}
+    variables = {"ETCD_LOCK_KEY": encode_word(lock.key), "ETCD_LOCK_REV": b"%d" % lock.revision}
     if code := _run(command, variables, lock):
         raise Failed(child.failure(code), code if code > 0 else child.EXIT_BY_SIGNAL - code)
     if lock.lost:
@@ -85,7 +86,7 @@ def _elect(call: Invocation) -> None:
         raise BadArguments("give either a proposal or -l")
     election = call.client.election(name, ttl=call.options.ttl)
     if proposal:
-        return _hold(call, _acquire(call, lambda: election.campaign(os.fsencode(proposal[0]))))
+        return _hold(call, _acquire(call, lambda: election.campaign(encode_word(proposal[0]))))
     shown = None
     with child.on_signals(_interrupt), contextlib.suppress(KeyboardInterrupt):
         for _ in election.observe():

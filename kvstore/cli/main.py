@@ -15,7 +15,16 @@ from typing import Final
 
 from kvstore.api.version import version_lines
 from kvstore.cli import signals
-from kvstore.cli.commands import COMMANDS, IN_ETCDCTL, NOT_HERE, ONLY_IN_ETCDCTL, SYNONYMS, usage
+from kvstore.cli.commands import (
+    COMMANDS,
+    IN_ETCDCTL,
+    NOT_HERE,
+    NOT_ON_WINDOWS,
+    ONLY_IN_ETCDCTL,
+    SYNONYMS,
+    usage,
+)
+from kvstore.system import WINDOWS, needs_posix
 from kvstore.text.spelling import did_you_mean, meant
 
 GC_OBJECTS: Final = 150_000
@@ -23,6 +32,7 @@ GC_OBJECTS: Final = 150_000
 collections take a fifth of it."""
 
 EXIT_USAGE: Final = 2
+_JEPSEN: Final = ("-P", "-m", "jepsen")  # -P: modules in the working directory must not hide ours
 
 
 def collect_rarely() -> None:
@@ -95,12 +105,35 @@ def _run(name: str, words: list[str], environment: Mapping[str, str]) -> int:
     return actions.main(name, module.ACTIONS, words, environment)
 
 
+def asks_for_help(words: Sequence[str]) -> bool:
+    """Return whether ``--help`` is among the words before ``--``."""
+    own = words[: words.index("--")] if "--" in words else words
+    return "--help" in own or "-h" in own
+
+
+def _help_or_refusal(name: str, words: list[str], environment: Mapping[str, str]) -> int:
+    """Answer for a command that Windows cannot run."""
+    if not asks_for_help(words):
+        sys.stderr.write(needs_posix(f"kvstore {name}") + "\n")
+        return EXIT_USAGE
+    if name == "chaos":
+        import subprocess
+
+        return subprocess.call([sys.executable, *_JEPSEN, name, "--help"])
+    # The server would take --help for the value of a flag before it.
+    return _run(name, ["--help"] if name == "server" else words, environment)
+
+
 def main(
     arguments: Sequence[str] | None = None, environment: Mapping[str, str] = os.environ
 ) -> int:
     """Run the command; return its exit code."""
     if arguments is None:  # the process is ours
         collect_rarely()
+        if WINDOWS:
+            from kvstore.system.console import use_utf8
+
+            use_utf8()
     words = list(sys.argv[1:] if arguments is None else arguments)
     as_etcd = arguments is None and os.path.basename(sys.argv[0]) == "etcd"
     words = ["server", *words] if as_etcd else _command_first(words)
@@ -109,6 +142,8 @@ def main(
     command, rest = (words[0], words[1:]) if words else ("", [])
     if command == "server" and rest and rest[0] in NOT_HERE:
         command = rest[0]
+    if WINDOWS and command in NOT_ON_WINDOWS:
+        return _help_or_refusal(command, rest, environment)
     if command in COMMANDS and COMMANDS[command].module:
         if arguments is not None:
             return _run(command, rest, environment)
@@ -116,9 +151,8 @@ def main(
         return guarded(lambda: _run(command, rest, environment))
     if command == "chaos":
         # Run as a separate program: the server must not depend on the code that breaks it.
-        # -P: modules in the working directory must not hide ours.
         signals.hold()
-        os.execv(sys.executable, [sys.executable, "-P", "-m", "jepsen", *words])
+        os.execv(sys.executable, [sys.executable, *_JEPSEN, *words])
     if command in ("version", "--version", "-version") or words == ["-v"]:
         sys.stdout.write(version_lines())
         return 0

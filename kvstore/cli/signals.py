@@ -16,6 +16,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from types import FrameType
 from typing import Final, NoReturn
 
+from kvstore.system import WINDOWS
+
 CLEANUP_S: Final = 2.0
 """Time for an interrupted command to end by itself, seconds."""
 
@@ -55,6 +57,11 @@ def run_command(run: Callable[[], int], cleanup_s: float | None = CLEANUP_S) -> 
     Args:
         cleanup_s: time after a signal at which the process exits regardless; None for never.
     """
+    if WINDOWS:  # it has only Ctrl-C, and cannot hold it
+        try:
+            return run()
+        except KeyboardInterrupt:
+            return _EXIT_BY_SIGNAL + signal.SIGINT
     if _caller_handles_signals():
         _release()
         return run()

@@ -13,6 +13,7 @@ from kvstore.cli.connection import explain
 from kvstore.cli.endpoint import CLUSTER
 from kvstore.client import ClientError
 from kvstore.pb import rpc_pb2
+from kvstore.system import needs_posix
 
 
 def _show_alarms(call: Invocation, response: rpc_pb2.AlarmResponse) -> None:
@@ -61,6 +62,8 @@ def _defragment(call: Invocation) -> None:
 
 
 def _defragment_stopped(data_dir: Path) -> None:
+    if why := needs_posix("kvstore defrag --data-dir"):
+        raise Failed(why)
     # Imported late: the other commands need nothing of the server.
     from kvstore.cli.defrag import defragment
     from kvstore.server.bootstrap.datadir import DataDirError

@@ -19,6 +19,7 @@ from kvstore.client.settings import Settings
 from kvstore.dashboard.monitor.cluster import FRESH_S, ClusterMonitor
 from kvstore.dashboard.monitor.commands import exports
 from kvstore.dashboard.monitor.state import ClusterState, MemberState
+from kvstore.system.console import is_closed_pipe
 from kvstore.text.printable import printable
 from kvstore.text.table import table
 
@@ -58,7 +59,9 @@ def main(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) 
         output = in_words(state, settings, endpoints)
     try:
         print(output, flush=True)
-    except BrokenPipeError:
+    except OSError as error:
+        if not is_closed_pipe(error):
+            raise
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # for the flush at exit
     return EXIT_ATTENTION if state.problems else 0
 

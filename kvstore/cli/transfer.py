@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import signal
 import sys
 from collections.abc import Callable, Iterator
 from typing import Final
@@ -16,14 +14,15 @@ from kvstore.cli.export.importer import Conflict, Importer
 from kvstore.cli.export.records import BadFile, line_of, read_records
 from kvstore.cli.meter import progress_on
 from kvstore.client import Compacted, NoSpace
+from kvstore.system.console import encode_word, is_closed_pipe
 from kvstore.text.words import count
 
-_EXIT_CLOSED_PIPE: Final = 128 + signal.SIGPIPE
-"""As shells report a program whose reader has gone."""
+_EXIT_CLOSED_PIPE: Final = 141
+"""As shells report a program whose reader has gone: 128 + SIGPIPE."""
 
 
 def _export(call: Invocation) -> None:
-    prefix, total = os.fsencode("".join(call.words)), 0
+    prefix, total = encode_word("".join(call.words)), 0
     revision = max(call.options.rev, 0)  # as for get, 0 or less is the newest
 
     def lines(progress: Callable[[str, int, int], None]) -> Iterator[bytes]:
@@ -41,7 +40,9 @@ def _export(call: Invocation) -> None:
     with progress_on(None if sys.stdout.isatty() else sys.stderr, "keys") as progress:
         try:
             write_lines(lines(progress), sys.stdout.buffer)
-        except BrokenPipeError:
+        except OSError as error:
+            if not is_closed_pipe(error):
+                raise
             raise Failed("", _EXIT_CLOSED_PIPE) from None
     sys.stderr.write(f"Exported {count(total, 'key')} at revision {revision}.\n")
 

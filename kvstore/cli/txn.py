@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import os
 import re
 import sys
 from collections.abc import Callable, Iterator
@@ -14,6 +13,7 @@ from kvstore.cli.actions import EXIT_INVALID_INPUT, Action, BadArguments, Failed
 from kvstore.cli.flag_parser import FlagParser, completed
 from kvstore.cli.key_output import as_text
 from kvstore.pb.rpc_pb2 import Compare, RequestOp, TxnRequest
+from kvstore.system.console import decode_word, encode_word
 
 T = TypeVar("T")
 
@@ -45,7 +45,7 @@ def _unescaped(found: re.Match[bytes]) -> bytes:
     code = found[1]
     if len(code) == 1:
         if code[0] not in _LETTERS:
-            raise ValueError(f"\\{os.fsdecode(code)} is not an escape")
+            raise ValueError(f"\\{decode_word(code)} is not an escape")
         return bytes([_LETTERS[code[0]]])
     if code[:1] in b"uU":
         return chr(int(code[1:], 16)).encode()
@@ -54,8 +54,8 @@ def _unescaped(found: re.Match[bytes]) -> bytes:
 
 def _unquoted(word: str) -> bytes:
     if word.startswith('"'):
-        return _ESCAPE.sub(_unescaped, os.fsencode(word[1:-1]))
-    return os.fsencode(word[1:-1] if word.startswith("'") else word)
+        return _ESCAPE.sub(_unescaped, encode_word(word[1:-1]))
+    return encode_word(word[1:-1] if word.startswith("'") else word)
 
 
 def _compare(line: str) -> Compare:
@@ -66,7 +66,7 @@ def _compare(line: str) -> Compare:
     (target, field), operand = _TARGETS[found[1]], _unquoted(found[4])
     compare = Compare(key=_unquoted(found[2]), target=target, result=_RESULTS[found[3]])
     base = 16 if field == "lease" else 10
-    value = operand if field == "value" else actions.number(os.fsdecode(operand), field, base=base)
+    value = operand if field == "value" else actions.number(decode_word(operand), field, base=base)
     setattr(compare, field, value)
     return compare
 
@@ -89,7 +89,7 @@ def _parser(verb: str) -> FlagParser:
 def _request(line: str) -> RequestOp:
     if _WORD.sub("", line):
         raise ValueError("a quote is not closed")
-    verb, *words = (os.fsdecode(_unquoted(word)) for word in _WORD.findall(line))
+    verb, *words = (decode_word(_unquoted(word)) for word in _WORD.findall(line))
     if (verb := completed(verb, _REQUESTS)) not in _REQUESTS:
         raise ValueError("expected put, get or del")
     options, (name, fields) = _parser(verb).read(words), _REQUESTS[verb]
@@ -104,7 +104,7 @@ def _section(call: Invocation, title: str, parse: Callable[[str], T]) -> Iterato
     if call.options.interactive:
         output.write(f"{title}:")
     while (data := sys.stdin.buffer.readline()).endswith(b"\n"):
-        if not (line := os.fsdecode(data.removeprefix(b"\xef\xbb\xbf")).strip(_SPACES)):
+        if not (line := decode_word(data.removeprefix(b"\xef\xbb\xbf")).strip(_SPACES)):
             return
         try:
             yield parse(line)

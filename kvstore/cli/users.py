@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import getpass
-import os
 import sys
 import warnings
 from collections.abc import Callable, Iterator
@@ -15,6 +14,7 @@ from kvstore.cli.keys import FROM_KEY, RANGE_FLAGS, key_range
 from kvstore.client import Client, prefix_end
 from kvstore.client.users import Access
 from kvstore.pb.auth_pb2 import Permission
+from kvstore.system.console import decode_word, encode_word
 
 
 def _saying(method: Callable[..., object], text: str) -> Callable[[Invocation], None]:
@@ -95,15 +95,15 @@ def _show_role(call: Invocation, name: str) -> None:
             for each in response.perm:
                 if each.permType in (kind, Permission.READWRITE):
                     is_prefix = each.range_end == prefix_end(each.key)
-                    note = f" (prefix {os.fsdecode(each.key)})" if is_prefix else ""
+                    note = f" (prefix {decode_word(each.key)})" if is_prefix else ""
                     yield f"\t{_keys(each.key, each.range_end)}{note}"
 
     call.show("\n".join(lines()), response)
 
 
 def _keys(key: bytes, range_end: bytes) -> str:
-    end = "<open ended>" if range_end == FROM_KEY else f"{os.fsdecode(range_end)})"
-    return f"[{os.fsdecode(key)}, {end}" if range_end else os.fsdecode(key)
+    end = "<open ended>" if range_end == FROM_KEY else f"{decode_word(range_end)})"
+    return f"[{decode_word(key)}, {end}" if range_end else decode_word(key)
 
 
 def _permitted(call: Invocation, operands: list[str]) -> dict[str, Any]:
@@ -127,7 +127,7 @@ def _revoke_permission(call: Invocation) -> None:
     keys = _permitted(call, operands)
     response = call.client.revoke_permission(role, **keys)
     what = "range" if keys["range_end"] else "key"
-    which = _keys(os.fsencode(operands[0]), keys["range_end"])
+    which = _keys(encode_word(operands[0]), keys["range_end"])
     call.show(f"Permission of {what} {which} is revoked from role {role}", response)
 
 

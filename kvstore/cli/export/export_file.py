@@ -12,7 +12,6 @@ After a failure that the process survives, `FAILED_RECORD` follows, even if no k
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import select
 import stat
@@ -21,9 +20,11 @@ from contextlib import ExitStack, suppress
 from typing import BinaryIO, Final
 
 from kvstore.cli.export.json_objects import FAILED_RECORD, UNFINISHED_MARK
+from kvstore.system import WINDOWS
 from kvstore.system.files import appends, descriptor_path, sync_if_supported
+from kvstore.system.posix import fcntl
 
-WRITE_BYTES: Final = select.PIPE_BUF
+WRITE_BYTES: Final = 512 if WINDOWS else select.PIPE_BUF
 
 
 def write_lines(lines: Iterable[bytes], stream: BinaryIO) -> None:
@@ -85,6 +86,8 @@ class _Output:
 
 def _rewritable(raw: BinaryIO, held: ExitStack) -> int | None:
     """Return a descriptor that writes at any offset of the output, if that is a regular file."""
+    if WINDOWS:  # it does not tell whether a descriptor appends
+        return None
     try:
         descriptor = raw.fileno()
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
