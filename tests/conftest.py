@@ -6,12 +6,14 @@ import contextlib
 import gc
 import os
 import signal
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
+from kvstore.system.limits import OPEN_MAX, raise_open_files
 from kvstore.testing import processes
 from kvstore.testing.lifetimes import Pool
 from tests.harness.launcher import Launcher
@@ -126,6 +128,9 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("hypothesis_seed") is not None:
         settings.register_profile("seeded", settings(), derandomize=False)
         settings.load_profile("seeded")
+    if sys.platform == "darwin":
+        raise_open_files(OPEN_MAX)  # from 256
+        os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")  # TMPDIR is too long for sockets
     gc.set_threshold(50_000)  # rarely, as in a command
     # Started in the background by a shell they ignore Ctrl-C, and so would all that they start.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

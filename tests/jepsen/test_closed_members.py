@@ -17,6 +17,7 @@ from kvstore.system import procfs
 from kvstore.testing.calls import own_user
 from kvstore.testing.security import Certificates
 from tests.harness.etcdctl import distro_binary
+from tests.harness.linux import only_on_linux
 
 NOBODY = 65534
 FILES = ("ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY")
@@ -127,6 +128,7 @@ def test_a_process_of_the_run_may_belong_to_another_user(run, foreign_socket):
         assert answer(port_of(run[1][0]), sock=sock)
 
 
+@only_on_linux("finding a socket's owner")
 def test_a_closed_socket_is_not_taken_for_one_of_root():
     with socket.create_server(("127.0.0.1", 0)) as server:
         with socket.create_connection(server.getsockname()) as client:

@@ -16,6 +16,7 @@ from kvstore.server.descriptors import (
     raise_limit,
     reserved_connections,
 )
+from tests.harness.linux import only_on_linux
 
 KEPT = OWN_DESCRIPTORS + PEER_CONNECTIONS
 
@@ -31,6 +32,7 @@ def allow(count: int, hard: int) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (count, hard))
 
 
+@only_on_linux("a soft limit as high as the hard one")
 def test_the_soft_limit_is_raised_to_the_hard_one(limits: tuple[int, int]) -> None:
     allow(1024, limits[1])
     raise_limit()

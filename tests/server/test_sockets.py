@@ -17,6 +17,7 @@ from kvstore.server.sockets import (
     shown,
     unix_path,
 )
+from tests.harness.linux import only_on_linux
 
 
 def option(sock: socket.socket, name: str) -> int:
@@ -53,6 +54,7 @@ def test_a_port_may_be_shared_only_if_both_want_it() -> None:
             listen_tcp("127.0.0.1", port, SocketOptions())
 
 
+@only_on_linux("TCP_USER_TIMEOUT")
 def test_accepted_connections_are_probed_as_asked_for() -> None:
     options = SocketOptions(keepalive_s=7, keepalive_timeout_s=6, unacknowledged_s=3)
     with (
@@ -74,6 +76,7 @@ def test_probes_can_be_switched_off() -> None:
 
 
 @pytest.mark.parametrize("read_s", [5.0, 9.0, 60.0])
+@only_on_linux("TCP_USER_TIMEOUT")
 def test_a_silent_peer_is_given_up_after_about_its_read_timeout(read_s: float) -> None:
     with listen_tcp("127.0.0.1", 0, peer_sockets(read_s, 20)) as listening:
         probes = option(listening, "TCP_KEEPINTVL") * option(listening, "TCP_KEEPCNT")
@@ -122,6 +125,7 @@ def test_all_interfaces_means_both_versions_of_ip(host: str) -> None:
             socket.create_connection((address, port), timeout=5).close()
 
 
+@only_on_linux("TCP_USER_TIMEOUT")
 def test_times_beyond_the_kernels_range_become_its_largest() -> None:
     with listen_tcp("127.0.0.1", 0, peer_sockets(3.6e6, 3.6e6)) as bound:
         assert option(bound, "TCP_KEEPIDLE") == option(bound, "TCP_KEEPINTVL") == 32_767

@@ -15,6 +15,7 @@ import pytest
 from kvstore.server.peer.handshake import PROTOCOL_VERSION, Handshake
 from kvstore.testing.greeting import Greeting
 from kvstore.testing.links import CLIENTS, OUTSIDE, Link, Links
+from tests.harness.linux import only_on_linux
 
 ANSWER_S = 10.0
 SILENCE_S = 0.3
@@ -120,6 +121,7 @@ def test_other_members_links_are_not_touched(links: Links, echo: tuple[str, int]
         assert answered(connection, b"through") == b"through"
 
 
+@only_on_linux("finding a socket's owner")
 def test_a_dialing_process_is_known_by_its_socket(links: Links, echo: tuple[str, int]) -> None:
     links.set_pid(0, os.getpid())
     links.change([(0, 1)], cut)

@@ -12,10 +12,12 @@ from contextlib import ExitStack
 import pytest
 
 from kvstore.testing.owners import OUTSIDE, Owners
+from tests.harness.linux import only_on_linux
 
 CONNECTIONS = 100
 
 
+@only_on_linux("finding a socket's owner")
 def test_connections_that_come_together_are_looked_up_together() -> None:
     """After a restart all members dial, and again if that takes long. One look for each connection
     kept the proxies busy for good on a loaded machine."""

@@ -14,6 +14,9 @@ from kvstore.cli.export import export_file
 from kvstore.cli.export.export_file import write_lines
 from kvstore.cli.export.records import BadFile, line_of, read_records
 from kvstore.client import Entry
+from tests.harness.linux import only_on_linux
+
+APPENDING = pytest.param("ab", marks=only_on_linux("marking a file that is open for appending"))
 
 
 def lines_of(sizes):
@@ -68,7 +71,7 @@ def test_a_failure_is_noticed_even_between_other_exports(failure, done):
         list(read_records(io.BytesIO(WHOLE + pipe.getvalue() + WHOLE)))
 
 
-@pytest.mark.parametrize("mode", ["wb", "ab"])
+@pytest.mark.parametrize("mode", ["wb", APPENDING])
 def test_a_file_is_refused_at_any_length_until_all_of_it_is_durable(tmp_path, mode, monkeypatch):
     path, synced = tmp_path / "file", []
     monkeypatch.setattr(
@@ -85,7 +88,7 @@ def test_a_file_is_refused_at_any_length_until_all_of_it_is_durable(tmp_path, mo
 
 
 @pytest.mark.parametrize("room", [64, 4096, 8192])
-@pytest.mark.parametrize("mode", ["wb", "ab"])
+@pytest.mark.parametrize("mode", ["wb", APPENDING])
 def test_a_disk_that_is_full_at_the_end_of_a_line_leaves_a_refused_file(tmp_path, mode, room):
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     with (tmp_path / "file").open(mode) as file:

@@ -11,6 +11,7 @@ from kvstore.server.storage.backend.contract import LEASES, REVISIONS
 from kvstore.server.storage.backend.lmdb import MIN_MAP_BYTES, LmdbBackend
 from kvstore.server.storage.backend.readonly import LmdbFile
 from kvstore.server.storage.errors import BackendFailed, CorruptBackend
+from tests.harness.linux import only_on_linux
 from tests.server.storage.limits import limited
 from tests.server.storage.sent import send
 
@@ -105,6 +106,7 @@ def test_the_map_grows_at_open_so_that_a_file_never_starts_full(path):
     backend.close()
 
 
+@only_on_linux("limiting the address space")
 def test_a_map_that_finds_no_address_space_is_made_smaller(path, tmp_path):
     pages = int(Path("/proc/self/statm").read_text().split()[0])  # other tests' maps are in there
     undo = limited((64 << 30) + pages * resource.getpagesize(), resource.RLIMIT_AS)

@@ -31,7 +31,7 @@ F_PREALLOCATE, F_FULLFSYNC, F_OFD_SETLK, OPEN_MAX, SUN_PATH = 42, 51, 90, 10_240
 LOCKS = {1: fcntl.F_RDLCK, 2: fcntl.F_UNLCK, 3: fcntl.F_WRLCK}
 
 _fcntl, _fsync, _fallocate = fcntl.fcntl, os.fsync, os.posix_fallocate
-_set_lock, _which, _access = fcntl.F_OFD_SETLK, shutil.which, os.access
+_set_lock, _which, _access, _stat = fcntl.F_OFD_SETLK, shutil.which, os.access, os.stat
 
 
 class System(types.ModuleType):
@@ -72,6 +72,11 @@ def which(name, *arguments, **options):
     return None if name in LINUX_PROGRAMS else _which(name, *arguments, **options)
 
 
+def stat(path, **options):
+    refuse("open", [path])
+    return _stat(path, **options)
+
+
 def access(path, *arguments, **options):
     return not f"{path}/".startswith(LINUX_PATHS) and _access(path, *arguments, **options)
 
@@ -106,7 +111,8 @@ def refuse(event, arguments):
 
 fcntl.F_FULLFSYNC, fcntl.fcntl, os.fsync = F_FULLFSYNC, control, fsync
 fcntl.F_OFD_SETLK, (fcntl.F_RDLCK, fcntl.F_UNLCK, fcntl.F_WRLCK) = F_OFD_SETLK, LOCKS
-sys.__class__, shutil.which, os.access = System, which, access
+sys.__class__, shutil.which, os.access, os.stat = System, which, access, stat
+os.supports_follow_symlinks.add(stat)  # shutil asks
 subprocess._USE_VFORK = False  # no effect since Python 3.14
 os.environ["GRPC_POLL_STRATEGY"] = "poll"
 socket.TCP_KEEPALIVE = socket.TCP_KEEPIDLE

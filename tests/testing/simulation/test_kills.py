@@ -16,6 +16,7 @@ import weakref
 
 import pytest
 
+from kvstore.system.files import HAS_OPEN_FILE_LOCKS
 from tests.testing.simulation.once import simulated
 
 WAYS = ["coroutine", "function", "thread", "asyncio.run", "blocked loop"]
@@ -117,6 +118,9 @@ def test_the_next_life_and_the_next_seed_get_the_locks_of_a_killed_process(hold,
 
 @pytest.mark.parametrize("lock", [fcntl.flock, fcntl.lockf])
 def test_a_process_waits_for_a_file_lock_until_its_holder_is_killed(lock, tmp_path):
+    if lock is fcntl.lockf and not HAS_OPEN_FILE_LOCKS:
+        pytest.skip("this Python has no F_OFD_SETLK")
+
     def program(seconds):
         with open(tmp_path / "file", "w") as file:
             lock(file, fcntl.LOCK_EX)

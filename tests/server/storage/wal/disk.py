@@ -7,6 +7,8 @@ import os
 from collections import defaultdict
 from functools import partial
 
+from tests.harness.linux import skip_unless_linux
+
 SECTOR = 512
 WRITES = ("pwrite", "pwritev")
 SYNCS = ("fsync", "fdatasync")
@@ -21,6 +23,7 @@ class Disk:
     """Syncs are only recorded, so that a test can afford thousands."""
 
     def __init__(self, directory, patch):
+        skip_unless_linux("observing fdatasync and posix_fallocate")
         self.directory = directory
         self.before = lambda call, path: None
         """Runs before each call except `close`, and may raise to make it fail."""

@@ -12,6 +12,7 @@ from pathlib import Path
 from kvstore.server.storage.wal.frame import frame_bytes
 from kvstore.server.storage.wal.log import Batch, Wal
 from raft import Entry, HardState
+from tests.harness.linux import skip_unless_linux
 
 METADATA = b"cluster 1, member 7"
 WORK = (None, 49, 50, 101)
@@ -97,6 +98,7 @@ def zero(path: Path, start: int, end: int) -> None:
 @contextmanager
 def replaced_descriptor(suffix: str, replacement: str, flags: int = os.O_RDWR) -> Iterator[None]:
     """Let this process's descriptor of a file whose name ends in `suffix` lead elsewhere."""
+    skip_unless_linux("finding a file's descriptor")
     descriptors = {
         os.readlink(f"/proc/self/fd/{fd}"): int(fd)
         for fd in os.listdir("/proc/self/fd")
