@@ -21,6 +21,7 @@ from jepsen.chaos.server_command import TERMS, page, summary
 from jepsen.mutants.guard import Refused, require_source_checkout
 from jepsen.mutants.launch import program
 from jepsen.mutants.registry import mutants
+from kvstore.system.stop_signals import stop_signals
 from kvstore.testing import namespaces
 from kvstore.testing.processes import PROGRAM, NotInTime
 from kvstore.testing.recording.file import FILE_NAME
@@ -47,9 +48,8 @@ def main(arguments: Sequence[str]) -> int:
             signal.signal(signal.SIGINT, signal.default_int_handler)
         signal.raise_signal(signal.SIGINT)
 
-    signal.signal(signal.SIGTERM, end)
-    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup
-        signal.signal(signal.SIGHUP, end)
+    for number in set(stop_signals()) - {signal.SIGINT}:
+        signal.signal(number, end)
     try:
         if options.network == "namespaces" and (why := namespaces.missing()):
             raise UsageError(f"--network=namespaces: {why}")

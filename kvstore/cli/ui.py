@@ -7,7 +7,6 @@ import asyncio
 import contextlib
 import os
 import secrets
-import signal
 import socket
 import sys
 from collections.abc import Mapping, Sequence
@@ -25,6 +24,8 @@ from kvstore.dashboard.app import serving
 from kvstore.dashboard.faults import Faults
 from kvstore.dashboard.monitor.commands import shell_word
 from kvstore.system import WINDOWS, needs_posix
+from kvstore.system.ports import require_free
+from kvstore.system.stop_signals import stop_signals
 
 HOST: Final = "127.0.0.1"
 MAX_PORT: Final = 65_535
@@ -86,6 +87,7 @@ def _enter_data_dir(data_dir: Path, settings: Settings) -> tuple[Faults, Setting
 
 def _listen(port: int) -> socket.socket:
     try:
+        require_free(HOST, port)
         return socket.create_server((HOST, port))
     except OSError as error:
         raise OSError(f"--port {port}: {os.strerror(error.errno or 0)}") from None
@@ -104,7 +106,7 @@ async def _run(options: argparse.Namespace, settings: Settings) -> None:
             return
         loop.add_reader(sys.stdin, stop.set)  # the pipe closes when the parent ends
     if not WINDOWS:  # there, asyncio.run cancels this task on Ctrl-C
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        for number in stop_signals():
             loop.add_signal_handler(number, stop.set)
     async with serving(listener, token, settings, write=options.write, faults=faults):
         if options.inherit is None:

@@ -18,6 +18,8 @@ from typing import Final, NoReturn
 
 from kvstore.system import needs_linux
 from kvstore.system.libc import LIBC
+from kvstore.system.stop_signals import stop_signals
+from kvstore.testing.no_proxy import PROXIES
 
 _CLONE_NEWNS: Final = 0x00020000
 _CLONE_NEWPID: Final = 0x20000000
@@ -25,7 +27,6 @@ _CLONE_NEWNET: Final = 0x40000000
 _MS_REC_PRIVATE: Final = 0x4000 | 1 << 18
 _MS_NOSUID_NODEV_NOEXEC: Final = 2 | 4 | 8
 _PR_SET_PDEATHSIG: Final = 1
-_PROXIES: Final = ("http_proxy", "https_proxy", "grpc_proxy", "all_proxy")
 
 
 def enter() -> None:
@@ -46,7 +47,7 @@ def enter() -> None:
     _check(LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
     _check(LIBC.mount(None, b"/", None, _MS_REC_PRIVATE, None))
     _check(LIBC.mount(b"proc", b"/proc", b"proc", _MS_NOSUID_NODEV_NOEXEC, None))
-    for name in _PROXIES:  # nothing outside can be reached from here
+    for name in PROXIES:  # nothing outside can be reached from here
         os.environ.pop(name, None)
         os.environ.pop(name.upper(), None)
 
@@ -55,7 +56,7 @@ def _stand_for(child: int) -> NoReturn:
     def pass_on(number: int, _: FrameType | None) -> None:
         os.kill(child, number)
 
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+    for number in stop_signals():
         signal.signal(number, pass_on)
     _, status = os.waitpid(child, 0)
     code = os.waitstatus_to_exitcode(status)

@@ -173,6 +173,20 @@ def test_a_member_under_nohup_ignores_sighup(tmp_path):
         assert ending(process) == 0
 
 
+@pytest.mark.parametrize("command", ["local", "ui"])
+def test_a_command_that_serves_under_nohup_ignores_sighup(tmp_path, silent, command):
+    flags = {
+        "local": ("--size=1", "--no-ui", "--ephemeral", f"--base-port={free_base_port()}"),
+        "ui": ("--port=0", f"--endpoints={silent[1]}"),
+    }
+    with running(tmp_path, "nohup", *KVSTORE, command, *flags[command]) as process:
+        assert any("Ctrl-C stops" in line for line in process.stdout)
+        ignored = subprocess.check_output(["ps", "-o", "sigignore=", "-p", str(process.pid)])
+        process.terminate()
+        assert ending(process) == 0
+    assert int(ignored, 16) & 1 << SIGHUP - 1
+
+
 def test_ctrl_c_while_an_import_creates_a_class_prints_no_traceback(tmp_path, silent):
     command = (sys.executable, "-c", AT_SET_NAME, "get", "key", f"--endpoints={silent[1]}")
     with running(tmp_path, *command) as process:

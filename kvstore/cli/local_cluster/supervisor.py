@@ -20,6 +20,7 @@ from kvstore.cli.local_cluster.faults import LocalFaults
 from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
 from kvstore.cli.local_cluster.logs import Logs
 from kvstore.cli.local_cluster.output import Printer, greeting, how_it_ended, log_tail, pid
+from kvstore.system.stop_signals import stop_signals
 from kvstore.testing import probes
 from kvstore.testing.processes import Member, MemberEnded
 
@@ -62,14 +63,14 @@ class Supervisor:
         """Each member's process as last reported; 0 once its end was reported."""
 
     def run(self, server: FaultServer | None) -> None:
-        """Run until SIGINT, SIGTERM or SIGHUP, then give the members time to stop.
+        """Run until one of `stop_signals` comes, then give the members time to stop.
 
         After a second signal it returns at once. The caller closes the cluster, which kills them.
 
         Raises:
             StartFailed: the cluster did not start, or no member is left.
         """
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1):
+        for number in (*stop_signals(), signal.SIGUSR1):
             signal.signal(number, self._on_signal)
         try:
             with self._cluster.busy:

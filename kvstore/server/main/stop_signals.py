@@ -7,16 +7,12 @@ import os
 import signal
 from typing import Final
 
+from kvstore.system.stop_signals import stop_signals as stop_signals
+
 log = logging.getLogger("server")
 
 HANGUP_EXIT: Final = 128 + signal.SIGHUP
 """Exit code after SIGHUP. Its sender often wants a reload, and systemd restarts only failures."""
-
-
-def stop_signals() -> list[signal.Signals]:
-    """Return the signals on which a serving member stops in order."""
-    under_nohup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
-    return [signal.SIGTERM, signal.SIGINT, *([] if under_nohup else [signal.SIGHUP])]
 
 
 def log_signal(number: int) -> None:
