@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kvstore.system.libc import remove_lmdb_semaphores
+from kvstore.system.ports import require_free
 from kvstore.testing.environment import child_environment
 from kvstore.testing.process_group import ProcessGroup
 
@@ -73,12 +74,10 @@ def free_ports(count: int) -> list[int]:
     """
     ports = []
     for port in itertools.islice(_share(), PORTS_OF_A_PROCESS - 1):
-        with socket.socket() as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
+        try:
+            require_free("127.0.0.1", port)
+        except OSError:
+            continue
         ports.append(port)
         if len(ports) == count:
             return ports

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
-from kvstore.cli.local_cluster.ports import client_ports
+from kvstore.cli import ui
+from kvstore.cli.local_cluster import dashboard
+from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local_cluster.ports import check_ports, client_ports
+from kvstore.testing.kube import control_plane
 from kvstore.testing.processes import PORTS_OF_A_PROCESS, free_ports
 from tests.harness.ports import free_base_port
 
@@ -41,3 +47,41 @@ def test_the_ports_of_a_local_cluster_never_reach_into_the_share_of_another_proc
             free_ports(1)
         last_peer_port = client_ports(3, free_base_port())[-1] + 1
         assert last_peer_port // PORTS_OF_A_PROCESS == port // PORTS_OF_A_PROCESS
+
+
+@pytest.fixture
+def wildcard_port(monkeypatch):
+    """Imitate a listener on macOS's 0.0.0.0: it answers, yet SO_REUSEADDR can bind its port."""
+    [port] = free_ports(1)
+    bind = socket.socket.bind
+
+    def bind_beside(self, address):
+        if address[1] != port or not self.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR):
+            bind(self, address)
+
+    with socket.create_server(("127.0.0.1", port)):
+        monkeypatch.setattr(socket.socket, "bind", bind_beside)
+        yield port
+
+
+def test_a_port_with_a_listener_on_all_addresses_is_never_chosen(wildcard_port, tmp_path):
+    assert all(free_ports(1) != [wildcard_port] for _ in range(PORTS_OF_A_PROCESS))
+    (tmp_path / "port").write_text(str(wildcard_port))
+    chosen = control_plane._port(tmp_path / "port", SimpleNamespace(members=[]))
+    assert chosen == int((tmp_path / "port").read_text()) != wildcard_port
+
+
+def test_a_port_with_a_listener_on_all_addresses_is_refused(wildcard_port):
+    with pytest.raises(LocalError, match="another program listens there"):
+        check_ports([wildcard_port])
+    with pytest.raises(OSError, match="already in use"):
+        ui._listen(wildcard_port)
+    with pytest.raises(OSError, match="already in use"):
+        dashboard._listen(SimpleNamespace(members=[]), wildcard_port)
+
+
+def test_the_closed_connections_of_an_earlier_run_do_not_take_a_port():
+    address = ("127.0.0.1", free_base_port())
+    with socket.create_server(address) as server, socket.create_connection(address):
+        server.accept()[0].close()
+    check_ports([address[1]])

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import os
 import shlex
-import socket
 import sys
 import threading
 from collections import deque
@@ -20,6 +19,7 @@ from typing import Final
 
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.layout import HOST, LocalLayout
+from kvstore.system.ports import has_listener
 from kvstore.testing.certs import Folder
 from kvstore.testing.cluster import Cluster
 from kvstore.testing.faults.injection import Target
@@ -123,9 +123,4 @@ class LocalCluster(Cluster):
 def _can_be_asked(members: Sequence[Member]) -> bool:
     """Return whether one of the members listens for peers, or none runs."""
     running = [member for member in members if member.running]
-    for member in running:
-        with socket.socket() as probe:
-            probe.settimeout(1)
-            if probe.connect_ex((HOST, member.place.peer_port)) == 0:
-                return True
-    return not running
+    return not running or any(has_listener(HOST, member.place.peer_port) for member in running)

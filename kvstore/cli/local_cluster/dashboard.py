@@ -17,6 +17,7 @@ from typing import Final
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.layout import HOST
 from kvstore.server.main.welcome import DASHBOARD_VARIABLE
+from kvstore.system.ports import require_free
 from kvstore.testing.environment import child_environment
 from kvstore.testing.security import ROOT
 
@@ -96,6 +97,7 @@ def _listen(cluster: LocalCluster, port: int) -> socket.socket:
             with contextlib.suppress(OSError):
                 occupied.enter_context(socket.create_server((HOST, each)))
         try:
+            require_free(HOST, port)
             return socket.create_server((HOST, port))
         except OSError as error:
             raise OSError(f"--ui-port {port}: {os.strerror(error.errno or 0)}") from None

@@ -9,12 +9,12 @@ then.) A member's peer port is its client port plus 1.
 from __future__ import annotations
 
 import errno
-import socket
 from collections.abc import Sequence
 from typing import Final
 
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.layout import HOST, member_name
+from kvstore.system.ports import has_listener, require_free
 
 DEFAULT_BASE_PORT: Final = 2379
 EXAMPLE_PORT_STEP: Final = 10_000
@@ -46,10 +46,7 @@ def check_ports(ports: Sequence[int]) -> None:
     for number, client_port in enumerate(ports):
         for port, use in ((client_port, "client"), (client_port + 1, "peer")):
             try:
-                with socket.socket() as probe:
-                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                    probe.bind((HOST, port))
-                    probe.listen()
+                require_free(HOST, port)
             except OSError as error:
                 reason = _holder(port) if error.errno == errno.EADDRINUSE else error.strerror
                 problems.append(f"port {port} ({use} port of {member_name(number)}): {reason}")
@@ -62,8 +59,6 @@ def check_ports(ports: Sequence[int]) -> None:
 
 def _holder(port: int) -> str:
     """Say what is using a port."""
-    with socket.socket() as probe:
-        probe.settimeout(1)
-        if probe.connect_ex((HOST, port)) == 0:
-            return "another program listens there"
+    if has_listener(HOST, port):
+        return "another program listens there"
     return "an outgoing connection is using it for the moment"

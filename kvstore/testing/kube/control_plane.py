@@ -6,7 +6,6 @@ import contextlib
 import os
 import re
 import shlex
-import socket
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -14,6 +13,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from kvstore.client import Tls
+from kvstore.system.ports import require_free
 from kvstore.testing.calls.proxy import PROGRAM
 from kvstore.testing.cluster import Cluster
 from kvstore.testing.environment import child_environment
@@ -308,10 +308,9 @@ def _port(record: Path, etcd: Cluster) -> int:
     """Return the port of the last start if it is free, so that running clients go on."""
     places = [member.place for member in etcd.members]  # which may not be listening yet
     reserved = {port for place in places for port in (place.client_port, place.peer_port)}
-    with contextlib.suppress(OSError, ValueError, OverflowError), socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        probe.bind((HOST, int(record.read_text())))
-        if (last := int(probe.getsockname()[1])) not in reserved:
+    with contextlib.suppress(OSError, ValueError, OverflowError):
+        if (last := int(record.read_text())) and last not in reserved:
+            require_free(HOST, last)
             return last
     (port,) = free_ports(1)
     record.write_text(f"{port}\n")

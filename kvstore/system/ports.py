@@ -1,0 +1,33 @@
+"""Whether a TCP port of this machine is free."""
+
+from __future__ import annotations
+
+import socket
+from typing import Final
+
+_CONNECT_S: Final = 1.0
+
+
+def require_free(host: str, port: int) -> None:
+    """Raise OSError if a server could not listen there, or would take another's connections."""
+    try:
+        _bind(host, port, reuse=False)
+    except OSError:
+        # Closed connections may linger there, and SO_REUSEADDR ignores them. But on macOS it also
+        # ignores a listener on 0.0.0.0, such as Docker's.
+        _bind(host, port, reuse=True)
+        if has_listener(host, port):
+            raise
+
+
+def has_listener(host: str, port: int) -> bool:
+    """Return whether a program accepts connections there."""
+    with socket.socket() as probe:
+        probe.settimeout(_CONNECT_S)
+        return probe.connect_ex((host, port)) == 0
+
+
+def _bind(host: str, port: int, *, reuse: bool) -> None:
+    with socket.socket() as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, reuse)
+        probe.bind((host, port))
