@@ -18,6 +18,7 @@ from kvstore.cli.local_cluster.cluster import LocalCluster, check_log_is_inside
 from kvstore.cli.local_cluster.dashboard import LocalDashboard
 from kvstore.cli.local_cluster.directory import (
     CERTS_DIR,
+    SHAPE_FILE,
     claim_data_dir,
     locked,
     temporary_directory,
@@ -122,7 +123,10 @@ def _run(options: argparse.Namespace, printer: Printer) -> None:
     if options.kubernetes:
         require(APISERVER)
     ports = client_ports(options.size, options.base_port)
-    check_ports(ports)
+    has_data = not options.ephemeral and (options.data_dir / SHAPE_FILE).exists()
+    if has_data:  # if it needs other ports, freeing these would not help
+        claim_data_dir(options.data_dir, options.size, options.base_port, tls=options.tls)
+    check_ports(ports, has_data=has_data)
     withheld = os.environ.keys() - child_environment().keys()
     if ignored := ", ".join(sorted(name for name in withheld if name in BY_ENV)):
         printer.write(f"The members ignore {ignored}: they inherit only settings that tune.\n")

@@ -95,6 +95,25 @@ def test_a_taken_port_ends_the_command(tmp_path: Path, capsys: pytest.CaptureFix
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.parametrize(
+    ("made_with", "advice"),
+    [
+        (None, "or choose another --base-port."),
+        (0, "another --base-port and another --data-dir."),
+        (10, "--base-port {port} without --tls: use the same options"),
+    ],
+)
+def test_the_advice_for_a_taken_port_suits_the_data(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], made_with: int | None, advice: str
+) -> None:
+    port = free_base_port()
+    if made_with is not None:
+        claim_data_dir(tmp_path, 1, port + made_with)
+    with socket.create_server(("127.0.0.1", port)):
+        assert main(["--size=1", f"--base-port={port}", f"--data-dir={tmp_path}"]) == 1
+    assert advice.format(port=port + 10) in capsys.readouterr().err
+
+
 def test_claiming_a_directory_again_leaves_its_files(tmp_path: Path) -> None:
     claim_data_dir(tmp_path / "data", 3, 2379)
     (tmp_path / "data/member").write_text("kept")
@@ -178,7 +197,7 @@ def test_the_lines_shown_work_when_pasted_and_no_log_stands_between_them(tmp_pat
         "Stopped; data and logs are in data. The same command starts the cluster again.",
     ]
     assert lines[-4].startswith("Dashboard: http://127.0.0.1:")
-    assert len(lines) == 11
+    assert len([line for line in lines if "no_proxy" not in line.lower()]) == 11
     assert "\tinfo\t" in (tmp_path / "data" / "infra1.log").read_text()
 
 

@@ -40,7 +40,7 @@ def client_ports(size: int, base_port: int) -> list[int]:
     return ports
 
 
-def check_ports(ports: Sequence[int]) -> None:
+def check_ports(ports: Sequence[int], *, has_data: bool = False) -> None:
     """Raise `LocalError` naming each client port, or its peer port, that is not available."""
     problems = []
     for number, client_port in enumerate(ports):
@@ -51,9 +51,14 @@ def check_ports(ports: Sequence[int]) -> None:
                 reason = _holder(port) if error.errno == errno.EADDRINUSE else error.strerror
                 problems.append(f"port {port} ({use} port of {member_name(number)}): {reason}")
     if problems:
+        advice = "Stop it, try again, or choose another --base-port."
+        if has_data:
+            advice = (
+                "Stop it and try again: your data needs these ports.\n"
+                "For a new, empty cluster, choose another --base-port and another --data-dir."
+            )
         raise LocalError(
-            "\n  ".join(["cannot listen", *problems])
-            + "\nIs a cluster running already? Stop it, try again, or choose another --base-port."
+            "\n  ".join(["cannot listen", *problems]) + f"\nIs a cluster running already? {advice}"
         )
 
 
