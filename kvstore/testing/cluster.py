@@ -56,6 +56,7 @@ from kvstore.testing.journal import Journal
 from kvstore.testing.layout import Layout
 from kvstore.testing.links import Links
 from kvstore.testing.namespaces import Namespaces
+from kvstore.testing.no_proxy import OWN_EXEMPTIONS
 from kvstore.testing.probes import ASK_S
 from kvstore.testing.processes import PROGRAM, START_S, STOP_S, Member, NotInTime, wait_until
 from kvstore.testing.security import ROOT, User, parse_users
@@ -66,6 +67,8 @@ silence_grpc_forks()
 class Cluster:
     """Members on this machine. Leaving the context kills them; their data stays in `directory`.
 
+    If the environment names a proxy, ``no_proxy`` exempts this machine from `start` to `close`.
+
     Attributes:
         tls: the files that a client needs, or None without TLS.
         root_password: for `client`, `status` and membership changes. Set it if the test enables
@@ -75,6 +78,7 @@ class Cluster:
     _new_layout: Callable[..., Layout] = Layout
     _disposable = False
     """Whether nobody needs the data after a power cut, so that the members need not sync it."""
+    _sets_no_proxy = True
 
     def __init__(
         self,
@@ -208,6 +212,8 @@ class Cluster:
         """Start members (by default all that are not running) and wait until they serve."""
         chosen = self.resolve(*numbers) or [i for i in self.numbers if not self.members[i].running]
         self._begin("start", *chosen)
+        if self._sets_no_proxy:
+            OWN_EXEMPTIONS.hold(self)
         for number in chosen:
             command = self.command(number)
             if isinstance(self.links, Links):
@@ -393,6 +399,7 @@ class Cluster:
         try:
             self._clients_made.close()
         finally:
+            OWN_EXEMPTIONS.release(self)
             for channel in self._channels.values():
                 channel.close()
             self._channels.clear()

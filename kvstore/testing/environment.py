@@ -10,6 +10,8 @@ import os
 from collections.abc import Mapping
 from typing import Final
 
+from kvstore.testing.no_proxy import exemptions
+
 _TUNING: Final = frozenset(
     (
         *("HEARTBEAT_INTERVAL", "ELECTION_TIMEOUT", "INITIAL_ELECTION_TICK_ADVANCE", "PRE_VOTE"),
@@ -69,7 +71,8 @@ def child_environment(
         withheld = {rival for name in given for rival in _RIVALS.get(name, ())}
     else:
         withheld = {name for name in os.environ if not _is_harmless(name)}
-    return {name: text for name, text in os.environ.items() if name not in withheld} | dict(given)
+    inherited = {name: text for name, text in os.environ.items() if name not in withheld}
+    return inherited | exemptions(inherited) | dict(given)
 
 
 def _is_harmless(name: str) -> bool:

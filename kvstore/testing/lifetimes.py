@@ -32,6 +32,7 @@ def temporary(
     try:
         with contextlib.closing(Cluster(directory=directory, **options)) as cluster:
             cluster._disposable = True
+            cluster._sets_no_proxy = False  # the plugin does, for one test at a time
             yield cluster
     finally:
         if not keep_data():

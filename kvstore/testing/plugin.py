@@ -183,17 +183,19 @@ def _serving(
 
 def _export(request: pytest.FixtureRequest, cluster: Cluster | None) -> None:
     """Point etcdctl's variables at the test's cluster, and away from the developer's own."""
+    from kvstore.testing.no_proxy import exemptions
     from kvstore.testing.variables import variables_of, yielding_to_flags
 
     clusters = request.node.stash.setdefault(_CLUSTERS, [])
     if cluster is not None:
         clusters.append(cluster)
         request.addfinalizer(partial(clusters.remove, cluster))
+    # The test's own instance: with two, the order of undoing could leave a variable behind.
+    patch: pytest.MonkeyPatch = request.getfixturevalue("monkeypatch")
+    _set_variables(patch, exemptions(os.environ))
     marker = request.node.get_closest_marker("etcd")
     if marker is not None and not marker.kwargs.get("environment", True):
         return
-    # The test's own instance: with two, the order of undoing could leave a variable behind.
-    patch: pytest.MonkeyPatch = request.getfixturevalue("monkeypatch")
     variables = variables_of(clusters)
     _set_variables(patch, variables)
     popen = subprocess.Popen

@@ -17,7 +17,6 @@ asyncio.run(put())
 """,
     "etcd3gw": """
 client = etcd3gw.client(host, port, timeout=60)
-client.session.trust_env = False
 client.put("key", "value")
 """,
 }

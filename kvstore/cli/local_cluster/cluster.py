@@ -63,6 +63,8 @@ class LocalCluster(Cluster):
         stopping: once it is set, no member starts.
     """
 
+    _sets_no_proxy = False  # the greeting shows what the user's shell lacks
+
     def __init__(
         self, ports: Sequence[int], directory: Path, folder: Folder | None, *, faults: bool
     ) -> None:

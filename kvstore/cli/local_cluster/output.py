@@ -14,6 +14,7 @@ from typing import Final, TextIO
 from kvstore.cli.local_cluster.cluster import LocalCluster, has_data
 from kvstore.cli.local_cluster.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR
 from kvstore.testing.certs import Folder
+from kvstore.testing.no_proxy import exemptions
 from kvstore.testing.processes import Member
 from kvstore.testing.security import ROOT
 from kvstore.text.table import table
@@ -72,6 +73,8 @@ def greeting(cluster: LocalCluster, roles: Sequence[str]) -> str:
         folder = Folder(cluster.folder.path.absolute())  # the other terminal may be anywhere
         endpoints, variables = ",".join(urls), folder.client_variables(ROOT)
         more = "".join(f"  export ETCDCTL_{shlex.quote(variable)}\n" for variable in variables)
+    if lists := exemptions(os.environ):
+        more += f"  export {' '.join(f'{k}={shlex.quote(hosts)}' for k, hosts in lists.items())}\n"
     default = cluster.directory in (DEFAULT_DATA_DIR, DEFAULT_TLS_DIR)
     data_dir = "" if default else f" --data-dir={shlex.quote(str(cluster.directory))}"
     return f"""{table(rows)}

@@ -1,0 +1,66 @@
+"""Keeps the proxy in a developer's environment from getting the calls to our clusters.
+
+Go's clients exempt loopback by themselves. curl, urllib, requests and gRPC's other libraries send
+it to the proxy, unless a variable lists it.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Mapping
+from typing import Final
+
+PROXIES: Final = ("http_proxy", "https_proxy", "grpc_proxy", "all_proxy")
+_HOSTS: Final = ("127.0.0.1", "localhost")
+
+
+def exemptions(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables to change so that clients dial this machine directly."""
+    # On macOS, a lone no_proxy would make Python ignore the proxy in the system's settings.
+    if not any(value for name, value in environment.items() if name.lower() in PROXIES):
+        return {}
+    # Clients prefer one spelling and fall back on the other, so a new one must not hide the old.
+    lower, upper = environment.get("no_proxy", ""), environment.get("NO_PROXY", "")
+    lists = {"no_proxy": lower or upper, "NO_PROXY": upper or lower}
+    # "*" means all hosts only if it stands alone, and never to gRPC, which prefers its own list.
+    wanted = {name: hosts if hosts == "*" else _extended(hosts) for name, hosts in lists.items()}
+    if "no_grpc_proxy" in environment or wanted["no_proxy"] == "*":
+        wanted["no_grpc_proxy"] = _extended(environment.get("no_grpc_proxy") or lists["no_proxy"])
+    return {name: hosts for name, hosts in wanted.items() if hosts != environment.get(name)}
+
+
+def _extended(hosts: str) -> str:
+    missing = [host for host in _HOSTS if host not in map(str.strip, hosts.split(","))]
+    return ",".join(filter(None, [hosts, *missing]))
+
+
+class _OwnExemptions:
+    """Keeps `exemptions` in this process's environment until the last cluster has closed."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._clusters: set[int] = set()
+        self._changes: dict[str, tuple[str | None, str]] = {}
+
+    def hold(self, cluster: object) -> None:
+        with self._lock:
+            self._clusters.add(id(cluster))
+            for name, hosts in exemptions(os.environ).items():
+                self._changes[name] = os.environ.get(name), hosts
+                os.environ[name] = hosts
+
+    def release(self, cluster: object) -> None:
+        with self._lock:
+            self._clusters.discard(id(cluster))
+            while self._changes and not self._clusters:
+                name, (before, ours) = self._changes.popitem()
+                if os.environ.get(name) != ours:  # the program has changed it since
+                    continue
+                if before is None:
+                    del os.environ[name]
+                else:
+                    os.environ[name] = before
+
+
+OWN_EXEMPTIONS: Final = _OwnExemptions()
