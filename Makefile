@@ -7,8 +7,9 @@ PYTHON ?= $(shell /usr/bin/python3 -c '$(SUITABLE)' 2>/dev/null && echo /usr/bin
 VENV := .venv
 BIN := $(VENV)/bin
 # editable_mode: without it, a clone named kvstore hides the package from Python started above it.
+# --prefer-binary: the newest cryptography and bcrypt have no wheel for Intel Macs, and need Rust.
 PIP := PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_CONFIG_SETTINGS=editable_mode=compat \
-	$(BIN)/python -m pip install --quiet
+	$(BIN)/python -m pip install --quiet --prefer-binary
 UV := $(BIN)/uv pip install --quiet --python $(BIN)/python --config-setting editable_mode=compat
 # The tests get fixed versions, because a new warning would fail them. `make cluster` gets the newest.
 CONSTRAINTS := tests/constraints.txt
@@ -70,26 +71,55 @@ help:
 	@echo "  make constraints   tests/constraints.txt, with the newest versions that pyproject.toml allows"
 	@echo "  make format        format the code with ruff"
 
-$(VENV)/created:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
-		|| { echo "$(PYTHON) is too old: python >= 3.11 is needed (make PYTHON=python3.12 ...)"; exit 1; }
-	@echo "Installing into $(VENV), once, with $(PYTHON)."
-	@$(PYTHON) -m venv $(VENV)
-	@touch $@
+# An environment works only in the folder and with the Python that it was made for. Every run checks
+# that, and touches the stamp only if there is something to install. Without PYTHON=, any Python stays.
+USABLE := import os, site, sys; sys.exit(sys.version_info < (3, 11) or not os.path.isdir(site.getsitepackages()[0]))
+WHICH := import os, sys; print(os.path.realpath(sys.base_prefix), sys.version)
+WANTED = $(if $(filter file,$(origin PYTHON)),$(BIN)/python,$(PYTHON))
+$(VENV)/created: FORCE
+	@set -e; \
+	if [ ! -f $(BIN)/activate ]; then why="is incomplete"; \
+	elif ! [ "$$(set +e; . $(BIN)/activate; printf %s "$$VIRTUAL_ENV")/bin" -ef $(BIN) ]; then why="was made in another folder"; \
+	elif ! $(BIN)/python -c '$(USABLE)' 2>/dev/null; then why="has no usable Python"; \
+	elif [ "$$($(BIN)/python -c '$(WHICH)')" != "$$($(WANTED) -c '$(WHICH)' 2>/dev/null)" ]; then why="has another Python"; \
+	elif [ -f $@ ]; then exit; \
+	else $(BIN)/python -m pip --version >/dev/null 2>&1 || $(BIN)/python -m ensurepip --default-pip; touch $@; exit; \
+	fi; \
+	python=$$($(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) or print(sys._base_executable))') \
+		|| { echo "$(PYTHON) is not Python 3.11 or newer. Name one: make PYTHON=python3.12 ..."; exit 1; }; \
+	if [ -n "$$(ls -A $(VENV) 2>/dev/null)" ]; then \
+		mkdir -p build; old=$$(mktemp -d build/old.XXXXXX)/venv; \
+		echo "$(VENV) $$why. Moving it to $$old, with any packages that you added."; \
+		mv $(VENV) $$old; \
+	fi; \
+	echo "Installing into $(VENV), once, with $(PYTHON)."; \
+	"$$python" -m venv $(VENV); \
+	touch $@
 
-$(VENV)/installed: pyproject.toml | $(VENV)/created
+FORCE:
+
+# An install may be interrupted. pip would then take a half-unpacked package for installed, although
+# it lacks the file INSTALLER, which comes last.
+BEGIN_INSTALL = rm -f $@ $(VENV)/installed; \
+	for each in $(VENV)/lib/*/site-packages/*.dist-info; do \
+		[ ! -d "$$each" ] || [ -f "$$each/INSTALLER" ] || { echo "Removing the unfinished $$each."; rm -r "$$each"; }; \
+	done
+
+$(VENV)/installed: pyproject.toml $(VENV)/created
+	@$(BEGIN_INSTALL)
 	@$(PIP) --editable .
 	@touch $@
 
 # uv takes seconds where pip takes a minute. But only pip knows of a mirror in pip's configuration.
-$(VENV)/installed-test: pyproject.toml $(CONSTRAINTS) | $(VENV)/created
+$(VENV)/installed-test: pyproject.toml $(CONSTRAINTS) $(VENV)/created
+	@$(BEGIN_INSTALL)
 	@{ $(PIP) $(PINNED) uv && $(UV) $(PINNED) --build-constraint $(CONSTRAINTS) --editable '.[test]'; } \
 		|| $(PIP) $(PINNED) --editable '.[test]'
 	@-$(BIN)/python -m compileall -qq -j0 kvstore raft jepsen  # once, and not in every worker
 	@touch $@ $(VENV)/installed
 
 # Anything unavailable here (no apt, no npm) is reported in one line, and its tests are skipped.
-$(VENV)/installed-clients: tests/clients/install.py | $(VENV)/installed-test
+$(VENV)/installed-clients: tests/clients/install.py $(VENV)/created | $(VENV)/installed-test
 	@$(BIN)/python tests/clients/install.py
 	@touch $@
 
