@@ -379,6 +379,7 @@ def test_a_cut_watch_gets_no_held_event_and_the_next_one_only_its_creation(clust
     start = rpc.call("KV/Range", rpc_pb2.RangeRequest(key=key)).header.revision + 1
     first = watch()
     with cluster.cut_watch(prefix=key, delay_s=2, again=1) as fault:
+        assert "with events held back for 2 s first, and a cut of the next watch too" in str(fault)
         rpc.put(key)
         for stream in (lambda: first, watch):
             with pytest.raises(grpc.RpcError, match="server stopped"):
