@@ -16,9 +16,9 @@ DRAWN = r"^ +[\d.]+ s  .*\n|(?<=touched it: ).*|(?<=repeat: kvstore chaos ).*|\d
 
 
 def test_the_readme_starts_a_cluster_that_survives_its_leader(terminal):
-    start, output, use = blocks("README.md", "Start")
+    start, output, *use = blocks("README.md", "Start")
     terminal.run(Command(start.text.partition("#")[0], f"…{output.text}"))
-    terminal.follow([use])
+    terminal.follow(use)
 
 
 def test_the_readmes_test_fails_as_shown(terminal):
