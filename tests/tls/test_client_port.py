@@ -29,6 +29,7 @@ from kvstore.testing.processes import START_S, wait_until
 from kvstore.tls.certificates import CALLED
 from kvstore.tls.contexts import ServerTls
 from tests.harness.cluster import Cluster
+from tests.harness.direct import DIRECT
 from tests.harness.etcdctl import error, ok
 from tests.server.scheduling.processor import always_late
 from tests.tls.authority import HERE, Certificates
@@ -316,7 +317,9 @@ class Server:
             Path(path).read_bytes()
             for path in (self.certificates.ca, *reversed(self.certificates.pair(owner)))
         )
-        return grpc.secure_channel(self.address, grpc.ssl_channel_credentials(ca, key, cert))
+        return grpc.secure_channel(
+            self.address, grpc.ssl_channel_credentials(ca, key, cert), DIRECT
+        )
 
 
 @pytest.mark.medium

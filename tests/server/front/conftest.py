@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import grpc
 import pytest
 
+from tests.harness.direct import DIRECT
 from tests.server.front.service import RawClient, Running
 
 
@@ -33,5 +34,5 @@ def client(server: Running) -> Iterator[RawClient]:
 
 @pytest.fixture
 def channel(server: Running) -> Iterator[grpc.Channel]:
-    with grpc.insecure_channel(f"127.0.0.1:{server.port}") as opened:
+    with grpc.insecure_channel(f"127.0.0.1:{server.port}", DIRECT) as opened:
         yield opened

@@ -36,6 +36,7 @@ from kvstore.server.http2.frames import (
 from kvstore.server.http2.head import MAX_FIELDS, MAX_LIST_BYTES
 from kvstore.server.http2.hpack import literal
 from kvstore.server.sockets import SocketOptions, listen_tcp
+from tests.harness.direct import DIRECT
 from tests.server.front.service import SERVICE, WAIT_S, RawClient, Running, put
 from tests.server.front.service import frame as message
 
@@ -304,7 +305,7 @@ def test_a_port_that_could_not_accept_serves_again(caplog: pytest.LogCaptureFixt
 def test_stop_refuses_connections_and_lets_a_unary_call_finish() -> None:
     with (
         Running(stop_grace_s=WAIT_S) as server,
-        grpc.insecure_channel(f"127.0.0.1:{server.port}") as channel,
+        grpc.insecure_channel(f"127.0.0.1:{server.port}", DIRECT) as channel,
     ):
         pending = channel.unary_unary(SERVICE + "hang").future(put(), timeout=WAIT_S)
         server.await_seen("started")
@@ -326,7 +327,7 @@ def await_refusal(port: int) -> None:
 
 
 def test_stop_ends_open_streams_with_server_stopped() -> None:
-    with Running() as server, grpc.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+    with Running() as server, grpc.insecure_channel(f"127.0.0.1:{server.port}", DIRECT) as channel:
         open_stream = channel.stream_stream(SERVICE + "stream_hang")
         streams = [open_stream(iter(()), timeout=WAIT_S) for _ in range(50)]
         for stream in streams:
@@ -343,7 +344,7 @@ def test_stop_ends_calls_that_wait_for_other_clients() -> None:
     """CON-06: who waits for a lock must hear of it, and can wait elsewhere."""
     with (
         Running(stop_grace_s=WAIT_S) as server,
-        grpc.insecure_channel(f"127.0.0.1:{server.port}") as channel,
+        grpc.insecure_channel(f"127.0.0.1:{server.port}", DIRECT) as channel,
     ):
         waiting = channel.unary_unary(SERVICE + "wait").future(put(), timeout=WAIT_S)
         server.await_seen("started")
@@ -359,7 +360,7 @@ def test_a_client_that_is_sent_elsewhere_fails_no_call() -> None:
     """RFT-07: gRPC repeats what the first server refuses, though its connection stays open."""
     with Running(stop_grace_s=WAIT_S) as first, Running() as second:
         target = f"ipv4:127.0.0.1:{first.port},127.0.0.1:{second.port}"
-        options = [("grpc.default_authority", "test")]
+        options = [*DIRECT, ("grpc.default_authority", "test")]
         with grpc.insecure_channel(target, options=options) as channel:
             open_call = channel.unary_unary(SERVICE + "hang").future(put(), timeout=WAIT_S)
             first.await_seen("started")

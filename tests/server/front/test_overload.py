@@ -7,7 +7,6 @@ import contextlib
 import socket
 from select import select
 from typing import cast
-from urllib.request import urlopen
 
 import pytest
 from h2.errors import ErrorCodes
@@ -22,6 +21,7 @@ from kvstore.server.front.wire import Http2Wire
 from kvstore.server.http2.sending import CONNECTION_WINDOW
 from kvstore.server.mvcc import fields
 from kvstore.server.mvcc.fields import Fields
+from tests.harness.http_client import ask
 from tests.server.front.service import SERVICE, WAIT_S, Put, RawClient, Running, frame, put
 from tests.server.scheduling.processor import always_late
 
@@ -258,8 +258,7 @@ def test_the_client_that_leaves_most_answers_unread_loses_its_connection() -> No
         modest.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 65_535})
         modest.flush()
         assert modest.answer(1).messages == [value]
-        with urlopen(f"http://127.0.0.1:{server.port}/metrics", timeout=WAIT_S) as page:
-            assert b"\nkvstore_http2_unread_connections_total 1\n" in page.read()
+        assert "\nkvstore_http2_unread_connections_total 1\n" in ask(server.port, "/metrics").body
 
 
 @pytest.mark.long

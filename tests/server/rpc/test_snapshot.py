@@ -17,6 +17,7 @@ from kvstore.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from kvstore.server.front.calls import Call
 from kvstore.server.main.backups import FileImage
 from kvstore.server.rpc.snapshot import BLOB_BYTES, MAX_SNAPSHOTS, Admit, Image, SnapshotService
+from tests.harness.direct import DIRECT
 from tests.server.front.service import WAIT_S, RawClient, Running, frame, put
 
 METHOD = "/etcdserverpb.Maintenance/Snapshot"
@@ -86,7 +87,10 @@ def test_the_image_comes_in_blobs_and_then_its_digest(size: int) -> None:
     """MNT-25, MNT-26: at most 32 KiB each, what remains counts down to 0, the version in each
     message, no header; one more message carries the SHA-256 of all blobs before it."""
     images = Images(size)
-    with serving(images) as server, grpc.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+    with (
+        serving(images) as server,
+        grpc.insecure_channel(f"127.0.0.1:{server.port}", DIRECT) as channel,
+    ):
         call = channel.unary_stream(METHOD, response_deserializer=SnapshotResponse.FromString)
         *messages, last = call(b"", timeout=60)
     left = size
@@ -187,7 +191,7 @@ def test_clients_that_do_not_read_keep_nobody_from_a_backup() -> None:
         for client in idle:
             ask(client)
             images.await_seen("opened")
-        with grpc.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+        with grpc.insecure_channel(f"127.0.0.1:{server.port}", DIRECT) as channel:
             call = channel.unary_stream(METHOD, response_deserializer=SnapshotResponse.FromString)
             *messages, _ = call(b"", timeout=60)
         assert b"".join(message.blob for message in messages) == images.content
