@@ -13,7 +13,7 @@ from typing import NamedTuple
 ROOT = Path(__file__).parents[2]
 OMITTED = "…"
 VARYING = {
-    r"/tmp/[\w-]+": r"\S+?",
+    r"/tmp/[\w-]+": r"\S.*?",  # a temporary folder may have a space
     r"(?<=ed in )[\d.]+s\b": r"[\d.]+s(?: \([\d:]+\))?",  # pytest adds (0:01:05) after a minute
     r"\b[\d.]+ ?(?:ms|s|B|kB|bytes)\b": r"[\d.]+ ?(?:ms|s|B|kB|bytes?)",
     r"\b[\d,]+ (?=calls|succeeded|failed;|reads/s|writes/s)": r"[\d,]+ ",
