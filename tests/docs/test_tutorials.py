@@ -16,9 +16,10 @@ DRAWN = r"^ +[\d.]+ s  .*\n|(?<=touched it: ).*|(?<=repeat: kvstore chaos ).*|\d
 
 
 def test_the_readme_starts_a_cluster_that_survives_its_leader(terminal):
-    start, output, *use = blocks("README.md", "Start")
+    start, output, install, use = blocks("README.md", "Start")
     terminal.run(Command(start.text.partition("#")[0], f"…{output.text}"))
-    terminal.follow(use)
+    # During the election, etcdctl may log a retry.
+    terminal.follow([install, use._replace(text=use.text.replace("\ngreeting", "\n…greeting"))])
 
 
 def test_the_readmes_test_fails_as_shown(terminal):
