@@ -17,8 +17,8 @@ from typing import Final, Protocol
 from kvstore.server.scheduling.scheduler import Scheduler, Work
 
 LAZY_S: Final = 0.01
-"""Longest wait of the answer to a PING for other output. Go's gRPC sends a PING for each response
-that it gets, so answering at once would double the writes of both sides."""
+"""Longest wait of the answer to a PING. Go's gRPC sends a PING and a window update for each
+response, unless its last PING is unanswered. So the wait spares both sides most of them."""
 
 log = logging.getLogger("kvstore.front.turn")
 
@@ -47,7 +47,7 @@ class Turn:
         self.scheduler = scheduler or Scheduler()
         self._loop = loop
         self._touched: list[Wire] = []
-        self._lazy: dict[Wire, None] = {}
+        self._lazy: dict[Callable[[], None], None] = {}
         self._gathering = False
         self._next: deque[Callable[[], object]] = deque()
 
@@ -64,16 +64,16 @@ class Turn:
             self._loop.call_soon(self.flush)
         self._touched.append(wire)
 
-    def touch_lazily(self, wire: Wire) -> None:
-        """Flush a connection within `LAZY_S`."""
+    def lazily(self, send: Callable[[], None]) -> None:
+        """Call a function within `LAZY_S`."""
         if not self._lazy:
-            self._loop.call_later(LAZY_S, self._touch_lazy)
-        self._lazy[wire] = None
+            self._loop.call_later(LAZY_S, self.run, self._send_lazy)
+        self._lazy[send] = None
 
-    def _touch_lazy(self) -> None:
+    def _send_lazy(self) -> None:
         lazy, self._lazy = self._lazy, {}
-        for wire in lazy:
-            self.touch(wire)
+        for send in lazy:
+            send()
 
     def run(self, work: Callable[[], object]) -> None:
         """Do something that may answer many clients, and send all answers at its end."""

@@ -165,7 +165,7 @@ class Http2Wire(asyncio.Protocol):
         transport.set_write_buffer_limits(BUFFER_BYTES)
         self.connection.peer = peer_of(transport.get_extra_info("peername"))
         self.connection.on_output = self._touch
-        self.connection.on_lazy_output = partial(self._turn.touch_lazily, self)
+        self.connection.on_lazy_output = partial(self._turn.lazily, self.connection.end_wait)
         self._secure = transport.get_extra_info("ssl_object") is not None
         self.connection.common_name = self._site.common_name(transport)
         if self._secure:

@@ -68,6 +68,10 @@ SKIPPED: Final = 100
 BODY_BYTES: Final = 512
 """Estimated memory of an incomplete request, not counting its bytes."""
 
+SHORT_BODY_BYTES: Final = 2 * FRAME_BYTES
+"""Bytes of a body that may wait for its last frame in the same input, without the accounts of an
+upload. With that frame, they still fit into the stream's first window."""
+
 END_BYTES: Final = 1
 """Window that must be left after the last byte of a request. Ending a stream takes none, but
 nghttp2 and Rust's h2 end one only while its window is open."""
@@ -308,6 +312,7 @@ class Connection(Sender):
     def fail(self, failure: ConnectionFailure) -> None:
         """End the connection because its client has broken a rule (section 5.4.1)."""
         self.failure = ConnectionFailure(failure.code, str(failure))  # without its frames
+        self.end_wait()
         self.emit(frames.goaway(max(self._highest, 0), failure.code, str(failure)))
         self.lost()
 
@@ -343,6 +348,7 @@ class Connection(Sender):
         room = self._room()
         share += at
         received = 0
+        first_frames: dict[int, bytes] = {}
         whole = self._block is None
         while at + HEAD_BYTES <= size:
             if at > share:
@@ -400,15 +406,22 @@ class Connection(Sender):
                 self._section(flags, stream, block)
                 room -= 1
                 continue
-            if kind == DATA and flags == END_STREAM and whole:
+            party = waiting.get(stream) if kind == DATA and whole else None
+            if type(party) is tuple:
                 # Clients with many calls often send all header blocks first, then the bodies.
-                party = waiting.get(stream)
-                length = end - start
-                if type(party) is tuple and party[0].length in (None, length):
+                length, first = end - start, first_frames.get(stream, b"")
+                if flags == END_STREAM and party[0].length in (None, len(first) + length):
                     del waiting[stream]
-                    requests[stream] = (party, data[start:end])
+                    requests[stream] = (party, first_frames.pop(stream, b"") + data[start:end])
                     received += length
                     continue
+                if not flags and length == FRAME_BYTES and len(first) < SHORT_BODY_BYTES:
+                    first_frames[stream] = first + data[start:end]
+                    received += length
+                    share += length
+                    continue
+            if first_frames:
+                self._begin_uploads(first_frames)
             self._frame(kind, flags, stream & MAX_STREAM, data[start:end])
             if kind == DATA:
                 share += end - start - (end - start) % 1024  # long ones cost little for their size
@@ -417,12 +430,20 @@ class Connection(Sender):
             whole = self._block is None
             if self._max_streams != UNLIMITED:
                 room = self._room()
+        if first_frames:
+            self._begin_uploads(first_frames)
         if received:
             self._count(received)
             self.returned(received)
         if at > NARROW_WINDOW and not self._narrow:
             self.adjust_first_window()
         return at
+
+    def _begin_uploads(self, first_frames: dict[int, bytes]) -> None:
+        """Account for the bodies whose end has not followed at once."""
+        for stream, data in first_frames.items():
+            self._part(stream, data, len(data), ended=False)
+        first_frames.clear()
 
     def _room(self) -> int:
         return self._max_streams - len(self.streams) - len(self._waiting) - len(self.requests)

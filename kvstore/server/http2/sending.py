@@ -42,6 +42,10 @@ mishandle."""
 NARROW_WINDOW: Final = 1 << 10
 """Replaces `STREAM_WINDOW` while memory is crowded (see `unfinished`)."""
 
+BULK_BYTES: Final = FRAME_BYTES
+"""Bytes of answers in one write that take the answers to PINGs along. gRPC's clients widen their
+windows only after those."""
+
 TURN_BYTES: Final = 1 << 18
 """Most bytes of waiting answers that one turn hands to the socket."""
 
@@ -108,13 +112,19 @@ class Sender:
         self.out += parts
 
     def emit_lazily(self, frame: bytes) -> None:
-        """Send a frame that may wait a moment for others, to save a write of its own."""
-        if self.out or self.on_lazy_output is None:
+        """Send a frame that may wait for `end_wait`, or for output of `BULK_BYTES`."""
+        if self.on_lazy_output is None:
             self.emit(frame)
             return
         if not self._lazy:
             self.on_lazy_output()
         self._lazy.append(frame)
+
+    def end_wait(self) -> None:
+        """Send the frames of `emit_lazily`."""
+        if self._lazy:
+            self.emit(*self._lazy)
+            self._lazy.clear()
 
     def section(self, number: int, block: bytes, *, last: bool) -> None:
         """Send a header section; `last` ends the answer with it."""
@@ -132,7 +142,7 @@ class Sender:
     def take(self) -> bytes:
         """Return everything that is to be sent now. If `unfinished` is set then, call this again in
         the next turn."""
-        if self._lazy:
+        if self._lazy and self._sent >= BULK_BYTES:
             self.out[:0], self._lazy = self._lazy, []
         data = b"".join(self.out)
         self.out.clear()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any
 
 import h2.config
@@ -16,7 +17,7 @@ from hypothesis import strategies as st
 from kvstore.api.errors import Code, Status
 from kvstore.server.front.connection import GrpcConnection
 from kvstore.server.front.messages import framed
-from kvstore.server.http2 import calm, sending
+from kvstore.server.http2 import calm, frames, sending
 from kvstore.server.http2.connection import IGNORED, SHARE_BYTES
 from kvstore.server.http2.frames import DATA, END_STREAM, Error, frame
 from kvstore.server.http2.head import Heads
@@ -274,3 +275,52 @@ def test_what_is_remembered_of_ended_streams_is_bounded() -> None:
     for number in range(1, 4 * IGNORED, 2):
         connection.ignore(number)
     assert len(connection._ignored) == IGNORED
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_frames_that_arrive_together_mean_the_same_as_one_by_one(seed):
+    """Short bodies that arrive together skip the accounts of uploads."""
+    random, encoder, streams = Random(seed), hpack.Encoder(), {}
+    sent = []
+    for number in range(1, 9, 2):
+        sizes = random.choices([frames.FRAME_BYTES, 7], [5, 1], k=random.randint(1, 5))
+        length = [("content-length", str(sum(sizes)))] * random.randrange(2)
+        block = encoder.encode(fields(WHOLE, *length))
+        sent.append(frame(frames.HEADERS, frames.END_HEADERS, number, block))
+        end = frame(DATA, END_STREAM, number, random.randbytes(sizes.pop()))
+        ending = random.choice([[end], [end], [frames.rst_stream(number, Error.CANCEL)], []])
+        streams[number] = [
+            frame(DATA, 0, number, random.randbytes(size)) for size in sizes
+        ] + ending
+    while left := [each for each in streams.values() if each]:
+        sent.append(random.choice(left).pop(0))
+
+    def state(pieces):
+        connection = GrpcConnection(Heads(whole))
+        greeted(connection)
+        for piece in pieces:
+            assert connection.receive(piece, 0.0, share=1 << 20) == len(piece)
+        bodies = {number: body for number, (_, body) in connection.take_requests().items()}
+        uploads = {each.number: (each.data, each.credit) for each in connection.uploads(0.0)}
+        return bodies, uploads, connection._unfinished.held, connection._credit, connection.over
+
+    assert state([b"".join(sent)]) == state(sent)
+
+
+@pytest.mark.parametrize("ending", ["time", "bulk", "failure"])
+def test_the_answer_to_a_ping_waits_behind_small_answers_only(ending):
+    connection, timers = GrpcConnection(Heads(whole)), []
+    connection.on_lazy_output = lambda: timers.append(connection.end_wait)
+    greeted(connection)
+    connection.receive(frame(frames.PING, 0, 0, b"8 bytes."), 0.0)
+    connection.answer(1, b"small")
+    assert b"8 bytes." not in connection.take()
+    if ending == "time":
+        timers[0]()
+    elif ending == "bulk":
+        connection.answer(3, bytes(sending.BULK_BYTES))
+    else:
+        connection.receive(frame(frames.PING, 0, 0, b"short"), 0.0)
+    assert connection.take().count(b"8 bytes.") == 1
+    timers[0]()
+    assert not connection.take()
