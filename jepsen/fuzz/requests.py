@@ -21,6 +21,7 @@ from kvstore.server.mvcc.index import KeyIndex
 from kvstore.server.mvcc.keyvalue import (
     encode_key_value,
     length_delimited,
+    long_put,
     mod_revision_field,
     plain_key_value,
     plain_put,
@@ -42,7 +43,7 @@ _MAX_OPS: Final = 3
 
 def _plain_put(data: bytes) -> None:
     """Take a put the short way. It must mean the same as parsed."""
-    at = plain_put(data)
+    at = plain_put(data) or long_put(data)
     if at:
         _compare_put(data, 0, at, len(data), PutRequest.FromString(data))
 

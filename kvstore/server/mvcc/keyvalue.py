@@ -151,6 +151,28 @@ def plain_put(data: bytes, start: int = 0, end: int | None = None) -> int:
     return 0
 
 
+def long_put(data: bytes, start: int = 0) -> int:
+    """Do `plain_put` for a request that ends with `data`, whose key or value is too long for it."""
+    if len(data) < start + 0x80 or data[start] != 0x0A:
+        return 0
+    low, high = data[start + 1], data[start + 2]
+    if not low or (low > 0x7F and not 0 < high < 0x80):
+        return 0
+    at = start + 2 + low if low < 0x80 else start + 3 + low - 0x80 + high * 0x80
+    size = value_size(len(data) - at)
+    head = b"\x12" + varint(size)
+    return (
+        at if size > 0 and at + len(head) + size == len(data) and data.startswith(head, at) else 0
+    )
+
+
+def value_size(field_size: int) -> int:
+    """Return the size of a value below 256 MiB, from that of its field with tag and length."""
+    if field_size < _SMALL + 3:
+        return field_size - (2 if field_size < 0x82 else 3)
+    return field_size - (4 if field_size < 0x80 * _SMALL + 4 else 5)
+
+
 def plain_key_value(
     data: bytes, start: int, at: int, end: int, create: int, main: int, version: int
 ) -> bytes:

@@ -40,6 +40,7 @@ from kvstore.server.mvcc.keyvalue import (
     range_fields,
     range_pieces,
     revision_key,
+    value_size,
 )
 from kvstore.server.mvcc.range import FETCH_KEYS, Range, range_steps
 from kvstore.server.mvcc.scan import scan_slice
@@ -59,9 +60,6 @@ Changes = Sequence[list[Event]]
 
 FIRST_REVISION = 1
 """The revision of an empty store (GEN-03)."""
-
-_SHORT_FIELD_BYTES = 0x81
-"""Size of the longest field whose length takes one byte."""
 
 
 def _ignore_events(_first: int, _changes: Changes) -> None:
@@ -330,12 +328,12 @@ class Store:
 
     def begin_put(self, data: bytes, start: int, at: int, end: int) -> int:
         """Do `begin_puts` for the PutRequest in `data[start:end]`, which is plain, as nearly all
-        are: `at` is the result of `keyvalue.plain_put`."""
-        key = data[start + 2 : at]
+        are: `at` is the result of `keyvalue.plain_put` or `long_put`."""
+        key = data[start + 2 + (data[start + 1] >> 7) : at]  # its length takes one byte or two
         self.newest = self.revision = main = self.revision + 1
         create, version, previous, previous_sub = self.index.put(key, main, 0)
         stored = plain_key_value(data, start, at, end, create, main, version)
-        self.put_bytes += end - start - (5 if end - at > _SHORT_FIELD_BYTES else 4)  # tags, lengths
+        self.put_bytes += len(key) + value_size(end - at)
         self.begun.append([(PUT, key, stored, previous, previous_sub)])
         self.begun_keys.append(key)
         self._begun_values.append(stored)
@@ -361,8 +359,12 @@ class Store:
     def _write_values(self, revisions: list[bytes], keys: list[bytes], values: list[bytes]) -> None:
         """Store the KeyValues of puts that are in the index."""
         self._forget(keys)
-        self.backend.put_many(REVISIONS, revisions, values)
-        self.written.add_many(keys, values)
+        if len(keys) == 1:  # loops in C take longer to set up than one put takes
+            self.backend.put(REVISIONS, revisions[0], values[0])
+            self.written.add(keys[0], values[0])
+        else:
+            self.backend.put_many(REVISIONS, revisions, values)
+            self.written.add_many(keys, values)
         self.puts += len(keys)
 
     # Compaction.

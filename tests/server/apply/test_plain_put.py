@@ -11,7 +11,7 @@ from kvstore.api.errors import EtcdError
 from kvstore.pb.rpc_pb2 import PutRequest
 from kvstore.server.apply.applier import read
 from kvstore.server.apply.operations import apply_put
-from kvstore.server.mvcc.keyvalue import plain_put
+from kvstore.server.mvcc.keyvalue import long_put, plain_put
 from tests.harness.kv_member import ALL, KvMember, memory_member
 
 HEAD = b"head of the entry"
@@ -44,7 +44,7 @@ def test_a_plain_put_is_a_put(requests: list[bytes], together: int) -> None:
     parsed, plain = memory_member(), memory_member()
     for body in requests:
         ordinary(parsed, body)
-        at = plain_put(HEAD + body, len(HEAD))
+        at = plain_put(HEAD + body, len(HEAD)) or long_put(HEAD + body, len(HEAD))
         if at:
             revision = plain.store.begin_put(HEAD + body, len(HEAD), at, len(HEAD + body))
             assert revision == parsed.revision

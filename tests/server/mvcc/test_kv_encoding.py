@@ -119,3 +119,25 @@ def test_a_put_that_protobuf_would_encode_differently_is_never_plain():
         usual = data == PutRequest(key=key, value=value).SerializeToString()
         assert bool(keyvalue.plain_put(data)) == bool(usual and key and value), data
         assert keyvalue.plain_put(data[:1]) == 0
+
+
+def test_a_long_put_is_recognized_at_every_size_of_its_lengths():
+    sizes = [0, 1, *(limit + step for limit in (1 << 7, 1 << 14, 1 << 21) for step in (-1, 0))]
+    for key_size, size, lease in product(sizes[:6], sizes, (0, 1)):
+        request = PutRequest(key=bytes(key_size), value=bytes(size), lease=lease)
+        data = b"head" + request.SerializeToString()
+        at = keyvalue.plain_put(data, 4) or keyvalue.long_put(data, 4)
+        assert bool(at) == bool(0 < key_size < 1 << 14 and size and not lease)
+        if at:
+            assert data[at:] == PutRequest(value=request.value).SerializeToString()
+            assert keyvalue.value_size(len(data) - at) == size
+
+
+def test_a_long_put_that_protobuf_would_encode_differently_is_not_recognized():
+    lengths = (b"\0", b"\1", b"\x7f", b"\x80\0", b"\x81\0", b"\xff\0", b"\x80\1", b"\x80\x81\0")
+    fields = list(product((b"\x0a", b"\x12"), lengths, map(bytes, (0, 1, 127, 128, 129))))
+    for key, value in product(fields, fields):
+        if keyvalue.long_put(data := b"".join((*key, *value))):
+            request = PutRequest.FromString(data)
+            assert request.key and request.value
+            assert data == PutRequest(key=request.key, value=request.value).SerializeToString()

@@ -121,6 +121,8 @@ RULES = [
     (put(b"a", prev_kv=True), None, OLD, USER_EMPTY),
     (put(b"a"), None, OLD, USER_EMPTY),
     (put(b"x", prev_kv=True), DENIED, OLD, USER_EMPTY),
+    (put(b"x", bytes(16_384)), DENIED, OLD, USER_EMPTY),
+    (put(b"x" * 128), DENIED, OLD, USER_EMPTY),
     (put(b"a", lease=5), DENIED, OLD, USER_EMPTY),
     (delete(b"a"), None, OLD, USER_EMPTY),
     (delete(b"a", range_end=b"z"), DENIED, OLD, USER_EMPTY),
