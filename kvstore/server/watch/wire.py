@@ -11,6 +11,7 @@ can reach hundreds of watchers without being encoded hundreds of times.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from operator import itemgetter
 
 from kvstore.server.mvcc.keyvalue import length_delimited, varint
 
@@ -35,6 +36,8 @@ CANCELED = b"\x20\x01"
 """WatchResponse.canceled = true (field 4)."""
 FRAGMENT = b"\x38\x01"
 """WatchResponse.fragment = true (field 7)."""
+
+_id_field = itemgetter(-1)
 
 
 def member_fields(cluster_id: int, member_id: int) -> bytes:
@@ -96,6 +99,8 @@ def merged(messages: Sequence[Message], events: Sequence[int]) -> list[Message]:
     Args:
         events: the number of events in each message.
     """
+    if len(set(map(_id_field, messages))) == len(messages):
+        return list(messages)
     out: list[Message] = []
     growing: dict[bytes, tuple[int, int, int]] = {}
     """watch_id -> (position in `out`, bytes of events, their number)."""
