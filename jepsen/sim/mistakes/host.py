@@ -312,9 +312,7 @@ class _Outside:
     def next_iteration(self, work: Callable[[], None]) -> None:
         self._host.aio.call_later(0.0, work)
 
-    def log_writer(
-        self, persisted: Callable[[int], None], observe: object, soon: object
-    ) -> _Outside:
+    def log_writer(self, persisted: Callable[[int], None], observe: object) -> _Outside:
         host = self._host
         self._writer = DiskWriter(
             *(host.loop, host.process, host.name, self._log),

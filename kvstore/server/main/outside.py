@@ -18,7 +18,7 @@ from typing import Final, Protocol
 from kvstore.server.bootstrap.datadir import State
 from kvstore.server.config.config import Config
 from kvstore.server.members.urls import is_tls, is_unix, split_host_port
-from kvstore.server.node.ports import LogWriter, Network, Schedule
+from kvstore.server.node.ports import LogWriter, Network
 from kvstore.server.peer.secure import without_idle_auto
 from kvstore.server.peer.snapshots import Source
 from kvstore.server.peer.stats import Stats
@@ -88,15 +88,11 @@ class Outside(Protocol):
         """Run `work` in the loop's next iteration, after the input that has arrived by then."""
 
     def log_writer(
-        self,
-        persisted: Callable[[int], None],
-        observe: Callable[[int, float, float], None],
-        soon: Schedule,
+        self, persisted: Callable[[int], None], observe: Callable[[int, float, float], None]
     ) -> Log:
         """Args:
         persisted: gets the token of each batch once it is durable, on the event loop.
         observe: gets the bytes, write seconds and sync seconds of each write, on any thread.
-        soon: runs a function after the present event, before its answers are sent.
         """
 
     def on_full_disk(self, make_room: Callable[[], None]) -> None:
@@ -127,13 +123,10 @@ class Machine:
         after_input(work)
 
     def log_writer(
-        self,
-        persisted: Callable[[int], None],
-        observe: Callable[[int, float, float], None],
-        soon: Schedule,
+        self, persisted: Callable[[int], None], observe: Callable[[int, float, float], None]
     ) -> Log:
         if self._config.unsafe_no_fsync:
-            return DirectWriter(self._wal, soon, persisted, self.fatal, metrics=observe)
+            return DirectWriter(self._wal, persisted, self.fatal, metrics=observe)
         ring = open_ring(ring_writer.CAPACITY)
         if ring is not None:
             return RingWriter(self._wal, ring, persisted, self.fatal, metrics=observe)

@@ -28,6 +28,8 @@ class ReadQueue:
     """Reads that wait for a read index, or for that index to be applied.
 
     Attributes:
+        waiting: the reads for `start_round`.
+        free: the reads for `serve`.
         slow: number of rounds that had to be sent again.
         failed: number of rounds, and of waits for one, that ended without an index.
     """
@@ -35,22 +37,21 @@ class ReadQueue:
     __slots__ = (
         "_context",
         "_first",
-        "_free",
         "_ready",
         "_round",
         "_sent_at",
-        "_waiting",
         "failed",
+        "free",
         "slow",
+        "waiting",
     )
 
     def __init__(self, first_context: int = 0) -> None:
         """`first_context` keeps the rounds of two queues on one Raft apart."""
-        self._waiting: _Waiting = []
+        self.waiting: _Waiting = []
         self._round: _Waiting = []
         self._ready: deque[tuple[int, _Waiting]] = deque()
-        self._free: deque[tuple[ReadDone, float]] = deque()
-        """Reads that may be served."""
+        self.free: deque[tuple[ReadDone, float]] = deque()
         self._context = first_context
         self._first = 0
         self._sent_at = 0.0
@@ -59,16 +60,16 @@ class ReadQueue:
 
     def add(self, done: ReadDone, deadline: float) -> None:
         """Queue a read. ``done(None)`` is called when the local state is fresh enough."""
-        self._waiting.append((done, deadline))
+        self.waiting.append((done, deadline))
 
     def start_round(self, raft: Raft, now: float) -> bool:
         """Send a round for all waiting reads, unless one is in flight. Returns whether it was sent.
 
         Without a leader, the reads keep waiting.
         """
-        if self._round or not self._waiting or not raft.leader:
+        if self._round or not self.waiting or not raft.leader:
             return False
-        self._round, self._waiting = self._waiting, []
+        self._round, self.waiting = self.waiting, []
         self._first = self._context + 1
         return self._send(raft, now)
 
@@ -89,7 +90,7 @@ class ReadQueue:
             return
         served, self._round = self._round, []
         if index <= applied:
-            self._free.extend(served)
+            self.free.extend(served)
             return
         self._ready.append((index, served))
         if len(self._ready) > 1 and self._ready[-2][0] > index:
@@ -101,19 +102,14 @@ class ReadQueue:
         """Note that everything up to an index is applied: some reads may now be served."""
         ready = self._ready
         while ready and ready[0][0] <= index:
-            self._free.extend(ready.popleft()[1])
-
-    @property
-    def ready(self) -> bool:
-        """Whether `serve` has reads to serve."""
-        return bool(self._free)
+            self.free.extend(ready.popleft()[1])
 
     def serve(self, has_time: Callable[[], bool] = lambda: True) -> bool:
         """Serve the reads that need not wait any longer, step by step while there is time.
 
         Returns whether some are left.
         """
-        free = self._free
+        free = self.free
         while free:
             free.popleft()[0](None)
             if not len(free) % STEP_READS and not has_time():
@@ -128,14 +124,14 @@ class ReadQueue:
         """
         if self._round:
             self.slow += 1
-            self._waiting = self._round + self._waiting  # in the order of their deadlines
+            self.waiting = self._round + self.waiting  # in the order of their deadlines
             self._round = []
 
     def tick(self, raft: Raft, now: float) -> None:
         """Resend a lost round, and fail reads past their deadline."""
-        waiting, under_way = self._expire(self._waiting, now), self._expire(self._round, now)
-        self.failed += len(waiting) < len(self._waiting) or len(under_way) < len(self._round)
-        self._waiting, self._round = waiting, under_way
+        waiting, under_way = self._expire(self.waiting, now), self._expire(self._round, now)
+        self.failed += len(waiting) < len(self.waiting) or len(under_way) < len(self._round)
+        self.waiting, self._round = waiting, under_way
         left = ((index, self._expire(waiting, now)) for index, waiting in self._ready)
         self._ready = deque((index, waiting) for index, waiting in left if waiting)
         if self._round and now - self._sent_at >= RETRY_S:
@@ -152,12 +148,12 @@ class ReadQueue:
 
     def stop(self, error: Status) -> None:
         """Fail all reads."""
-        waiting = [*self._waiting, *self._round]
+        waiting = [*self.waiting, *self._round]
         for _, reads in self._ready:
             waiting += reads
-        waiting += self._free
-        self._waiting, self._round = [], []
+        waiting += self.free
+        self.waiting, self._round = [], []
         self._ready.clear()
-        self._free.clear()
+        self.free.clear()
         for done, _ in waiting:
             done(error)

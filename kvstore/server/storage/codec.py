@@ -24,6 +24,7 @@ from raft import Entry, EntryTerm
 
 _HEAD = struct.Struct("<QII")
 _RUN = struct.Struct("<QI")
+_ONE = struct.Struct("<QII QI I B")
 
 
 def encode_entries(first_index: int, entries: Sequence[Entry]) -> bytes:
@@ -33,6 +34,9 @@ def encode_entries(first_index: int, entries: Sequence[Entry]) -> bytes:
     `struct.error` or `ValueError`, which means a bug in the caller.
     """
     count = len(entries)
+    if count == 1:  # the writes of a lone client
+        ((term, kind, data),) = entries
+        return _ONE.pack(first_index, 1, 1, term, 1, len(data), kind) + data
     if not count:
         return _HEAD.pack(first_index, 0, 0)
     terms, kinds, datas = zip(*entries, strict=True)

@@ -56,7 +56,7 @@ class SimOutside:
         node.aio.call_later(busy_s + self.processor.pause_s(), work)
 
     def log_writer(
-        self, persisted: Callable[[int], None], observe: object, soon: object
+        self, persisted: Callable[[int], None], observe: Callable[[int, float, float], None]
     ) -> SimLogWriter:
         node = self._node
         node.writer = DiskWriter(

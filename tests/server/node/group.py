@@ -39,6 +39,7 @@ class Node:
     Attributes:
         batches, released, sent: all that the member has passed to its log and to the network.
         slow_disk: while set, batches become durable only by `sync`.
+        writes_at_once: while set, `submit` itself writes, as it does without syncs.
         busy: while set, the scheduler has no time, and its jobs wait in `jobs`.
         timers: (delay, function) of each timer that has not fired.
     """
@@ -46,7 +47,7 @@ class Node:
     def __init__(self, group, member_id, infos):
         self.group, self.id = group, member_id
         self.batches, self.released, self.sent = [], [], []
-        self.slow_disk = self.busy = False
+        self.slow_disk = self.busy = self.writes_at_once = False
         self.processor_s = 0.0
         voters = tuple(info.id for info in infos if not info.is_learner)
         conf = ConfState(voters, learners=tuple(info.id for info in infos if info.is_learner))
@@ -134,12 +135,15 @@ class Node:
         """Make the oldest batches durable, and report only the last one, as the log does."""
         for _ in range(count):
             token, batch = self.unsynced.popleft()
-            self.hard_state = batch.hard_state or self.hard_state
-            if batch.snapshot:
-                self.log_start, self.entries = batch.snapshot, []
-            if batch.entries:
-                self.entries[batch.first_index - self.log_start.index - 1 :] = batch.entries
+            self._write(batch)
         self.driver.persisted(token)
+
+    def _write(self, batch):
+        self.hard_state = batch.hard_state or self.hard_state
+        if batch.snapshot:
+            self.log_start, self.entries = batch.snapshot, []
+        if batch.entries:
+            self.entries[batch.first_index - self.log_start.index - 1 :] = batch.entries
 
     def fire_timers(self):
         timers, self.timers = self.timers, []
@@ -162,7 +166,11 @@ class Node:
         if batch.entries:
             assert decode_entries(batch.block)[:2] == (batch.first_index, batch.entries)
         self.batches.append(batch)
+        if self.writes_at_once and not (self.unsynced or batch.snapshot):
+            self._write(batch)
+            return True
         self.unsynced.append((token, batch))
+        return None
 
     def _release(self, index):
         assert self.log_start.index < index <= load_applied(self.backend.last_commit()).index

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, Status
 from kvstore.server.formats import FIRST_LEVEL, LEVEL
 from kvstore.server.mvcc.store import Store
+from kvstore.server.node.state_machine import BATCH_BYTES
 from tests.server.node.group import Group, revision_of
 
 
@@ -41,7 +44,7 @@ def disturb(group, node):
         node.step()
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(16))
 def test_writes_take_effect_once_and_reads_see_all_that_were_acknowledged(seed):
     level = LEVEL if seed % 5 else FIRST_LEVEL
     group = Group(seed=seed, level=level, snapshot_count=2, snapshot_catchup_entries=0)
@@ -52,6 +55,7 @@ def test_writes_take_effect_once_and_reads_see_all_that_were_acknowledged(seed):
         reads.append((max(acknowledged(writes), default=1), reader.read()))
         callers += [(writer.member, writes[-1]), (reader.member, reads[-1][1])]
         for node in group.random.choices(group.nodes, k=20):
+            node.writes_at_once = seed >= 10 and group.random.random() < 0.8
             disturb(group, node)
     group.heal()
     for _ in range(40):
@@ -73,3 +77,42 @@ def test_writes_take_effect_once_and_reads_see_all_that_were_acknowledged(seed):
                 assert b"%d" % number in keys
             elif results == [CONTEXT_DEADLINE_EXCEEDED]:
                 assert b"%d" % number not in keys
+
+
+@pytest.mark.parametrize("at_once", list(product((False, True), repeat=4)))
+def test_a_lone_member_needs_no_tick_whichever_writes_end_at_once(at_once):
+    """Its first put waits for its vote, its empty entry and the beginning of its life."""
+    group = Group(1)
+    (node,), choices = group.nodes, iter(at_once)
+
+    def submit(token, batch):
+        node.writes_at_once = next(choices, True)
+        return node._submit(token, batch)
+
+    node.restart()
+    node.member._log.submit = submit
+    results = node.put()
+    group.elect(node)
+    group.settle()
+    assert revision_of(results) == 2
+
+
+def test_a_put_that_is_written_at_once_is_answered_in_the_same_event():
+    (node,) = Group(1).nodes
+    node.writes_at_once = True
+    for revision in (2, 3, 4):
+        results = node.put()
+        node.step()
+        assert (revision_of(results), len(node.due), node.timers) == (revision, 0, [])
+
+
+def test_long_puts_end_a_batch_at_its_size():
+    group, revisions = Group(1), []
+    (node,) = group.nodes
+    node.member.machine.on_applied = lambda: revisions.append(node.store.revision)
+    for _ in range(5):
+        node.put(value=bytes(BATCH_BYTES // 2))
+    node.busy = True  # until all are committed
+    group.settle()
+    group.heal()
+    assert revisions == [3, 5, 6]

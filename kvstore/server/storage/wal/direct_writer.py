@@ -5,10 +5,7 @@ Such a write only copies into the kernel's cache, which takes less time than han
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
-
-from kvstore.server.storage.wal.log import Batch, Wal
+from kvstore.server.storage.wal.log import Batch
 from kvstore.server.storage.wal.loop_writer import LoopWriter
 
 LOOP_BYTES = 1 << 20
@@ -16,26 +13,20 @@ LOOP_BYTES = 1 << 20
 
 
 class DirectWriter(LoopWriter):
-    """See `LoopWriter`."""
+    """See `LoopWriter`. Its `Wal` must have stopped syncing."""
 
-    def __init__(
-        self,
-        wal: Wal,
-        soon: Callable[[Callable[[], None]], object],
-        on_done: Callable[[int], None],
-        on_error: Callable[[BaseException], None],
-        *,
-        metrics: Callable[[int, float, float], None] | None = None,
-    ) -> None:
-        """Args:
-        wal: has stopped syncing.
-        soon: calls a function after the present event.
-        """
-        super().__init__(wal, on_done, on_error, metrics)
-        self._soon = soon
-
-    def _on_loop(self, token: int, batches: list[Batch], size: int) -> bool:
-        appended = self._wal.append_if_it_fits(batches) if size <= LOOP_BYTES else None
-        if appended is not None:
-            self._soon(partial(self._ended, token, appended))
-        return appended is not None
+    def submit(self, token: int, batch: Batch) -> bool | None:
+        """Write a batch and return True, or queue it for the thread and for `on_done`."""
+        # A snapshot is installed once it is written, which needs an event of its own.
+        if self._busy or batch.size > LOOP_BYTES or batch.snapshot is not None:
+            return super().submit(token, batch)
+        try:
+            appended = self._wal.append_if_it_fits((batch,))
+        except Exception as error:
+            self._fail(error)
+            return None
+        if appended is None:
+            return super().submit(token, batch)
+        if self._metrics is not None:
+            self._metrics(*appended)
+        return True

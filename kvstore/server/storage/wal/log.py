@@ -349,7 +349,7 @@ class Wal:
         size = frame_bytes(len(parts[1]))
         end = tail.offset + size
         zeros = b""
-        if self._syncs and end > tail.zeroed and size < LARGE_FRAME_BYTES:
+        if end > tail.zeroed and size < LARGE_FRAME_BYTES:
             zeros = _ZEROS[: max(0, tail.size - end)]
         return Write(tail, (*parts, zeros), size, crc, state)
 
@@ -369,6 +369,8 @@ class Wal:
 
     def _write_frame(self, tail: _Tail, kind: int, payload: bytes) -> Appended:
         """Write one frame at the tail and make it durable."""
+        if not self._syncs:
+            return self._write_unsynced(tail, kind, payload)
         write = self._prepare(tail, kind, payload)
         started = perf_counter()
         try:
@@ -380,10 +382,22 @@ class Wal:
         self._sync(tail)
         return Appended(write.size, between - started, perf_counter() - between)
 
+    def _write_unsynced(self, tail: _Tail, kind: int, payload: bytes) -> Appended:
+        """Write one frame at the tail. No zeros follow it, because they only make syncs cheaper."""
+        parts, crc = build_frame(kind, payload, tail.number, tail.previous, tail.salt)
+        size, started = frame_bytes(len(parts[1])), perf_counter()
+        try:
+            written = write_parts(tail.fd, parts, tail.offset)
+            if written != size:
+                write_all(tail.fd, b"".join(parts)[written:], tail.offset + written)
+        except OSError as error:
+            raise self._fail("write", tail.path, error) from error
+        tail.offset, tail.number, tail.previous = tail.offset + size, tail.number + 1, crc
+        return Appended(size, perf_counter() - started, 0.0)
+
     def _sync(self, tail: _Tail) -> None:
         try:
-            if self._syncs:
-                sync_data(tail.fd)
+            sync_data(tail.fd)
         except OSError as error:
             raise self._fail("fdatasync", tail.path, error) from error
 

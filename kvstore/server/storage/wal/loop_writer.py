@@ -7,7 +7,6 @@ time. While one group is written, the next batches queue up and become one group
 from __future__ import annotations
 
 import asyncio
-from abc import ABC, abstractmethod
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -19,7 +18,7 @@ from kvstore.server.storage.wal.writer import GROUP_BYTES
 _Release = int
 
 
-class LoopWriter(ABC):
+class LoopWriter:
     """Owns a `Wal`. Call all methods on the event loop; none waits for the disk.
 
     `on_done(token)` is called with the highest written token, never from within `submit`. Tokens
@@ -49,11 +48,12 @@ class LoopWriter(ABC):
         self._idle = asyncio.Event()
         self._idle.set()
 
-    def submit(self, token: int, batch: Batch) -> None:
+    def submit(self, token: int, batch: Batch) -> bool | None:
         """Queue a batch. `token` must be greater than all earlier ones."""
         self._waiting.append((token, batch))
         if not self._busy:
             self._go_on()
+        return None
 
     def release(self, index: int) -> None:
         """Queue `Wal.release(index)`. It runs between two groups."""
@@ -100,9 +100,9 @@ class LoopWriter(ABC):
         del self._waiting[: len(batches)]
         return token, batches, size
 
-    @abstractmethod
     def _on_loop(self, token: int, batches: list[Batch], size: int) -> bool:
         """Start to write a group, and call `_ended` later. Return False if it needs the thread."""
+        return False
 
     def _on_thread(self, work: Callable[[], Any], token: int = 0) -> None:
         future = self._loop.run_in_executor(self._thread, work)
@@ -130,5 +130,6 @@ class LoopWriter(ABC):
 
     def _fail(self, error: BaseException) -> None:
         """Report an error. The writer stays busy, so it starts nothing more."""
+        self._busy = True
         self._idle.set()
         self._on_error(error)

@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import os
 import threading
 from random import Random
 
@@ -10,8 +11,9 @@ import pytest
 from kvstore.server.storage.errors import WalFailed
 from kvstore.server.storage.wal import direct_writer
 from kvstore.server.storage.wal.direct_writer import DirectWriter
-from kvstore.server.storage.wal.log import Wal
+from kvstore.server.storage.wal.log import Batch, Wal
 from kvstore.server.storage.wal.replay import replay
+from raft import SnapshotMeta
 from tests.server.storage.wal.disk import failure
 from tests.server.storage.wal.files import METADATA, batch
 
@@ -31,9 +33,10 @@ def run(disk, story):
         reports.append((token, wal._state.last_index))
 
     async def main():
-        writer = DirectWriter(wal, asyncio.get_running_loop().call_soon, done, errors.append)
-        await story(writer, reports)
-        await asyncio.wait_for(writer.close(), 10)
+        writer = DirectWriter(wal, done, errors.append, None)
+        async with asyncio.timeout(30):
+            await story(writer, reports)
+            await writer.close()
 
     wal = Wal.create(disk.directory, METADATA, segment_bytes=4096)
     wal.stop_syncing()
@@ -49,8 +52,10 @@ def test_batches_are_reported_in_order_and_only_after_their_write(disk, seed):
         for token in range(1, 60):
             before, new = len(reports), batch(token, size=random.choice([20, 300, 300, 1500]))
             entries.extend(new.entries)
-            writer.submit(token, new)
+            is_written = writer.submit(token, new)
             assert len(reports) == before, "the caller is not ready for a report"
+            if is_written:
+                reports.append((token, writer._wal._state.last_index))
             if random.random() < 0.1:
                 writer.release(0)
             if random.random() < 0.7:
@@ -88,9 +93,27 @@ def test_after_a_failed_write_nothing_is_reported_or_tried(disk, size):
 
     async def story(writer, _):
         disk.before = fail
-        writer.submit(1, batch(1, size=size))
-        writer.submit(2, batch(2))
+        assert not writer.submit(1, batch(1, size=size))
+        assert not writer.submit(2, batch(2))
 
     (error,), reports = run(disk, story)
     assert isinstance(error, WalFailed)
     assert (reports, len(calls)) == ([], 1)
+
+
+def test_a_snapshot_is_reported_in_an_event_of_its_own(disk):
+    async def story(writer, _):
+        assert not writer.submit(1, Batch(snapshot=SnapshotMeta(9, 1)))
+
+    assert run(disk, story) == ([], [(1, 9)])
+
+
+def test_a_short_write_is_completed(disk, monkeypatch):
+    async def story(writer, _):
+        assert writer.submit(1, batch(1))
+        assert writer.submit(2, batch(2))
+
+    short = "kvstore.server.storage.wal.log.write_parts"
+    monkeypatch.setattr(short, lambda fd, parts, offset: os.pwrite(fd, parts[0], offset))
+    run(disk, story)
+    assert replay(disk.after_power_cut(lambda: True)).entries == batch(1, count=2).entries
