@@ -70,7 +70,7 @@ def parser() -> Parser:
     where.add_argument(
         "--ephemeral",
         action="store_true",
-        help="use a temporary directory, never synced and removed at the end",
+        help="use a temporary directory, removed at the end, and do not sync writes",
     )
     parser.add_argument(
         "--tls",
