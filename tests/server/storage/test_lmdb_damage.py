@@ -14,6 +14,7 @@ from contextlib import closing
 from pathlib import Path
 from random import Random
 
+import lmdb
 import pytest
 from lmdb.verify import verify
 
@@ -107,6 +108,25 @@ def test_a_page_of_another_table_in_the_place_of_the_sums_is_refused(tmp_path):
 
     with pytest.raises(CorruptBackend, match="table 'sums'"):
         LmdbBackend(damaged(tmp_path / "db", damage))
+
+
+@pytest.mark.parametrize("packed", [False, True])
+@pytest.mark.parametrize("opener", [LmdbBackend, LmdbFile])
+def test_without_syncs_a_table_that_is_gone_with_its_sum_is_refused(tmp_path, packed, opener):
+    """Two sectors from before the table's first write can do that."""
+    with closing(LmdbBackend(path := str(tmp_path / "db"))) as backend:
+        backend.stop_syncing()
+        if packed:
+            backend.pack()
+            backend.switch().close()
+        backend.put(LEASES, b"key", b"value")
+        backend.commit()
+    opener(path).close()
+    with lmdb.open(path, subdir=False, max_dbs=9) as env, env.begin(write=True) as txn:
+        txn.drop(env.open_db(b"leases", txn=txn), delete=False)
+        txn.delete(b"leases", db=env.open_db(b"sums", txn=txn))
+    with pytest.raises(CorruptBackend, match="sums are missing"):
+        opener(path)
 
 
 @pytest.mark.parametrize("part", ["keys", "pages", "count"])

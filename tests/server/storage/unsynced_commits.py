@@ -9,7 +9,7 @@ from contextlib import closing
 from pathlib import Path
 from random import Random
 
-from kvstore.server.storage.backend.contract import LEASES, META, REVISIONS, TABLES
+from kvstore.server.storage.backend.contract import AUTH, LEASES, META, REVISIONS, TABLES
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.errors import CorruptBackend
 
@@ -36,6 +36,8 @@ def commit(backend, before, random):
     for _ in range(random.randrange(8)):
         number = int(max(after[REVISIONS], default=0)) + 1
         put(REVISIONS, b"%08d" % number, random.choice([100, 100, 900, 9000]))
+    if random.random() < 0.2:  # its first write may come after the last sync
+        put(AUTH, b"user", 30)
     # Leases have one size and come in any order, so two versions of their page look most alike.
     delete(LEASES, 2)
     while len(after[LEASES]) < 10:
@@ -52,8 +54,8 @@ def history(path, random):
     with closing(LmdbBackend(path, MAP_BYTES)) as backend:
         for _ in range(COMMITS):
             contents.append(content := commit(backend, content, random))
-            files.append(path.read_bytes())
             backend.stop_syncing()
+            files.append(path.read_bytes())
     return contents, files
 
 

@@ -30,12 +30,21 @@ def write_changes(
     Args:
         tables: all tables, including `SUMS`.
     """
-    sums, seed = tables[SUMS]
     for table, changes in writes.items():
         if changes:
-            key = table.encode()
-            total = SUM.pack(_write_table(txn, tables[table], changes, read_sum(txn, sums, table)))
-            txn.put(key, CRC.pack(crc32(total, crc32(key, seed))) + total, db=sums)
+            write_with_sum(txn, tables, table, changes)
+
+
+def write_with_sum(
+    txn: lmdb.Transaction[bytes],
+    tables: Mapping[str, Table],
+    table: str,
+    changes: Mapping[bytes, bytes | None],
+) -> None:
+    """Write the changes of one table, which may be none, and its sum."""
+    (sums, seed), key = tables[SUMS], table.encode()
+    total = SUM.pack(_write_table(txn, tables[table], changes, read_sum(txn, sums, table)))
+    txn.put(key, CRC.pack(crc32(total, crc32(key, seed))) + total, db=sums)
 
 
 def _write_table(

@@ -26,11 +26,12 @@ from zlib import crc32
 
 import lmdb
 
-from kvstore.server.storage.backend.commit import Table, write_changes
+from kvstore.server.storage.backend.commit import Table, write_changes, write_with_sum
 from kvstore.server.storage.backend.contract import (
     ABSENT,
     AUTH,
     META,
+    TABLES,
     Absent,
     WriteBuffer,
     Writes,
@@ -41,12 +42,14 @@ from kvstore.server.storage.backend.failures import DAMAGED, read_failure, write
 from kvstore.server.storage.backend.pack import PackedFile, write_packed
 from kvstore.server.storage.backend.pages import check_pages
 from kvstore.server.storage.backend.readonly import (
+    ALL_SUMS,
     CRC,
     CRC_BYTES,
     LIB_VERSION,
     SEEDS,
     SUMS,
     LmdbCommit,
+    check_sums,
     scan_pairs,
 )
 from kvstore.server.storage.durable import preallocate, replace_durably, sync_directory
@@ -98,8 +101,7 @@ class LmdbBackend:
         self._failure: BackendFailed | None = None
         self._open(map_size, min(map_size, MIN_MAP_BYTES))
         try:
-            # An old page of another table in the place of the sums would pass for "no sums yet".
-            list(scan_pairs(self._snapshot, self._tables[SUMS][0], SUMS, b"", None, None))
+            check_sums(self._snapshot, self._tables[SUMS][0])
             for table in (META, AUTH):
                 for _ in self.scan(table, b"", None):
                     pass
@@ -117,12 +119,24 @@ class LmdbBackend:
             }
             if created:
                 sync_directory(os.path.dirname(self._path) or ".")
+            if not self._syncs:
+                self._complete_sums()
             self._snapshot = self._env.begin()
         except DAMAGED as error:
             raise CorruptBackend("", b"", f"{self._path}: {error}") from error
         except (lmdb.Error, OSError) as error:
             raise BackendFailed("open", self._path, write_cause(self._path, error)) from error
         self._read = self._snapshot.get
+
+    def _complete_sums(self) -> None:
+        """Durably give every table a sum, before the first commit without a sync."""
+        with self._env.begin(write=True) as txn:
+            if txn.get(ALL_SUMS):
+                return
+            for table in TABLES:
+                write_with_sum(txn, self._tables, table, {})
+            self._env.open_db(ALL_SUMS, txn=txn)
+        self._env.sync(True)
 
     def stop_syncing(self) -> None:
         """Commit without syncs from now on. No scan or commit may be in progress.
@@ -401,7 +415,7 @@ def _open(path: str, map_size: int, least: int, *, syncs: bool) -> lmdb.Environm
         os.fsencode(path),  # as text, lmdb takes UTF-8 only
         subdir=False,
         map_size=fitting_map(map_size, max(least, used + used // 4)),
-        max_dbs=len(SEEDS),
+        max_dbs=len(SEEDS) + 1,  # and `ALL_SUMS`
         mode=0o600,
         sync=syncs,
         metasync=syncs,

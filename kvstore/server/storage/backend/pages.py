@@ -172,7 +172,7 @@ class _Walk:
         free = list(pages[1 : 1 + pages[0]])
         for page in free:
             self._meet(page)
-        # LMDB takes the pages between two of the list for free if their distance fits.
+        # LMDB relies on the order when it looks for a run of free pages.
         if len(free) != pages[0] or free != sorted(free, reverse=True):
             raise self._damaged(leaf, "its list of free pages is invalid")
 

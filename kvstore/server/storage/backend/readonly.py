@@ -33,6 +33,10 @@ SUMS: Final = "sums"
 SUM: Final = struct.Struct(">Q")
 SEEDS: Final = {table: crc32(table.encode()) for table in (*TABLES, SUMS)}
 """The CRC-32 of each table's name: the start value for the CRCs in that table."""
+ALL_SUMS: Final = b"all sums"
+"""An empty table, which says that every table has a sum. Otherwise a table gets one at its first
+write, and old pages that hide both would pass for a table that was never written. They cannot hide
+this table, because LMDB's meta page counts the tables."""
 LIB_VERSION: Final = 0
 """New files get the format of LMDB 0.9, which `pages` can check, whatever the environment says."""
 _MISMATCH: Final = "the value does not match its checksum"
@@ -104,6 +108,8 @@ class LmdbFile(LmdbCommit):
             tables = {table: self._open(table, txn) for table in TABLES}
             # Files from other programs may lack this table: then nothing is compared.
             sums = self._open(SUMS, txn) if txn.get(SUMS.encode()) else None
+            if sums is not None:
+                check_sums(txn, sums)
         except BackendError:
             txn.abort()
             self._env.close()
@@ -161,6 +167,13 @@ def scan_pairs(
                 raise CorruptBackend(table, b"", "values are missing or old: a write was lost")
     except (lmdb.Error, struct.error) as error:
         raise read_failure(table, key, error) from error
+
+
+def check_sums(txn: lmdb.Transaction[bytes], sums: lmdb._Database) -> None:
+    """Raise `CorruptBackend` unless the table of sums is intact, and has all that it promises."""
+    found = {key.decode() for key, _ in scan_pairs(txn, sums, SUMS, b"", None, None)}
+    if txn.get(ALL_SUMS) and not found.issuperset(TABLES):
+        raise CorruptBackend(SUMS, b"", "sums are missing: a write was lost")
 
 
 def read_sum(txn: lmdb.Transaction[bytes], sums: lmdb._Database, table: str) -> int | None:
