@@ -79,7 +79,8 @@ WANTED = $(if $(filter file,$(origin PYTHON)),$(BIN)/python,$(PYTHON))
 $(VENV)/created: FORCE
 	@set -e; \
 	if [ ! -f $(BIN)/activate ]; then why="is incomplete"; \
-	elif ! [ "$$(set +e; . $(BIN)/activate; printf %s "$$VIRTUAL_ENV")/bin" -ef $(BIN) ]; then why="was made in another folder"; \
+	elif ! grep -qs '^relocatable' $(VENV)/pyvenv.cfg \
+		&& ! [ "$$(set +e; . $(BIN)/activate; printf %s "$$VIRTUAL_ENV")/bin" -ef $(BIN) ]; then why="was made in another folder"; \
 	elif ! $(BIN)/python -c '$(USABLE)' 2>/dev/null; then why="has no usable Python"; \
 	elif [ "$$($(BIN)/python -c '$(WHICH)')" != "$$($(WANTED) -c '$(WHICH)' 2>/dev/null)" ]; then why="has another Python"; \
 	elif [ -f $@ ]; then exit; \
@@ -87,9 +88,9 @@ $(VENV)/created: FORCE
 	fi; \
 	python=$$($(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) or print(sys._base_executable))') \
 		|| { echo "$(PYTHON) is not Python 3.11 or newer. Name one: make PYTHON=python3.12 ..."; exit 1; }; \
-	if [ -n "$$(ls -A $(VENV) 2>/dev/null)" ]; then \
+	if [ -f $(VENV)/pyvenv.cfg ]; then \
 		mkdir -p build; old=$$(mktemp -d build/old.XXXXXX)/venv; \
-		echo "$(VENV) $$why. Moving it to $$old, with any packages that you added."; \
+		echo "$(VENV) $$why. Moving it to $$old, with any packages that you added, until make clean."; \
 		mv $(VENV) $$old; \
 	fi; \
 	echo "Installing into $(VENV), once, with $(PYTHON)."; \

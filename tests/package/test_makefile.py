@@ -119,3 +119,16 @@ def test_a_half_installed_package_does_not_count_as_installed(clone):
     (clone / ".venv/installed").unlink()
     assert "half-1" in make(clone)
     assert os.listdir(packages) == ["whole-1.dist-info"]
+
+
+@pytest.mark.parametrize("kind", ["relocatable", "no environment"])
+def test_other_folders_of_the_user_stay_where_they_are(clone, kind):
+    config, activate = clone / ".venv/pyvenv.cfg", clone / ".venv/bin/activate"
+    if kind == "relocatable":  # uv's script finds its folder only in some shells
+        config.write_text(f"{config.read_text()}relocatable = true\n")
+        activate.write_text("VIRTUAL_ENV=..\n")
+    else:
+        config.unlink()
+        activate.unlink()
+    assert "runs " in make(clone)
+    assert (clone / ".venv/mine").exists()

@@ -57,6 +57,7 @@ def check_ports(ports: Sequence[int], *, has_data: bool = False) -> None:
                 "Stop it and try again: your data needs these ports.\n"
                 "For a new, empty cluster, choose another --base-port and another --data-dir."
             )
+        advice += "\nWith make, pass options as in: make cluster ARGS='--base-port 4000 ...'"
         raise LocalError(
             "\n  ".join(["cannot listen", *problems]) + f"\nIs a cluster running already? {advice}"
         )
