@@ -118,7 +118,7 @@ def _no_quorum(with_data: list[MemberState], *, branches: bool) -> Problem:
             )
         return Problem("quorum", text, "kvstore status -w json")
     newest = max(with_data, key=_log_end)
-    text += f" {newest.name} has the newest data:"
+    text += f" {newest.name} has the newest data of those that answer:"
     if newest.version:  # Status has answered, and Snapshot needs the same permission
         text += f" save it, stop all members, and start it {force}. {_REJOIN}"
         command = f"ETCDCTL_ENDPOINTS={shell_word(newest.endpoint)} kvstore snapshot save backup.db"

@@ -13,6 +13,7 @@ import fcntl
 import logging
 import mmap
 import os
+import shlex
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -67,17 +68,20 @@ def explain(config: Config, error: Exception) -> str:
     """Return the text for an error that ended the start. If data is damaged, say what to do."""
     if not isinstance(error, CorruptBackend | WalCorrupt | LogMismatch):
         return str(error)
-    damage = f"the data in {config.data_dir} is damaged: {error}."
+    text = f"the data in {config.data_dir} is damaged: {error}."
     if config.unsafe_no_fsync:
-        damage += " With --unsafe-no-fsync, a power cut can do that."
-        if not isinstance(error, CorruptBackend):
-            damage += (
-                " If no other member can start, go on with the writes that the database has: move"
-                f" {_wal_dir(config)} aside, and start once with --force-new-cluster."
-            )
+        text += " With --unsafe-no-fsync, a power cut can do that."
     elif isinstance(error, LogMismatch):
-        return f"{error}: one of the two was replaced or lost. Put back both from the same moment"
-    return f"{damage} {advice.if_lost(config.directories, others_serve=None)}"
+        text = f"{error}: one of the two was replaced or lost. Put back both from the same moment."
+    text += f" {advice.if_lost(config.directories, others_serve=None)}"
+    if isinstance(error, CorruptBackend):
+        return f"{text}, or move this one aside to start empty"
+    database = shlex.quote(str(Path(config.data_dir, "member", "snap", "db")))
+    return (
+        f"{text}. Before you force another member or restore, run `kvstore snapshot status"
+        f" {database}`. If this database has the highest revision, move {_wal_dir(config)} aside"
+        " instead, and start only this member once with --force-new-cluster"
+    )
 
 
 def lock(data_dir: Path, wal_dir: str = "") -> int:
@@ -234,6 +238,8 @@ def _check_and_open(
     path = snap_dir / "db"
     backend = applied = None
     if path.exists():
+        if not path.stat().st_size:  # LMDB would make a new database of it
+            raise CorruptBackend("", b"", f"{path} is empty")
         backend = LmdbBackend(str(path))
         opened.callback(backend.close)
         check_versions(backend, str(path))

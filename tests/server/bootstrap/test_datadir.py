@@ -203,6 +203,16 @@ def test_a_backend_ahead_of_its_log_is_refused(tmp_path: Path) -> None:
     with pytest.raises(datadir.DataDirError, match="at log index 50, outside") as refused:
         opened(config)
     assert "one of the two was replaced or lost" in datadir.explain(config, refused.value)
+    assert "/member/wal aside instead" in datadir.explain(config, refused.value)
+
+
+def test_an_empty_database_file_beside_a_log_is_damage_and_stays_as_it_is(tmp_path):
+    state = opened(config := config_for(tmp_path))
+    state.backend.close()
+    os.truncate(path := state.snap_dir / "db", 0)
+    with pytest.raises(CorruptBackend, match="db is empty"):
+        opened(config)
+    assert path.stat().st_size == 0
 
 
 @pytest.mark.parametrize(("index", "term"), list(product(range(1, 5), range(1, 4))))
