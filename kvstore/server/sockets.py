@@ -151,8 +151,9 @@ def listen_unix(path: str) -> socket.socket:
         bound.setblocking(False)
     except OSError as error:
         bound.close()
+        text = f"listen unix {path}: {error.strerror or error}"
         error.filename = path  # `bind` names none
-        raise AddressInUse(error.errno, f"listen unix {path}: {error.strerror or error}") from error
+        raise AddressInUse(error.errno, text) from error
     return bound
 
 

@@ -196,7 +196,7 @@ class Cluster:
         """Return the full command line of a member."""
         member = self.members[number]
         program = member.program or self.program
-        skips_syncs = self._disposable and program == PROGRAM  # an old etcd lacks the flag
+        skips_syncs = self._disposable and program == PROGRAM  # others may lack the flag
         return [
             *member.place.inside,
             *program,

@@ -43,8 +43,8 @@ NARROW_WINDOW: Final = 1 << 10
 """Replaces `STREAM_WINDOW` while memory is crowded (see `unfinished`)."""
 
 BULK_BYTES: Final = FRAME_BYTES
-"""Bytes of answers in one write that take the answers to PINGs along. gRPC's clients widen their
-windows only after those."""
+"""Bytes of answers in one write from which PINGs are acknowledged in it too. gRPC's clients wait
+for that before they widen their windows."""
 
 TURN_BYTES: Final = 1 << 18
 """Most bytes of waiting answers that one turn hands to the socket."""

@@ -7,7 +7,7 @@ trade-off: every byte is written twice, but a sync takes a third less time (see 
 The format is in `wal.frame` and `wal.record`, recovery in `wal.replay`.
 
 After a failed write or sync, the log cannot be used any more. Only one `Wal` at a time can have a
-directory open (flock). Its methods are not thread-safe; `wal.writer` owns it.
+directory open (flock). Its methods are not thread-safe; one writer owns it.
 """
 
 from __future__ import annotations

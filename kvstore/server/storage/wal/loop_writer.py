@@ -19,7 +19,7 @@ _Release = int
 
 
 class LoopWriter:
-    """Owns a `Wal`. Call all methods on the event loop; none waits for the disk.
+    """Owns a `Wal`. Call all methods on the event loop; none waits for a sync.
 
     `on_done(token)` is called with the highest written token, never from within `submit`. Tokens
     are submitted in rising order, so it also covers all earlier ones. After the first error,
