@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.server.front.connection import GrpcConnection
 from kvstore.server.front.site import Site
-from kvstore.server.front.turn import Turn
+from kvstore.server.front.turn import LAZY_S, Turn
 from kvstore.server.http2.frames import PING, PREFACE, ConnectionFailure, Error, frame
 from kvstore.server.http2.sending import nothing
 from kvstore.server.scheduling.scheduler import Work
@@ -35,6 +35,10 @@ WAITING_REQUESTS: Final = 100_000
 BUFFER_BYTES: Final = 1 << 17
 """Bytes that may wait for the socket in this process, and again in the kernel. A watch event has to
 queue behind them, while it can pass the rest of a long answer."""
+
+QUICK_S: Final = LAZY_S / 2
+"""Most time between a client's requests at which its PINGs keep waiting (`LAZY_S`). With fewer
+requests, acknowledging a PING in a write of its own would cost more than the wait saves."""
 
 GOODBYE_S: Final = 2.0
 """Time for a client to close a connection that has ended, seconds."""
@@ -152,6 +156,8 @@ class Http2Wire(asyncio.Protocol):
         self._transport: asyncio.Transport
         self._secure = False
         self._heard_at = self._loop.time()
+        self._answered_input_at = 0.0
+        """The value of `_heard_at` at the last write."""
         self._pinged_at = 0.0
         """When the server has asked a silent client for a sign of life; 0 if it has not."""
         self._silence: asyncio.TimerHandle | None = None
@@ -232,6 +238,9 @@ class Http2Wire(asyncio.Protocol):
     def flush(self) -> None:
         """Send what has gathered."""
         connection, transport = self.connection, self._transport
+        if self._heard_at - self._answered_input_at > QUICK_S:
+            connection.end_wait()
+        self._answered_input_at = self._heard_at
         data = connection.take()
         if self._over or transport.is_closing():
             return
