@@ -18,6 +18,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from kvstore.server.bootstrap import identity_file
 from kvstore.server.bootstrap.adoption import PLAN, adopt_database, adopt_etcd, finish_adoption
 from kvstore.server.bootstrap.creation import create_at
 from kvstore.server.bootstrap.errors import DataDirError as DataDirError
@@ -267,11 +268,14 @@ def _check_and_open(
     cluster = Cluster.load(backend)
     if applied is None or cluster is None:
         raise DataDirError(f"{path} is not a backend of this server")
-    if problem := _mismatch(applied, recovered, wal_dir):
-        raise LogMismatch(f"{path} is at log index {applied.index}, {problem}")
     member_id = metadata.member_id
     if metadata.cluster_id != cluster.cluster_id:
         raise DataDirError(f"{path} belongs to another cluster than the log in {wal_dir}")
+    if problem := _mismatch(applied, recovered, wal_dir):
+        # The advice to go on from this database would be wrong if the real one is not mounted.
+        stored = identity_file.load(snap_dir)
+        identity_file.check_founding(config, snap_dir, stored, metadata.directory)
+        raise LogMismatch(f"{path} is at log index {applied.index}, {problem}")
     _check_owner(config, cluster, member_id)
     remove_leftovers(snap_dir)
     if not config.unsafe_no_fsync:

@@ -82,6 +82,15 @@ def save(snap_dir: Path, identity: Identity) -> None:
     replace_durably(str(draft), str(snap_dir / NAME))
 
 
+def check_founding(config: Config, snap_dir: Path, stored: Identity | None, directory: int) -> None:
+    """Raise DataDirError if the stored identity is not that of the log's `directory`."""
+    if stored is not None and stored.directory != directory:
+        raise DataDirError(
+            f"{snap_dir / NAME} and the database beside it belong to another founding than the log:"
+            f" is the disk of one of them not mounted? {_remedy(config.directories)}"
+        )
+
+
 def for_start(
     config: Config,
     snap_dir: Path,
@@ -114,11 +123,7 @@ def for_start(
             f"{path} is missing, so the history of this data is unknown. If this is the last"
             f" member, start it once with --force-new-cluster. {_remedy(config.directories)}"
         )
-    if stored is not None and stored.directory != directory:
-        raise DataDirError(
-            f"{path} and the database beside it belong to another founding than the log: is the"
-            f" disk of one of them not mounted? {_remedy(config.directories)}"
-        )
+    check_founding(config, snap_dir, stored, directory)
     identity = stored or Identity(directory, Claim(1, draw()), None, seed, urls=urls)
     if identity.history is None and (not directory or entries or cluster.decided):
         identity = replace(identity, history=UNNAMED)  # an earlier release has run here
