@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import time
 from collections.abc import Awaitable, Callable
@@ -18,6 +19,18 @@ from kvstore.server.scheduling.scheduler import Work
 log = logging.getLogger("server")
 
 
+class _Work:
+    """Closes a coroutine whose task ended before its first step. Python would warn about it."""
+
+    def __init__(self, awaitable: Awaitable[None]) -> None:
+        self.awaitable = awaitable
+
+    def __del__(self) -> None:
+        work = self.awaitable
+        if inspect.iscoroutine(work) and inspect.getcoroutinestate(work) == inspect.CORO_CREATED:
+            work.close()
+
+
 class Tasks:
     """Background tasks. A task that fails ends the process, because none may fail silently."""
 
@@ -27,7 +40,7 @@ class Tasks:
 
     def spawn(self, work: Awaitable[None]) -> None:
         """Run `work` until it ends or `cancel` is called."""
-        task = asyncio.ensure_future(self._guarded(work))
+        task = asyncio.ensure_future(self._guarded(_Work(work)))
         self._running.add(task)
         task.add_done_callback(self._running.discard)
 
@@ -37,9 +50,9 @@ class Tasks:
             task.cancel()
         await asyncio.gather(*self._running, return_exceptions=True)
 
-    async def _guarded(self, work: Awaitable[None]) -> None:
+    async def _guarded(self, work: _Work) -> None:
         try:
-            await work
+            await work.awaitable
         except asyncio.CancelledError:
             raise
         except Exception as error:
