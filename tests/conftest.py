@@ -7,6 +7,7 @@ import gc
 import os
 import signal
 import sys
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -99,6 +100,13 @@ def _no_dead_calls() -> Iterator[None]:
     """Collect finished gRPC calls: each keeps its closed channel dialling, five times a second."""
     yield
     _collect_and_freeze()
+
+
+@pytest.fixture
+def short_path() -> Iterator[Path]:
+    """A directory for Unix sockets. On macOS, `tmp_path` is longer than their limit."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        yield Path(directory)
 
 
 @pytest.fixture

@@ -9,6 +9,7 @@ import grpc
 import pytest
 
 from kvstore.testing.processes import PROGRAM, wait_until
+from tests.harness.client import Client
 from tests.harness.cluster import OURS_ONLY, Cluster
 
 pytestmark = OURS_ONLY
@@ -36,7 +37,8 @@ def test_a_killed_member_loses_no_write_and_warns_only_with_the_flag(tmp_path):
         cluster.members[0].kill()
         list(writers)
         cluster.start()
-        assert {key: client.get(key).kvs[0].value for key in acknowledged} == acknowledged
+        with contextlib.closing(Client(cluster.endpoints[0])) as reader:
+            assert {key: reader.get(key).kvs[0].value for key in acknowledged} == acknowledged
         assert cluster.members[0].log_path.read_text().count(WARNING) == 1
 
 

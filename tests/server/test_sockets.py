@@ -89,8 +89,8 @@ def test_a_unix_url_is_a_path_as_in_etcd() -> None:
     assert unix_path("unix://localhost:2379") == "localhost:2379"
 
 
-def test_a_unix_socket_takes_the_place_of_a_dead_one_and_leaves_no_file(tmp_path: Path) -> None:
-    path = str(tmp_path / "socket")
+def test_a_unix_socket_takes_the_place_of_a_dead_one_and_leaves_no_file(short_path: Path) -> None:
+    path = str(short_path / "socket")
     listen_unix(path).close()  # as a killed process leaves it
     bound = listen_unix(path)
     with socket.socket(socket.AF_UNIX) as client:
@@ -101,8 +101,8 @@ def test_a_unix_socket_takes_the_place_of_a_dead_one_and_leaves_no_file(tmp_path
     assert not Path(path).exists()
 
 
-def test_a_unix_socket_that_is_listened_on_is_taken(tmp_path: Path) -> None:
-    path = str(tmp_path / "socket")
+def test_a_unix_socket_that_is_listened_on_is_taken(short_path: Path) -> None:
+    path = str(short_path / "socket")
     with listen_unix(path), pytest.raises(AddressInUse, match=f"listen unix {path}: "):
         listen_unix(path)
 

@@ -50,7 +50,7 @@ def test_short_tests_that_name_something_of_linux_pass_or_skip(tmp_path: Path) -
             'ulimit -Sn 256 && exec "$@"',
             "sh",
             *command,
-            f"--basetemp={tmp_path}",
+            f"--basetemp={tmp_path / ('long' * 15)}",  # as on macOS
             *suspects(),
         ],
         env=os.environ | {"PYTHONPATH": path, "CI": ""},

@@ -216,6 +216,22 @@ def test_a_client_that_pings_too_often_is_told_so() -> None:
         assert end.additional_data == b"too_many_pings"
 
 
+@pytest.mark.parametrize("quick_s", [WAIT_S, -1])
+def test_a_ping_is_acknowledged_however_quickly_its_client_calls(monkeypatch, quick_s):
+    """The timer does it for a quick client, and the next response for any other."""
+    monkeypatch.setattr("kvstore.server.front.wire.QUICK_S", quick_s)
+    if quick_s < 0:
+        monkeypatch.setattr("kvstore.server.front.turn.LAZY_S", 3600)
+    with Running() as server, RawClient(server.port) as client:
+        client.call("echo", message(put(b"first")))
+        client.h2.ping(bytes(8))
+        for _ in range(5000):
+            client.call("echo", message(put(b"again")))
+            if any(isinstance(event, h2.events.PingAckReceived) for event in client.events):
+                return
+    pytest.fail("the ping was never acknowledged")
+
+
 def test_a_client_that_answers_no_ping_is_given_up() -> None:
     """GEN-19: its watches would stay for ever."""
     limits = Limits(keepalive_s=0.1, keepalive_timeout_s=0.1)

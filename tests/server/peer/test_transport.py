@@ -733,8 +733,8 @@ def test_a_member_that_is_on_its_way_to_another_address_is_reached_at_the_old_on
 
 
 @pytest.mark.parametrize("left_behind", [False, True])
-def test_a_unix_socket_that_nobody_listens_on_refuses(tmp_path: Path, left_behind: bool) -> None:
-    path = tmp_path / "peer.sock"
+def test_a_unix_socket_that_nobody_listens_on_refuses(short_path: Path, left_behind: bool) -> None:
+    path = short_path / "peer.sock"
     if left_behind:
         with socket.socket(socket.AF_UNIX) as ended:
             ended.bind(str(path))
