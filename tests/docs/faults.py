@@ -39,6 +39,8 @@ in `_s`: `cluster.slow("leader", 0.2, jitter_s=0.1)`.
 They sit in a proxy for gRPC and the JSON gateway, which
 [costs throughput](../performance.md#test-tools).
 
+- The method `read` selects Range, RangeStream, and a Txn without a write in any branch. `Range`
+  selects the first two.
 - Websockets pass without faults. Compressed gRPC requests are not selected.
 - With TLS, the proxy uses the cluster's own certificates. It shows members the caller's common
   name, so revocation lists and

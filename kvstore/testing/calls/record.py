@@ -7,11 +7,12 @@ from typing import Any, Final
 
 from kvstore.api.errors import Code, Status
 from kvstore.pb.rpc_pb2 import WatchCreateRequest
-from kvstore.testing.calls import summaries
-from kvstore.testing.recording.calls import OPEN, Call, Ending, Hit, Renewal, Span, Watch
+from kvstore.testing.calls import reads, summaries
+from kvstore.testing.recording.calls import OPEN, Call, Ending, Hit, Operation, Renewal, Span, Watch
 from kvstore.testing.recording.recorder import Recorder
 
 GAVE_UP: Final = Status(Code.CANCELLED, "the client stopped waiting")
+_READ_ENOUGH: Final = Status(Code.OK, "the client closed the stream")
 _SAME_HIT_NS: Final = 50_000_000
 """Hits of one fault on a stream that are closer together count as one."""
 
@@ -24,6 +25,7 @@ class Record:
         self.call = Call(now, now, method, member=member, code=OPEN)
         self._recorder = recorder
         self._unanswered: deque[Renewal] | None = None
+        self._answer: reads.StreamedAnswer | None = None
         recorder.call(caller, self.call)
 
     def hit(self, fault: str) -> None:
@@ -48,6 +50,8 @@ class Record:
             call.lease = request.ID
         else:
             call.request = summaries.of_request(request)
+            if call.method == reads.STREAMED and isinstance(call.request, Operation):
+                self._answer = reads.StreamedAnswer(call.request)
 
     def on_response(self, response: Any) -> None:
         """Note the member's answer to a unary call, even if a fault keeps it from the client."""
@@ -63,7 +67,11 @@ class Record:
         self.call.heard = self._recorder.now()
         if response is None:
             return
-        if self._unanswered:
+        if self._answer is not None:
+            self._answer.add(response.range_response)
+            # Only the last part has a header, but a client may stop reading earlier.
+            self.call.read_at = self._answer.revision or max(1, self._recorder.revision)
+        elif self._unanswered:
             self._unanswered.popleft().ttl = response.TTL
         elif watch is not None and watch.ending is Ending.OPEN:
             if response.created and not response.canceled:
@@ -97,6 +105,8 @@ class Record:
 
     def finish(self, status: Status) -> None:
         """End the call and its watches, unless it has ended."""
+        if self._answer is not None and status is GAVE_UP and self.call.heard:
+            status = _READ_ENOUGH
         # A member also ends a call when the client's own deadline has passed.
         given_up = status is GAVE_UP or status.code is Code.DEADLINE_EXCEEDED
         self.finish_with(status.code.name, status.message, given_up=given_up)

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import random
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from difflib import get_close_matches
 from typing import Any, Final
 
@@ -15,6 +15,7 @@ from google.protobuf.message import Message
 from kvstore.api import errors
 from kvstore.api.rpcs import rpcs_of
 from kvstore.client import prefix_end
+from kvstore.testing.calls import reads
 
 Range = tuple[bytes, bytes]
 """A key and a range_end, as in etcd's requests."""
@@ -53,12 +54,15 @@ _SERVICES: Final = (
 _RPCS: Final = {rpc.name: rpc for service in _SERVICES for rpc in rpcs_of(service)}
 _SPELLINGS: Final = {name.lower(): name for name in _RPCS} | {
     "get": "Range",
+    "read": reads.READ,
     "del": "DeleteRange",
     "delete": "DeleteRange",
     "keepalive": "LeaseKeepAlive",
 }
 REQUESTS: Final = frozenset(
-    name for name, rpc in _RPCS.items() if not rpc.server_streaming or name == "LeaseKeepAlive"
+    name
+    for name, rpc in _RPCS.items()
+    if not rpc.server_streaming or name in ("LeaseKeepAlive", reads.STREAMED)
 )
 """The methods that answer each request once. Renewals are all that some programs send."""
 WRITES: Final = frozenset(
@@ -155,11 +159,11 @@ class Rule:
         """Whether it holds an answer back, or may hit more calls."""
         return self.hits != self._count or self._holding > 0
 
-    def selects(self, caller: str, method: str, ranges: Iterable[Range]) -> bool:
-        """Decide about the next call, and count a hit."""
+    def selects(self, caller: str, names: Sequence[str], ranges: Collection[Range]) -> bool:
+        """Decide about the next call, and count a hit. `names` begin with its method."""
         if self.caller not in ("", caller) or (self.quota is not None and not self.quota[caller]):
             return False
-        matches = method in self._methods and touches(ranges, self._prefix)
+        matches = not self._methods.isdisjoint(names) and touches(ranges, self._prefix)
         hit = matches and self.hits != self._count and self._random.random() < self._rate
         self.hits += hit
         if self.quota is not None:

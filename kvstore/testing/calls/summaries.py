@@ -5,7 +5,7 @@ Only the messages that are listed here are read, so a password or a token never 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from kvstore.testing.recording.calls import Action, Compare, Operation, Pair, Span, Txn
@@ -56,14 +56,17 @@ def complete(asked: Operation | Txn, response: Any) -> bool:
         return any(changes)
     if kind == "RangeResponse":
         asked.count, asked.partial = response.count, response.count > len(response.kvs)
-        asked.pairs = tuple(
-            Pair(pair.key, value_words(pair.key, pair.value), pair.mod_revision)
-            for pair in response.kvs[:MAX_PAIRS]
-        )
+        asked.pairs = pairs(response.kvs)
     elif kind == "DeleteRangeResponse":
         asked.count = response.deleted
         return bool(response.deleted)
     return asked.action in (Action.PUT, Action.DELETE)
+
+
+def pairs(kvs: Sequence[Any]) -> tuple[Pair, ...]:
+    """Return the first keys of an answer."""
+    first = kvs[:MAX_PAIRS]
+    return tuple(Pair(kv.key, value_words(kv.key, kv.value), kv.mod_revision) for kv in first)
 
 
 def _inner(operations: Iterable[Any]) -> list[Any]:

@@ -132,7 +132,7 @@ class Exchange:
         for rule in self._shared.rules:
             if rule.error == "409" and not self._may_conflict:
                 continue
-            if rule.name == fault and rule.selects(self._caller, self._request.verb, ranges):
+            if rule.name == fault and rule.selects(self._caller, [self._request.verb], ranges):
                 self._record.hit(fault)
                 return rule
         return None

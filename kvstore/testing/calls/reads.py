@@ -1,0 +1,56 @@
+"""Decides what a read is, for faults and checks alike.
+
+A read is a Range, a RangeStream, or a Txn without a write in any branch. Faults select it by one
+name, and the recording has the same `Operation` for it, whichever of the three carries it.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from kvstore.testing.calls import summaries
+from kvstore.testing.recording.calls import Action, Operation, Txn
+
+STREAMED: Final = "RangeStream"
+READ: Final = "Read"
+COUNT: Final = "Count"
+"""A read that fetches no value. Clients send one to learn the revision."""
+
+
+def names(method: str, request: Any) -> tuple[str, ...]:
+    """Return the names by which a fault selects a request. The last tells what it does."""
+    if method not in ("Range", STREAMED, "Txn"):
+        return (method,)
+    own = (method, "Range") if method == STREAMED else (method,)  # the request is the same
+    actions = _actions(request)
+    if actions - {Action.GET, Action.COUNT}:
+        return own
+    return (*own, READ, COUNT) if actions == {Action.COUNT} else (*own, READ)
+
+
+def _actions(request: Any) -> set[Action]:
+    summary = summaries.of_request(request)
+    parts = summary.parts(all_branches=True) if isinstance(summary, Txn) else [summary]
+    return {part.action for part in parts if isinstance(part, Operation)}
+
+
+class StreamedAnswer:
+    """Fills in a read's result from the parts of a RangeStream, and keeps none of them.
+
+    Attributes:
+        revision: that of the header, or 0 until the part that has it.
+    """
+
+    def __init__(self, read: Operation) -> None:
+        self._read, self._keys, self._count = read, 0, 0
+        self.revision = 0
+
+    def add(self, part: Any) -> None:
+        """Take the RangeResponse in the next part."""
+        read = self._read
+        self._keys += len(part.kvs)
+        self._count = part.count or self._count
+        self.revision = part.header.revision or self.revision
+        read.pairs = (*read.pairs, *summaries.pairs(part.kvs))[: summaries.MAX_PAIRS]
+        read.count = max(self._count, self._keys)
+        read.partial = not self.revision or read.count > self._keys
