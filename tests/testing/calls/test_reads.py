@@ -19,9 +19,9 @@ ALL = {"key": b"jobs/", "range_end": b"jobs0"}
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory, program):
+def cluster(tmp_path_factory):
     directory = tmp_path_factory.mktemp("reads")
-    with Cluster(1, directory, program=program, links=False, call_faults=True) as made:
+    with Cluster(1, directory, links=False, call_faults=True) as made:
         made.start()
         for number in range(KEYS):  # a stream needs several parts for them
             made.client().put(f"jobs/{number:02}", bytes(300_000))
