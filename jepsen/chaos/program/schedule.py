@@ -23,7 +23,8 @@ EARLY: Final = 0.25
 """Share of the faults on members and links that come among those on calls, watches and leases."""
 FIRST: Final = (
     *("cut-watch", "compact-watch", "fail-release", "expire-lease"),
-    *("lose-answer", "fail-reload", "expire-tokens", "fail"),
+    *("lose-answer", "fail-reload", "expire-lease+fail", "expire-tokens", "fail"),
+    *("cut-watch+fail", "expire-tokens+fail"),
 )
 """The default faults that find most bugs. Each takes a few seconds, and those on members rarely
 find any. A compaction can end a watch for good, so the cut comes before it."""

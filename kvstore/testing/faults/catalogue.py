@@ -6,12 +6,12 @@ from collections.abc import Iterable
 from difflib import get_close_matches
 from typing import Final
 
-from kvstore.testing.faults import cluster_kinds, program_kinds
+from kvstore.testing.faults import cluster_kinds, program_kinds, recovery_kinds
 from kvstore.testing.faults.kind import Kind, Mix
 
 KINDS: Final = {
     kind.name: kind
-    for module in (cluster_kinds, program_kinds)
+    for module in (cluster_kinds, recovery_kinds, program_kinds)
     for kind in vars(module).values()
     if isinstance(kind, Kind)
 }

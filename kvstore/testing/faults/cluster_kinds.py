@@ -25,8 +25,6 @@ LOOK_S: Final = 0.1
 ELECTION_S: Final = 5.0
 RECONNECT_S: Final = 3.0
 """Longest wait for a client to watch again."""
-RELOAD_S: Final = 2.0
-"""Time in which most programs read again after a lost watch. Many sleep for a second first."""
 _EVERY_MIX: Final = Mix.PROGRAM | Mix.SIMULATION | Mix.KUBERNETES
 _on_calls = partial(kind, Reach.CALLS, requires=Requires.PROXY)
 
@@ -153,24 +151,9 @@ def compact_watch(scene: Scene) -> Script:
     behind = calls.FallingBehind(scene.cluster, "")
     yield (yield from soon(behind.begin))
     yield from _await_leader(scene)
+    scene.on_incident(lambda: True)
     with contextlib.suppress(FaultMissed):  # the program has closed its watches
         behind.compact()
-
-
-# The simulation needs no such kind, since its faults overlap.
-@_on_calls(mixes=Mix.PROGRAM, needs=Need.WATCH, length=0.5, after="cut-watch", repairs=True)
-def fail_reload(scene: Scene) -> Script:
-    """Compact the events that all open watches have missed, and refuse all reads for 2 s."""
-    behind = calls.FallingBehind(scene.cluster, "", "fail-reload")
-    yield (yield from soon(behind.begin))
-    yield from _await_leader(scene)
-    allow_reads = calls.fail_reads(scene.cluster, "fail-reload")
-    try:
-        with contextlib.suppress(FaultMissed):  # the program has closed its watches
-            behind.compact()
-            yield Wait(RELOAD_S)
-    finally:
-        allow_reads()
 
 
 @_on_calls(method=calls.cut_watch, needs=Need.WATCH, weight=2, length=0, closing=4)
@@ -178,7 +161,9 @@ def cut_watch(scene: Scene) -> Script:
     """Let all open watches fall behind, end their streams, and the next just after `created`."""
     delay_s = scene.random.randint(7, 15) / 10
     cutting = partial(calls.cut_watch, scene.cluster, delay_s=delay_s, again=1)
-    yield (injection := (yield from soon(cutting)))
+    injection = yield from soon(cutting)
+    scene.on_incident(lambda: injection.hits)
+    yield injection
     yield Wait(delay_s + RECONNECT_S, lambda: not injection.active)
 
 
@@ -196,6 +181,7 @@ def cut_watch(scene: Scene) -> Script:
 def expire_lease(scene: Scene) -> Script:
     """Expire all leases."""
     yield from _await_leader(scene)
+    scene.on_incident(lambda: True)
     yield (yield from soon(partial(store.expire_lease, scene.cluster)))
 
 
@@ -203,12 +189,15 @@ def expire_lease(scene: Scene) -> Script:
 def fail_release(scene: Scene) -> Script:
     """Refuse all requests that give up a lock or another leased key."""
     error = scene.random.choice(["no-leader", "leader-changed", "timeout"])
-    yield calls.fail_release(scene.cluster, error=error)
+    injection = calls.fail_release(scene.cluster, error=error)
+    scene.on_incident(lambda: injection.hits)
+    yield injection
 
 
 @_on_calls(method=calls.expire_tokens, instant=True, needs=Need.LOGIN, length=0, closing=2)
 def expire_tokens(scene: Scene) -> Script:
     """Expire all tokens."""
+    scene.on_incident(lambda: True)
     yield (yield from soon(partial(calls.expire_tokens, scene.cluster)))
 
 

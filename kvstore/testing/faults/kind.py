@@ -65,6 +65,7 @@ class Scene:
         plane: the Kubernetes whose client the program is, if it is one.
         targets: the names of the members that the script has chosen so far.
         usual_s: how long a fault of the usual length lasts, for a script that keeps its own time.
+        on_incident: the script calls it before an incident, with a test of whether that has come.
     """
 
     cluster: Backend
@@ -77,6 +78,7 @@ class Scene:
     plane: ControlPlane | None = None
     targets: list[str] = field(default_factory=list)
     usual_s: float = 0.0
+    on_incident: Callable[[Callable[[], object]], None] = lambda _: None
 
 
 class Requires(Enum):

@@ -10,7 +10,7 @@ Failed = TypeVar("Failed")
 Candidate = TypeVar("Candidate", bound=Hashable)
 
 MAX_STEP: Final = 1_000_000
-_STEP: Final = re.compile(r"(?:([a-z][\w-]*)@)?([0-9]{1,7})")
+_STEP: Final = re.compile(r"(?:([a-z][\w+-]*)@)?([0-9]{1,7})")
 
 
 class Step(NamedTuple):

@@ -31,6 +31,8 @@ _OWN_MISTAKES: Final = (
 _UNMARKED: Final = (Reach.MEMBERS, Reach.ALARM, Reach.DATA, Reach.WATCHES, Reach.CONNECTIONS)
 """These can make a call fail without a mark from the proxy."""
 _SHOW_ALARMS: Final = ("Alarm", "Status")
+_PARTS: Final = {"fail-reload": "compact-watch+fail"}
+"""The proxy marks calls with the parts of a fault, which the names of the others spell out."""
 
 
 class Causes:
@@ -42,7 +44,8 @@ class Causes:
         self._has_refusals = recording.has_refusals
         self._by_name: dict[str, list[Fault]] = defaultdict(list)
         for fault in self._faults:
-            self._by_name[fault.name].append(fault)
+            for mark in {fault.name, *_PARTS.get(fault.name, fault.name).split("+")}:
+                self._by_name[mark].append(fault)
 
     def touching(self, processes: Iterable[Process], until: int) -> list[Fault]:
         """Return the faults that any of the processes felt up to a moment, oldest first."""
