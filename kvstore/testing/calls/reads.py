@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from kvstore.testing.calls import summaries
-from kvstore.testing.recording.calls import Action, Operation, Txn
+from kvstore.testing.recording.calls import READS, Action, Operation, actions_of
 
 STREAMED: Final = "RangeStream"
 READ: Final = "Read"
@@ -22,16 +22,10 @@ def names(method: str, request: Any) -> tuple[str, ...]:
     if method not in ("Range", STREAMED, "Txn"):
         return (method,)
     own = (method, "Range") if method == STREAMED else (method,)  # the request is the same
-    actions = _actions(request)
-    if actions - {Action.GET, Action.COUNT}:
+    actions = actions_of(summaries.of_request(request))
+    if not actions <= READS:
         return own
     return (*own, READ, COUNT) if actions == {Action.COUNT} else (*own, READ)
-
-
-def _actions(request: Any) -> set[Action]:
-    summary = summaries.of_request(request)
-    parts = summary.parts(all_branches=True) if isinstance(summary, Txn) else [summary]
-    return {part.action for part in parts if isinstance(part, Operation)}
 
 
 class StreamedAnswer:

@@ -37,6 +37,11 @@ class LeasedKey:
         return self.last.change.time if self.last else NEVER
 
     @property
+    def was_put(self) -> bool:
+        """Whether it was written whoever had it, which a lock never is."""
+        return self.call is not None and self.call.method == "Put"
+
+    @property
     def shape(self) -> bytes:
         """That of its lock, which stands for a place in the program."""
         return key_shape(self.claim.lock)

@@ -16,7 +16,7 @@ from typing import Final
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import Life, Read, Run
 from kvstore.testing.checks.spans import Use, Uses
-from kvstore.testing.recording.calls import Action, Span, Watch
+from kvstore.testing.recording.calls import STREAMS, Action, Span, Watch
 from kvstore.testing.recording.records import NS_PER_S
 
 _PROMPT_NS: Final = NS_PER_S // 10
@@ -47,9 +47,17 @@ class Reloads:
         self._gets = Uses(Use(r.span, 0, r.call.start) for r in self._reads if not r.span.end)
 
     def gave_revision(self, old: Watch, new: Watch) -> bool:
-        """Return whether the new watch continues from a read since the loss of the old one."""
-        reads = _between(self._reads, old.end, new.start)
-        return any(read.revision <= new.start_revision <= read.revision + 1 for read in reads)
+        """Return whether a call since the loss of a watch may have told it where to begin anew.
+
+        A read can fetch a revision as a value, such as a checkpoint. A write has only its own.
+        """
+        calls = self._life.calls
+        low, high = (bisect_left(calls, at, key=lambda c: c.start) for at in (old.end, new.start))
+        return any(
+            not call.revision or call.revision <= new.start_revision <= call.revision + 1
+            for call in calls[low:high]
+            if call.answered and call.method not in STREAMS
+        )
 
     def after(self, old: Watch, new: Watch, behind_since: int) -> Reload:
         """Judge the reads around a new watch. The old one got no event from `behind_since` on."""

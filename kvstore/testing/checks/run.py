@@ -14,7 +14,7 @@ from kvstore.testing.checks import leased_keys, patience, selectors
 from kvstore.testing.checks.leased_keys import LeasedKey
 from kvstore.testing.checks.spans import NEVER, Use
 from kvstore.testing.recording import causes
-from kvstore.testing.recording.calls import Action, Call, Renewal, Span, Watch
+from kvstore.testing.recording.calls import READS, Action, Call, Renewal, Span, Watch
 from kvstore.testing.recording.key_history import KeyHistory
 from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.testing.recording.run import Change, Process, Reach, Recording, Role
@@ -100,7 +100,7 @@ class Life:
                     yield Read(watch.span, watch.first - 1, None, call)
             if call.read_at and call.answered:
                 for each in call.operations():
-                    if each.action in (Action.GET, Action.COUNT):
+                    if each.action in READS:
                         revision = each.revision or call.read_at
                         yield Read(each.span, revision, each.action, call, each.partial)
                 yield from (Read(each.span, call.read_at, None, call) for each in call.compares())

@@ -46,7 +46,9 @@ def _with_failing_recovery(
             yield from _to_its_end(incident.script(scene))
             if refusal.has_begun():
                 # Clients renew a lease after a third or a half of its TTL.
-                renewal_s = min(scene.activity.ttl_s / 2, RENEWAL_S) * (incident.needs is Need.LEASE)
+                renewal_s = min(scene.activity.ttl_s / 2, RENEWAL_S) * (
+                    incident.needs is Need.LEASE
+                )
                 yield Wait(NOTICE_S + renewal_s, lambda: not sign or sign in refusal.tried)
                 yield Wait(RECOVERY_S, lambda: refusal.is_overcome)
         finally:

@@ -78,6 +78,10 @@ class Action(StrEnum):
     COMPACT = auto()
 
 
+READS: Final = frozenset({Action.GET, Action.COUNT})
+"""A request with no other action is a read, whichever RPC carries it."""
+
+
 @dataclass(slots=True)
 class Operation:
     """A request on keys, alone or in a Txn, with its result.
@@ -121,6 +125,12 @@ class Txn:
                     yield from part.parts(all_branches=all_branches)
                 else:
                     yield part
+
+
+def actions_of(request: Operation | Txn | None) -> set[Action]:
+    """Return those of a request, in all its branches."""
+    parts = request.parts(all_branches=True) if isinstance(request, Txn) else [request]
+    return {part.action for part in parts if isinstance(part, Operation)}
 
 
 class Ending(StrEnum):
@@ -255,6 +265,11 @@ class Call:
         """Whether the member has certainly not applied it."""
         never_sent = self.fault in _REFUSING
         return never_sent or self.code in ("NOT_FOUND", "RESOURCE_EXHAUSTED", "UNAUTHENTICATED")
+
+    @property
+    def only_reads(self) -> bool:
+        """Whether it is a read."""
+        return self.request is not None and actions_of(self.request) <= READS
 
     def operations(self, *, all_branches: bool = False) -> Sequence[Operation]:
         """Return what it ran, or may have run if it has no answer."""

@@ -124,13 +124,14 @@ def test_a_strict_failure_is_shrunk_to_its_fault():
 
 @pytest.mark.medium
 @pytest.mark.parametrize("how", ["count", "peek"])
-def test_a_read_that_only_fetches_the_revision_covers_no_gap(how):
+def test_a_gap_after_a_read_that_may_only_fetch_the_revision_is_a_warning(how):
     @simulate(seeds=[1], strict=True)
     async def test(sim):
         await misuse.compacted(sim, after_compaction=how)
 
-    with pytest.raises(AssertionError, match="the checks found watch-gap"):
+    with using(Settings()) as settings:
         test()
+    assert list(findings("\n".join(settings.said))) == ["warning watch-gap"]
 
 
 def test_repeats_are_counted():

@@ -8,7 +8,7 @@ from random import Random, uniform
 
 import pytest
 
-from kvstore.client import AsyncClient, ClientError, Key, Put
+from kvstore.client import AsyncClient, ClientError, Delete, Key, Put
 from kvstore.testing import simulate
 from kvstore.testing.checks.verdict import judge
 from kvstore.testing.recording.calls import Call, Ending, Span, Watch
@@ -474,3 +474,142 @@ def test_a_former_leader_need_not_replace_its_watch():
 def test_a_wrong_patience_is_named(wrong):
     with pytest.raises(ValueError, match="patience_s: expected a number above 0"):
         simulate(patience_s=wrong)
+
+
+async def until_lost(etcd, key, **fields):
+    with contextlib.suppress(ClientError):
+        async with etcd.events(key, **fields) as events:
+            async for _ in events:
+                pass
+
+
+def after_compaction(service):
+    """Return the findings on a service whose watches fall behind, and are compacted."""
+
+    async def scenario(sim):
+        sim.spawn("producer", misuse.producer)
+        sim.spawn("web", serve, service, 0)
+        await asyncio.sleep(2.5)
+        with sim.silence_watch():
+            await asyncio.sleep(1)
+            sim.compact_watch()
+        await asyncio.sleep(15)
+
+    return findings(scenario)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("names", "level"),
+    [
+        (["config"], "error"),
+        (["v1/k8s/config"], "error"),
+        (["builds/17"], "warning"),
+        (["builds/0e5a7c91/log"], "warning"),
+        (["builds/red", "builds/pink"], "warning"),
+        (["builds/red", "other/things/pink"], "error"),
+        (["builds/17", "builds/18"], ""),
+    ],
+)
+def test_a_lost_watch_is_an_error_unless_it_may_have_served_one_job(names, level):
+    async def service(etcd, _):
+        for name in names:
+            await until_lost(etcd, f"{name}/", prefix=True)
+        await asyncio.Event().wait()
+
+    assert after_compaction(service) == ({f"{level} watch-abandoned"} if level else set())
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(("tries", "level"), [(1, "warning"), (100, "error")])
+def test_a_healthy_watch_does_not_hide_a_dead_one_in_its_range(tries, level):
+    async def stuck(etcd):
+        for _ in range(tries):
+            await until_lost(etcd, "jobs/stop", start_revision=2)
+            await asyncio.sleep(1)
+
+    async def service(etcd, _):
+        await asyncio.gather(stuck(etcd), lists(etcd, 0.1))
+
+    assert after_compaction(service) == {f"{level} watch-abandoned"}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(("lists_first", "level"), [(False, "warning"), (True, "error")])
+def test_a_gap_is_an_error_only_if_the_process_had_read_the_values(lists_first, level):
+    async def service(etcd, _):
+        await misuse.follower(
+            first="list" if lists_first else "from now", after_compaction="from now"
+        )
+
+    assert after_compaction(service) == {f"{level} watch-gap"}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("tidies_s", "how", "level"),
+    [(4, "plain", "error"), (1, "plain", "warning"), (4, "looks", "warning"), (4, "fenced", "")],
+)
+def test_a_former_holder_must_not_delete_the_lock_of_its_successor(tidies_s, how, level):
+    async def holder(etcd, _):
+        lease = await etcd.lease(3)
+        while not (
+            took := await etcd.txn(Key("turn").missing, then=Put("turn", "", lease=lease))
+        ).succeeded:
+            lease = await etcd.lease(3) if lease.lost else lease
+            await asyncio.sleep(0.2)
+        await lease.lost.wait()
+        await asyncio.sleep(tidies_s)
+        if how == "looks":
+            await etcd.get("turn")
+        mine = [Key("turn").create_revision == took.revision] * (how == "fenced")
+        await etcd.txn(*mine, then=Delete("turn"))
+
+    async def scenario(sim):
+        for name in "ab":
+            sim.spawn(name, serve, holder, 0)
+        await asyncio.sleep(2.5)
+        sim.expire_lease(prefix="turn")
+        await asyncio.sleep(8)
+
+    assert findings(scenario) == ({f"{level} write-without-lock"} if level else set())
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(("rival_s", "level"), [(0, "error"), (8, "warning")])
+def test_a_late_write_is_an_error_only_if_another_process_had_taken_the_lock(rival_s, level):
+    async def worker(etcd, delay_s):
+        await asyncio.sleep(delay_s)
+        async with etcd.lock("billing", ttl=3):
+            for number in range(7):
+                await etcd.put(f"invoices/{delay_s}{number}", "issued")
+                await asyncio.sleep(1)
+
+    async def scenario(sim):
+        sim.spawn("a", serve, lambda etcd, _: again(lambda: worker(etcd, 0), 99), 0)
+        await asyncio.sleep(2.5)
+        sim.expire_lease()
+        sim.spawn("b", serve, worker, rival_s)
+        await asyncio.sleep(20)
+
+    assert f"{level} write-without-lock" in findings(scenario)
+
+
+@pytest.mark.medium
+def test_a_second_registration_is_not_described_as_a_lock():
+    async def service(etcd, _):
+        async def register():
+            lease = await etcd.lease(3)
+            await etcd.put(f"services/{lease.id:x}", "up", lease=lease)
+            await asyncio.Event().wait()
+
+        await again(register, 0.5)
+
+    async def scenario(sim):
+        sim.lose_answer(method="Put", count=1)
+        sim.spawn("web", serve, service, 0)
+        await asyncio.sleep(15)
+
+    with pytest.raises(AssertionError, match="lock-kept") as raised:
+        findings(scenario, strict=True)
+    assert re.search("The registration of web .* registered twice", str(raised.value.__notes__))

@@ -74,7 +74,7 @@ def test_a_watch_that_begins_with_all_objects_leaves_no_gap():
     resumed = Watch(PODS, 9 * S, first=3, last=2, end=30 * S)
     for watch, errors in ((resumed, ["watch-gap"]), (replace(resumed, initial=True), [])):
         later = Call(9 * S, 30 * S, "watch", code="OPEN", watches=[watch])
-        assert verdict([CUT, later]).errors == errors
+        assert verdict([CUT, later], SERVER, end_s=80).errors == errors
 
 
 @pytest.mark.parametrize(

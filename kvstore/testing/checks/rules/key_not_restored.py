@@ -3,8 +3,8 @@ again, and the process neither deleted it nor wrote another leased key like it.
 
 It is an error if the process was told, and the key is meant to stay, as a registration is. It is a
 warning if the key may be a lock or a claim on a job: a place in a queue, or like one that the
-process has released before. So it is if the process took the key by a Txn or has revoked the ended
-lease, unless it goes on with a new lease.
+process has released before, or if it was written under a lock that is lost too. So it is if the
+process took the key by a Txn or has revoked the ended lease, unless it goes on with a new lease.
 
 When a renewal finds that the lease has ended, grant a new one and write the key again. With our
 client, `register` does that for a key that is not a lock.
@@ -21,7 +21,7 @@ from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.leased_keys import LeasedKey
 from kvstore.testing.checks.run import Life, Run, when
 from kvstore.testing.checks.spans import NEVER
-from kvstore.testing.recording.calls import Action, Call, Operation
+from kvstore.testing.recording.calls import READS, Action, Call, Operation
 from kvstore.testing.recording.key_history import Claim, key_shape
 from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.testing.recording.run import Reach
@@ -73,16 +73,18 @@ def _judge(run: Run, life: Life, attempts: _Attempts, leased: LeasedKey) -> Find
 def _level(life: Life, attempts: _Attempts, leased: LeasedKey, due: int) -> Level | None:
     """A lock or a claim on a job is rightly left alone by a process that has lost it."""
     claim = leased.claim
-    is_exclusive = leased.call is None or leased.call.method != "Put"
-    # A service may name its key after its lease too, but it does not look who is ahead of it.
-    is_place = claim.lock != claim.key and (is_exclusive or attempts.has_listed(claim.lock))
-    is_temporary = is_place or attempts.has_released_one_like(leased)
+    is_exclusive = not leased.was_put
+    is_temporary = (
+        attempts.is_place(leased)
+        or attempts.has_released_one_like(leased)
+        or attempts.went_with_a_lock(leased, due)
+    )
     has_cleaned_up = attempts.revoked(claim) <= due
     if not is_temporary:
         # A process that was never told may have stopped renewing on purpose, just before the end.
         knows = life.told_of_end(claim.lease) < NEVER
         is_registration = not is_exclusive and not has_cleaned_up
-        goes_on = is_registration or attempts.has_new_lease(leased.end, due)
+        goes_on = is_registration or attempts.has_new_lease(leased, due)
         if (knows and goes_on) or life.end < due:  # until it is due, both may yet come true
             return Level.ERROR
     return None if has_cleaned_up and (is_temporary or is_exclusive) else Level.WARNING
@@ -100,13 +102,14 @@ class _Attempts:
     """A process's attempts to give keys up, and to write each shape of key under a lease."""
 
     def __init__(self, run: Run, life: Life) -> None:
-        self._life = life
+        self._life, self._own_keys = life, run.leased_keys[life]
         self._revoked = {c.lease: c.start for c in life.calls[::-1] if c.method == "LeaseRevoke"}
         self._deleted: dict[bytes, list[tuple[int, bytes]]] = defaultdict(list)
         self._written: dict[bytes, list[tuple[int, bytes]]] = defaultdict(list)
         self._new_in_folder: dict[bytes, list[tuple[int, bytes]]] = defaultdict(list)
         self._keys: set[bytes] = set()
         self._listed: set[bytes] = set()
+        self._used_leases = {lease for call in life.calls for lease in call.leases()}
         for call in sorted(life.calls, key=lambda call: call.end):
             for operation in call.operations(all_branches=True):
                 self._on_operation(call, operation)
@@ -122,7 +125,7 @@ class _Attempts:
         key = operation.key + b"/" * (operation.action is Action.ACQUIRE)
         # A write that has failed must be repeated. If it was rejected, no-recovery judges that.
         is_done = not call.failed or call.rejected or call.revision
-        if operation.action in (Action.GET, Action.COUNT) and operation.end:
+        if operation.action in READS and operation.end:
             self._listed.add(key.removesuffix(b"/"))
         elif operation.action is Action.DELETE:
             self._deleted[key].append((call.end, key))
@@ -144,8 +147,19 @@ class _Attempts:
         names = (time for time, _ in _after(self._new_in_folder[_folder(claim.key)], gone))
         return min(next(each, NEVER) for each in (own, deletions, names))
 
-    def has_listed(self, lock: bytes) -> bool:
-        return lock in self._listed
+    def is_place(self, leased: LeasedKey) -> bool:
+        """A service may name its key after its lease too, but does not look who is ahead of it."""
+        lock = leased.claim.lock
+        return lock != leased.claim.key and (not leased.was_put or lock in self._listed)
+
+    def went_with_a_lock(self, leased: LeasedKey, due: int) -> bool:
+        """Return whether it was written under a lock which has ended, and is not held again."""
+        locks = [each for each in self._own_keys if not each.was_put or self.is_place(each)]
+        held = {each.shape for each in locks if each.held_from <= due < each.end}
+        return any(
+            each.held_from < leased.start < each.end <= due and each.shape not in held
+            for each in locks
+        )
 
     def revoked(self, claim: Claim) -> int:
         return self._revoked.get(claim.lease, NEVER)
@@ -153,11 +167,18 @@ class _Attempts:
     def has_released_one_like(self, leased: LeasedKey) -> bool:
         return self._first_release.get(leased.shape, NEVER) < leased.start
 
-    def has_new_lease(self, gone: int, due: int) -> bool:
-        """Return whether it got a lease in that time which it has renewed, and still has."""
+    def has_new_lease(self, lost: LeasedKey, due: int) -> bool:
+        """Return whether it got a lease after a key's end which it has renewed, and still has.
+
+        If the key may be a lock, only an unused lease counts. Others may serve a registration.
+        """
         life = self._life
-        new = (lease for lease, grant in life.grants.items() if gone < grant.time <= due)
-        return any(each in life.renewals and self._revoked.get(each, NEVER) > due for each in new)
+        new = {lease for lease, grant in life.grants.items() if lost.end < grant.time <= due}
+        if not lost.was_put:
+            new -= self._used_leases
+        renewed = (each for each in new if each in life.renewals)
+        first_used = (each for each in renewed if life.renewals[each][0][0].time > lost.end)
+        return any(self._revoked.get(each, NEVER) > due for each in first_used)
 
 
 def _folder(key: bytes) -> bytes:

@@ -1,9 +1,10 @@
-"""A process failed to delete its own leased key, or to revoke the lease. Or its wait for a lock
-failed, and it joined the queue again with another lease. Within the patience it neither released
-nor used the key, but it went on renewing the lease.
+"""A process failed to delete its own leased key, or to revoke the lease. Or its registration or its
+wait for a lock failed, and it tried again with another lease. Within the patience it neither
+released nor used the first key, but it went on renewing the lease. It is a warning if a Put wrote
+the key under a name of its own, since a process may leave such data to its lease.
 
 Repeat a release until it succeeds, or stop renewing the lease so that it expires. Do the same after
-a failed attempt to take a lock, which may have left a key.
+a failed attempt to register or to take a lock, which may have left a key.
 """
 
 from __future__ import annotations
@@ -77,17 +78,24 @@ def _judge(
     if late is None and (leased.end < NEVER or has_stopped):
         return None
     fault = run.causes.of_call(failure.call, failure.time)
-    what = f"The release of {quoted(claim.key)}, which {life.who} had taken"
+    key, waited = quoted(claim.key), bool(failure.call.watches)
+    what, effect = f"The release of {key}, which {life.who} had taken", "the key stayed"
+    if not leased.was_put or waited:
+        effect = "nobody else could get past that key"
+    elif not failure.is_release:
+        effect = "it was registered twice"
     if not failure.is_release:
-        what = f"The wait of {life.who} with the key {quoted(claim.key)}, which it had written"
+        attempt = "registration" if leased.was_put and not waited else "wait"
+        what = f"The {attempt} of {life.who} with the key {key}, which it had written"
+    may_be_data = leased.was_put and claim.lock == claim.key
     return Finding(
-        level=LEVEL,
+        level=Level.WARNING if may_be_data else LEVEL,
         who=life.process.name,
         time=failure.time,
         certain_at=late[0].time if late else NEVER,
         text=f"{what} at revision {claim.since.revision}, failed {when(failure.time, fault)}. It"
         f" still renewed the lease {duration((late[0].time if late else due) - failure.time)}"
-        " later, so nobody else could get past that key.",
+        f" later, so {effect}.",
         calls=[failure.call, late[1]] if late else [failure.call],
         keys=[claim.key],
         fault=fault,

@@ -26,6 +26,8 @@ _RETRIES: Final = 3
 """Fewer rejections can be separate pieces of work, each of which was rightly given up."""
 _HARMLESS: Final = ("Check", "Compact", "LeaseRevoke")
 """A health check shows no work. The other two are rejected if their work is done already."""
+_UP_TO_OTHERS: Final = ("already exists", "future revision")
+"""A process may repeat a call until another one removes these reasons, as a lease's holder can."""
 _SILENCE: Final = 1.5
 """A pause must be so many times as long as any before, since a program may call rarely."""
 
@@ -58,7 +60,7 @@ def _without_success(calls: Sequence[Call]) -> Iterator[list[Call]]:
             worked.add(call.method)
             heard = max(heard, call.heard)
         elif call.rejected and call.method in worked:  # or no fault is the reason
-            series.append(call)
+            series += [call] * (not any(words in call.message for words in _UP_TO_OTHERS))
     if series:
         yield series
 

@@ -1,6 +1,6 @@
 """A process began a watch that tells it nothing of the present values, and its read of those values
 failed. It kept the watch, and did not read again within the patience. So it works with old or
-missing values until each of them changes.
+missing values until each of them changes. A Txn that also writes is not such a read.
 
 Repeat the read until it succeeds, and watch from its revision plus one.
 """
@@ -20,6 +20,8 @@ from kvstore.testing.recording.calls import Action, Call, Span, Watch
 from kvstore.text.words import duration, keys_words
 
 LEVEL: Final = Level.ERROR
+_WHOLE_HISTORY: Final = 1
+"""A watch from this revision tells of every value."""
 
 
 def find(run: Run) -> Iterator[Finding]:
@@ -33,16 +35,20 @@ def _failed_reads(life: Life) -> dict[Span, list[Call]]:
     watched = {watch.span for watch, _ in life.watches}
     failed = defaultdict(list)
     for call in sorted((call for call in life.calls if call.failed), key=_end):
-        for each in call.operations():
+        for each in call.operations() if call.only_reads else ():
             if each.action is Action.GET and each.span in watched:
                 failed[each.span].append(call)
     return failed
 
 
 def _in_life(run: Run, life: Life, failed: dict[Span, list[Call]]) -> Iterator[Finding]:
-    values = (read for read in life.reads if read.action is not Action.COUNT)
+    values = [read for read in life.reads if read.action is not Action.COUNT]
     reads = Uses(Use(read.span, read.call.start, read.call.start) for read in values)
-    watches = Uses(Use(watch.span, watch.end, watch.start) for watch, _ in life.watches)
+    by_revision = Uses(read.use for read in values)
+    of_range: dict[Span, list[Use]] = defaultdict(list)
+    for watch, _ in life.watches:
+        of_range[watch.span].append(Use(watch.span, watch.end, watch.start))
+    watches = {span: Uses(of_range[span]) for span in failed}
     for watch, stream, since in _fresh_watches(life):
         calls = failed.get(watch.span, [])
         # A read belongs to a watch if it comes just before or just after it.
@@ -51,8 +57,12 @@ def _in_life(run: Run, life: Life, failed: dict[Span, list[Call]]) -> Iterator[F
             continue
         read, due = calls[at], run.due(life, calls[at].end)
         has_values = reads.first(watch.span, max(since, watch.start - REACTION_NS)) <= due
-        still_watches = watches.first(watch.span, min(due, life.end)) <= due
-        if still_watches and not has_values:
+        # However old a read is, a watch that goes on from its revision brings it up to date.
+        continues = watch.start_revision and by_revision.first(watch.span, watch.first - 1) <= due
+        # The first event of a single key makes the read needless.
+        was_told = not watch.span.end and watch.last >= watch.first
+        still_watches = watches[watch.span].first(watch.span, min(due, life.end)) <= due
+        if still_watches and not (has_values or continues or was_told):
             yield _finding(run, life, read, watch, stream)
 
 
@@ -64,7 +74,7 @@ def _fresh_watches(life: Life) -> Iterator[tuple[Watch, Call, int]]:
             continue
         old, last[watch.span] = last.get(watch.span), watch
         resumes = old is not None and 0 < watch.start_revision <= old.last + 1
-        if not resumes and not watch.initial:
+        if not resumes and not watch.initial and watch.start_revision != _WHOLE_HISTORY:
             yield watch, stream, old.end if old and old.broken else 0
 
 

@@ -1,7 +1,11 @@
 """A watch was cut, compacted or cancelled by the server, and within the patience the process
-neither watched nor read there again, except from a compacted revision. The check is wrong about a
-program that no longer cares, unless it has lost its leadership or watches a new key like the old
-one. One unrelated read of the range hides the bug.
+neither watched nor read there again. Or it kept asking for a compacted revision, whatever its other
+watches did.
+
+It is a warning if the watch may have served one job, which a process can give up: its key has an
+id, or the process begins and ends others like it, and it keeps no leased key there. So it is if
+only another of its watches covers the range now. A former leader needs no watch. One unrelated read
+of the range hides the bug.
 
 Treat the end of a watch as an error, and check that your library reports it. Watch again from the
 last event's revision plus one. After a compaction, list the keys and watch from the list's revision
@@ -13,19 +17,23 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
+from functools import cache
 from typing import Final
 
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import Life, Read, Run, when
 from kvstore.testing.checks.spans import NEVER, Use, Uses
+from kvstore.testing.checks.temporary_watches import TemporaryWatches
 from kvstore.testing.recording.calls import Action, Call, Ending, Span, Watch
-from kvstore.testing.recording.key_history import key_shape
 from kvstore.testing.recording.records import NS_PER_S
 from kvstore.text.words import duration, keys_words, quoted
 
 LEVEL: Final = Level.ERROR
-_AT_ONCE_NS: Final = NS_PER_S // 2
+_PROBE_NS: Final = NS_PER_S // 2
+"""A count this shortly before a watch is a part of opening it."""
+_ATTEMPTS: Final = 2
+"""So many requests for a compacted revision show that a process still wants the events."""
 
 
 def find(run: Run) -> Iterator[Finding]:
@@ -36,19 +44,24 @@ def find(run: Run) -> Iterator[Finding]:
 
 class _Watches:
     def __init__(self, run: Run, life: Life) -> None:
-        self._run, self._life = run, life
-        self._uses = Uses(_uses(run, life))
-        self._too_old: dict[Span, list[int]] = defaultdict(list)
-        """When it asked for compacted revisions."""
-        self._new_keys: dict[bytes, list[int]] = defaultdict(list)
-        """When it first watched each single key, by the key's shape."""
-        watched: set[Span] = set()
+        self._run, self._life, self._temporary = run, life, TemporaryWatches(run, life)
+        futile = dict.fromkeys(_futile(life))
+        watches = [_use(watch) for watch, _ in life.watches if watch not in futile]
+        reads = list(_read_uses(run, life))
+        self._reads, self._uses = Uses(reads), Uses([*watches, *reads])
+        self._same_range: dict[Span, list[Use]] = defaultdict(list)
+        self._too_old: dict[Span, list[Watch]] = defaultdict(list)
+        """Its requests for revisions that it knew to be compacted."""
+        for use in (*watches, *reads):
+            self._same_range[use.span].append(use)
+        self._of_range = cache(lambda span: Uses(self._same_range[span]))
+        firsts: dict[Span, Use] = {}
         for watch, _ in life.watches:
-            if _is_too_old(watch):
-                self._too_old[watch.span].append(watch.start)
-            if not watch.span.end and watch.span not in watched:
-                self._new_keys[key_shape(watch.span.key)].append(watch.start)
-            watched.add(watch.span)
+            firsts.setdefault(watch.span, Use(watch.span, watch.start, watch.start))
+            if watch in futile:
+                self._too_old[watch.span].append(watch)
+        self._new = Uses([*firsts.values(), *(use for use in reads if use.span not in firsts)])
+        """The uses that do not just keep up a range which it had watched already."""
 
     def abandoned(self) -> Iterator[Finding]:
         run, life = self._run, self._life
@@ -57,20 +70,46 @@ class _Watches:
             # Its attempts to resume from a compacted revision belong to the first incident.
             if not watch.broken or watch.start < reported_until.get(watch.span, 0):
                 continue
-            due, answer = run.due(life, watch.end), self._uses.first(watch.span, watch.end + 1)
-            if (
-                answer <= due
-                or self._has_moved_on(watch, due)
-                or self._has_stepped_down(watch, due)
-            ):
-                continue
-            reported_until[watch.span] = answer
-            yield self._finding(watch, stream, due)
+            due = run.due(life, watch.end)
+            answer = self._of_range(watch.span).first(watch.span, watch.end + 1)
+            if answer > due and (finding := self._judge(watch, stream, due)):
+                # A warning must not stand for the later attempts, which may give the evidence.
+                reported_until[watch.span] = answer if finding.level is LEVEL else 0
+                yield finding
 
-    def _has_moved_on(self, watch: Watch, due: int) -> bool:
-        """A process that waits for one job's key may give that job up, and wait for the next."""
-        new_keys = () if watch.span.end else self._new_keys[key_shape(watch.span.key)]
-        return bisect_right(new_keys, due) > bisect_right(new_keys, watch.end)
+    def _judge(self, watch: Watch, stream: Call, due: int) -> Finding | None:
+        """Judge a watch whose own range was neither watched nor read again in time."""
+        span, after = watch.span, watch.end + 1
+        attempts = self._attempts(watch, due)
+        is_covered = self._uses.first(span, after) <= due
+        # One that has stopped in the first half of its time may have given the job up.
+        keeps_asking = len(attempts) >= _ATTEMPTS and attempts[-1].start > (watch.end + due) // 2
+        if keeps_asking and self._reads.first(span, after) > due:
+            return self._finding(LEVEL, watch, stream, due)
+        was_replaced = is_covered and self._new.first(span, after) <= due
+        has_successor = self._temporary.has_successor(watch, due)
+        if was_replaced or has_successor or self._has_stepped_down(watch, due):
+            return None
+        may_be_done = self._temporary.may_be_one(watch, due) and not self._keeps_claim(watch, due)
+        if is_covered and may_be_done:
+            return None
+        level = Level.WARNING if is_covered or may_be_done else LEVEL
+        return self._finding(level, watch, stream, due, is_covered=is_covered)
+
+    def _attempts(self, watch: Watch, due: int) -> list[Watch]:
+        too_old = self._too_old[watch.span]
+        low, high = (bisect_right(too_old, at, key=lambda w: w.start) for at in (watch.end, due))
+        return too_old[low:high]
+
+    def _keeps_claim(self, watch: Watch, due: int) -> bool:
+        """A process has not given a job up if it keeps the watched key, or its place behind it."""
+        own_keys = self._run.leased_keys[self._life]
+        return any(
+            Span(each.claim.key) == watch.span
+            or (due < each.held_from and watch.span.key.startswith(each.claim.lock))
+            for each in own_keys
+            if each.start < watch.end and due < each.end
+        )
 
     def _has_stepped_down(self, watch: Watch, due: int) -> bool:
         """A former leader needs its watches no more, until it leads again."""
@@ -93,21 +132,24 @@ class _Watches:
         last = next(renewals, None)
         return 0 if last is None else last.end + (last.ttl or 0) * NS_PER_S
 
-    def _finding(self, watch: Watch, stream: Call, due: int) -> Finding:
+    def _finding(
+        self, level: Level, watch: Watch, stream: Call, due: int, *, is_covered: bool = False
+    ) -> Finding:
         run, life = self._run, self._life
-        too_old = self._too_old[watch.span]
         did = "neither watched nor read there"
-        if bisect_right(too_old, due) > bisect_right(too_old, watch.end):
+        if is_covered:
+            did = "kept up only another watch that overlaps it"
+        elif self._attempts(watch, due):
             did = "only asked for compacted revisions there"
         unsent = run.events(watch, watch.last or watch.start_revision - 1)
         missed = next((each for each in unsent if watch.first or each.time > watch.end), None)
         what = ""
-        if missed is not None and missed.time <= due:
+        if missed is not None and missed.time <= due and not is_covered:
             what = f", and missed the events from {quoted(missed.key)} at revision"
             what += f" {missed.revision} on"
         fault = run.causes.of_call(stream, watch.end)
         return Finding(
-            level=LEVEL,
+            level=level,
             who=life.process.name,
             time=watch.end,
             certain_at=due,
@@ -119,18 +161,25 @@ class _Watches:
         )
 
 
-def _uses(run: Run, life: Life) -> Iterator[Use]:
-    """Yield all that answers the loss of a watch, with the last time at which it does."""
+def _use(watch: Watch) -> Use:
+    """Return a watch with the last time at which it answers the loss of another."""
+    # Watches that end together must not excuse each other.
+    through = NEVER if watch.ending is Ending.OPEN else watch.end - REACTION_NS
+    return Use(watch.span, max(watch.start, through), watch.start)
+
+
+def _read_uses(run: Run, life: Life) -> Iterator[Use]:
+    starts: dict[Span, list[int]] = defaultdict(list)
     for watch, _ in life.watches:
-        if not _is_too_old(watch):
-            # Watches that end together must not excuse each other.
-            through = NEVER if watch.ending is Ending.OPEN else watch.end - REACTION_NS
-            yield Use(watch.span, max(watch.start, through), watch.start)
-    watched = {watch.span for watch, _ in life.watches}
+        starts[watch.span].append(watch.start)
     for read in life.reads:
         # To learn the revision or to test a member, clients count one key, or get a made-up one.
         has_no_value = read.action is Action.COUNT or read.span.key not in run.history.versions
-        is_probe = has_no_value and not read.span.end and read.span not in watched
+        watched = starts.get(read.span, ())
+        later = bisect_right(watched, read.call.start)
+        precedes_watch = later < len(watched) and watched[later] < read.call.end + _PROBE_NS
+        is_polled = watched and not (precedes_watch and read.action is Action.COUNT)
+        is_probe = has_no_value and not read.span.end and not is_polled
         if not is_probe and not _only_guards_a_write(read):
             yield Use(read.span, read.call.start, read.call.start)
 
@@ -141,7 +190,18 @@ def _only_guards_a_write(read: Read) -> bool:
     return bool(operations) and not any(each.span.overlaps(read.span) for each in operations)
 
 
-def _is_too_old(watch: Watch) -> bool:
-    """Return whether it asked for a revision that was compacted already."""
-    at_once = watch.end - watch.start < _AT_ONCE_NS and watch.last < watch.start_revision
-    return at_once and watch.ending is Ending.COMPACTED
+def _futile(life: Life) -> Iterator[Watch]:
+    """Yield the watches that asked for a revision after the server had called it compacted.
+
+    The first such request is an answer like any other, since the process cannot know better.
+    """
+    told: dict[Span, Watch] = {}
+    for watch, _ in life.watches:
+        last = told.get(watch.span)
+        knew = last is not None and last.end <= watch.start
+        compacted = max(last.start_revision, last.last + 1) if last and knew else 0
+        at_once = watch.end - watch.start < REACTION_NS and watch.last < watch.start_revision
+        if at_once and watch.broken and 0 < watch.start_revision <= compacted:
+            yield watch
+        elif watch.ending is Ending.COMPACTED:
+            told[watch.span] = watch

@@ -2,10 +2,13 @@
 later. An event between the two was never sent to the process, and no read within the patience made
 up for it. A process that resumes a cut watch from a wrong revision gets only 2 s for that read.
 
-One that starts afresh needs no lost event: it may reload another key, or drop a cache. If its reads
-leave that open, the finding is a warning. So it is if a watch without a resourceVersion has lost
-only deletions. The check is wrong about a program that wants only new events, as `tail -f` does.
-A list of a part of the range hides the bug.
+It is an error if the process shows that it needs every event: it had read the values there, or it
+resumes by itself from a revision. Otherwise it may want only new events, as `tail -f` does, and the
+finding is a warning. So it is if the process has only counted the keys or read the first ones, or
+if a watch without a resourceVersion has lost only deletions.
+
+A process that starts afresh needs no lost event: it may reload another key, or drop a cache. If its
+reads leave that open, the finding is a warning. A list of a part of the range hides the bug.
 
 Resume from the last event's revision plus one, and not from "now" or from the revision in the
 header of `created`. If that revision is compacted, list the keys again. In Kubernetes, resume from
@@ -80,16 +83,18 @@ class _Reads(NamedTuple):
         beginnings: watches that begin with all objects, and so tell of all but deletions.
         whole: they tell of every change in their range.
         lists: those of `whole` that are on more than one key.
+        values: those of `whole` that fetch values, and not just compare them.
     """
 
     peeks: Uses
     beginnings: Uses
     whole: Uses
     lists: Uses
+    values: Uses
 
     @classmethod
     def of(cls, life: Life) -> _Reads:
-        peeks, beginnings, whole = [], [], []
+        peeks, beginnings, whole, values = [], [], [], []
         for read in life.reads:
             if read.action is Action.COUNT and not read.span.end:
                 continue  # clients count one key to learn the revision, and not its value
@@ -99,8 +104,9 @@ class _Reads(NamedTuple):
                 peeks.append(Use(read.span, read.call.start, read.call.start))
             elif all(watch.lists for watch in read.call.watches):
                 whole.append(read.use)
+                values += [read.use] * (read.action is Action.GET)
         lists = (use for use in whole if use.span.end)
-        return cls(Uses(peeks), Uses(beginnings), Uses(whole), Uses(lists))
+        return cls(Uses(peeks), Uses(beginnings), Uses(whole), Uses(lists), Uses(values))
 
 
 class _Watches:
@@ -135,11 +141,11 @@ class _Watches:
                 skipped = self._run.events(gap.old, max(gap.old.last, judged), gap.new.first)
                 lost = [each for each in skipped if self._is_lost(each, gap, due)]
                 judged = max(judged, gap.new.first - 1)
-                if lost and (level := self._level(gap, lost[0])):
+                if lost and (level := self._level(gap, lost[0], due)):
                     yield self._finding(level, gap, lost, due)
 
     def _means_to_resume(self, gap: _Gap) -> bool:
-        """After a cut, a revision that no read has given it shows that it expects every event."""
+        """After a cut, a revision that no call has given it shows that it expects every event."""
         has_chosen = gap.old.ending is Ending.CUT and gap.new.start_revision > 0
         return has_chosen and not self._reloads.gave_revision(gap.old, gap.new)
 
@@ -168,14 +174,27 @@ class _Watches:
         covering = (series for series in self._wide if series.example.span.covers(change.key))
         return any(each.was_sent(change) for each in (*self._on_key.get(change.key, ()), *covering))
 
-    def _level(self, gap: _Gap, first_lost: Change) -> Level | None:
+    def _has_state(self, old: Watch) -> bool:
+        """Return whether it had read the values that the lost events change."""
+        if self._run.on_kubernetes:  # every watch there continues a list, or begins with one
+            return True
+        reads = self._reads
+        sources = (reads.lists if old.span.end else reads.values, reads.beginnings)
+        return any(each.first(old.span, 0) < old.end for each in sources)
+
+    def _level(self, gap: _Gap, first_lost: Change, due: int) -> Level | None:
         """Return None if the process has started afresh, and so needs none of the lost events."""
         if gap.new.initial:
             return Level.WARNING
         if self._means_to_resume(gap):
             return Level.ERROR
         reload = self._reloads.after(gap.old, gap.new, first_lost.time)
-        return {Reload.NONE: Level.ERROR, Reload.PERHAPS: Level.WARNING}.get(reload)
+        if reload is Reload.SHOWN:
+            return None
+        # A peek may only fetch the revision, or all that it needs, such as the head of a queue.
+        has_peeked = self._reads.peeks.first(gap.old.span, gap.old.end) <= due
+        is_stale = reload is Reload.NONE and self._has_state(gap.old) and not has_peeked
+        return Level.ERROR if is_stale else Level.WARNING
 
     def _finding(self, level: Level, gap: _Gap, lost: list[Change], due: int) -> Finding:
         life, old, new = self._life, gap.old, gap.new

@@ -1,12 +1,14 @@
 """A process wrote a key after its lease on a lock or election had ended. It is an error if the
-process sent the write more than 2 s after it could know that, and a warning if the write may have
-been in flight, or only updates a key that nobody else writes. The check learns what a lock guards
-from the run: keys whose names differ only in numbers, which its holders write, and never a process
-that is merely without it. A write that compares the lock, or a key's value or revision, is safe.
-The check is wrong about a late write that is harmless.
+process sent the write more than 2 s after it could know that, and another one had taken the lock.
+It is a warning if the write may have been in flight, or only updates a key that nobody else writes.
 
-No process can know that it still holds a lock when its write arrives. Send the write in a Txn that
-compares the create revision of the lock's key. With our client, use `lock.put` or `lock.txn`.
+The check learns what a lock guards from the run: its own key, and keys whose names differ only in
+numbers, which its holders write, and never a process that is merely without it. A write that
+compares the lock, or a key's value or revision, is safe.
+
+No process can know that it still holds a lock when its write arrives. Send the write, and the
+deletion that releases the lock, in a Txn that compares the create revision of the lock's key. With
+our client, use `lock.put` or `lock.txn`.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS, Deadlines
 from kvstore.testing.checks.run import Life, Run, when
 from kvstore.testing.checks.spans import NEVER
-from kvstore.testing.recording.calls import Call
+from kvstore.testing.recording.calls import Action, Call
 from kvstore.testing.recording.key_history import UNKNOWN, Claim, Version, key_shape
 from kvstore.testing.recording.records import NS_PER_S
 from kvstore.text.words import duration, quoted
@@ -72,6 +74,7 @@ class _Writes:
         self._explained: Counter[tuple[bytes, bytes]] = Counter()
         """Writes by a holder, or by a process that had lost the lock."""
         self._late: list[tuple[tuple[bytes, bytes], Life, Version, _Loss]] = []
+        self._late_releases: list[tuple[Life, Version, _Loss]] = []
         self._known_at: dict[Claim, int] = {}
 
     def unguarded(self) -> Iterator[Finding]:
@@ -83,17 +86,23 @@ class _Writes:
                 self._on_expiry(claim, version)
             elif version.call and version.writer in self._users and not claim:
                 self._on_write(version, version.call)
+            elif version.call and claim and claim.lock in self._shapes:
+                self._on_release(version, version.call, claim)
+        for life, version, loss in self._late_releases:
+            # One that has looked at the new holder's key may break its lock on purpose.
+            has_looked = _has_read(life, version)
+            known_for = 0 if has_looked else self._known_for(life, version, loss)
+            yield _finding(self._run, life, version, loss, known_for)
         for pair, life, version, loss in self._late:
             always = self._explained[pair] == self._all[pair[0]]
             enough = 1 if self._overwrites_successor(version, loss) else _GUARDED_WRITES
             if always and self._inside[pair] >= enough:
-                known_for = self._known_for(pair, life, version, loss)
+                may_be_harmless = self._may_be_harmless(pair, life, version, loss)
+                known_for = 0 if may_be_harmless else self._known_for(life, version, loss)
                 yield _finding(self._run, life, version, loss, known_for)
 
-    def _known_for(
-        self, pair: tuple[bytes, bytes], life: Life, version: Version, loss: _Loss
-    ) -> int:
-        """Return how long a writer had known of its loss, or 0 if the write may be innocent."""
+    def _known_for(self, life: Life, version: Version, loss: _Loss) -> int:
+        """Return how long a writer had known of its loss, or 0 if the write was in flight."""
         assert version.call is not None
         run, sent = self._run, version.call.start
         if loss.claim not in self._known_at:
@@ -101,11 +110,27 @@ class _Writes:
         known = self._known_at[loss.claim]
         # A frozen process can look at neither its clock nor its answers.
         freezes = Deadlines(patience.freezes(run.recording, life.process.name, REACTION_NS))
-        in_flight = sent <= freezes.moved(known + REACTION_NS)
+        return 0 if sent <= freezes.moved(known + REACTION_NS) else sent - known
+
+    def _may_be_harmless(
+        self, pair: tuple[bytes, bytes], life: Life, version: Version, loss: _Loss
+    ) -> bool:
+        assert version.call is not None
         # One that waits for the lock again, and never wrote there as a holder, may not need it.
-        asked_again = self._last_claim(life, pair[1], sent) > loss.claim.since.time
+        asked_again = self._last_claim(life, pair[1], version.call.start) > loss.claim.since.time
         unguarded = asked_again and pair not in self._locks[life].written
-        return 0 if in_flight or unguarded or self._is_private(version) else sent - known
+        return unguarded or self._is_private(version) or not self._had_successor(version, loss)
+
+    def _had_successor(self, version: Version, loss: _Loss) -> bool:
+        """Return whether another process has held the lock between its loss and a write."""
+        history, lock, lost = self._run.history, loss.claim.lock, loss.version.change.revision
+        handovers = history.handovers[lock]
+        low, high = (
+            bisect_left(handovers, revision, key=lambda each: each.revision)
+            for revision in (lost, version.change.revision)
+        )
+        holders = (history.holder(lock, lost), *(each.holder for each in handovers[low:high]))
+        return any(each is not None and each.owner != version.writer for each in holders)
 
     def _is_private(self, version: Version) -> bool:
         """Return whether its writer keeps the key to itself, as it would its own status."""
@@ -143,8 +168,7 @@ class _Writes:
                 locks.lost.pop(shape, None)
 
     def _on_expiry(self, claim: Claim, version: Version) -> None:
-        life, versions = self._life_of(claim), self._run.history.versions[claim.key]
-        first = versions[bisect_left(versions, claim.since.revision, key=_revision)]
+        life, first = self._life_of(claim), self._first(claim)
         # A key that was simply put, under a lease that nobody renews, is meant to expire.
         was_put = first.call is not None and first.call.method == "Put"
         is_place = claim.lock != claim.key
@@ -154,6 +178,23 @@ class _Writes:
         lost[self._shapes[claim.lock]] = _Loss(claim, version)
         if len(lost) > _MAX_LOCKS:
             del lost[next(iter(lost))]
+
+    def _on_release(self, version: Version, call: Call, ended: Claim) -> None:
+        """Note the deletion of another process's key by one that had lost the same lock."""
+        if version.change.value is not None or ended.owner in (version.writer, UNKNOWN):
+            return
+        if (life := self._run.life(version.writer, call.start)) is None:
+            return
+        loss = self._locks[life].lost.get(self._shapes[ended.lock])
+        was_its_key = loss is not None and loss.claim.key == ended.key
+        # Processes that simply put one key share it, and do not lock it.
+        was_taken = (first := self._first(ended).call) is not None and first.method != "Put"
+        if loss and was_its_key and was_taken and not _compares(call, ended.key):
+            self._late_releases.append((life, version, loss))
+
+    def _first(self, claim: Claim) -> Version:
+        versions = self._run.history.versions[claim.key]
+        return versions[bisect_left(versions, claim.since.revision, key=_revision)]
 
     def _on_write(self, version: Version, call: Call) -> None:
         if version.change.lease or (life := self._run.life(version.writer, call.start)) is None:
@@ -183,6 +224,18 @@ def _is_fenced(call: Call, claim: Claim) -> bool:
     )
 
 
+def _compares(call: Call, key: bytes) -> bool:
+    return any(each.span.covers(key) for each in call.compares())
+
+
+def _has_read(life: Life, deletion: Version) -> bool:
+    """Return whether a process has fetched the claim that it then deletes."""
+    assert deletion.ended is not None
+    key, since, until = deletion.ended.key, deletion.ended.since.revision, deletion.change.revision
+    reads = (read for read in life.reads if read.action is Action.GET and read.call.only_reads)
+    return any(read.span.covers(key) and since <= read.revision < until for read in reads)
+
+
 def _could_know(life: Life, loss: _Loss) -> int:
     """Return when a process was told of a lease's end, or its last renewal had run out."""
     lease, deletion = loss.claim.lease, loss.version.change
@@ -203,7 +256,7 @@ def _finding(run: Run, life: Life, version: Version, loss: _Loss, known_for: int
     change, lock, ended = version.change, loss.claim.lock, loss.version.change
     held = run.history.holder(lock, ended.revision - 1) is loss.claim
     lost = "the lock" if held else "its place in the queue for"
-    holder = run.history.holder(lock, change.revision)
+    holder = version.ended or run.history.holder(lock, change.revision)
     successor = f" By then {holder.owner} held it." if holder else ""
     verb = "deleted" if change.value is None else "wrote"
     fault = run.causes.of_expiry(life.process, ended.time)

@@ -1,0 +1,35 @@
+"""Counts the errors that the checks report in drawn correct programs. Each is a false one."""
+
+import argparse
+import contextlib
+import io
+import sys
+from concurrent.futures import ProcessPoolExecutor
+
+from tests.testing.checks import correct_programs
+
+
+def errors(draw):
+    with contextlib.redirect_stdout(io.StringIO()):
+        return correct_programs.errors(draw)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--start", type=int, default=1000, help="the first draw")
+    parser.add_argument("--draws", type=int, default=500)
+    parser.add_argument("--jobs", type=int, default=2)
+    options = parser.parse_args()
+    draws, blamed = range(options.start, options.start + options.draws), 0
+    with ProcessPoolExecutor(options.jobs) as processes:
+        for draw, found in zip(draws, processes.map(errors, draws), strict=True):
+            blamed += bool(found)
+            for line in found:
+                styles = [style.__name__ for style in correct_programs.styles(draw)]
+                print(f"draw {draw} ({', '.join(styles)}): {line.strip()}", flush=True)
+    print(f"{blamed} of {len(draws)} correct programs got an error")
+    sys.exit(not draws or blamed > 0)
+
+
+if __name__ == "__main__":
+    main()
