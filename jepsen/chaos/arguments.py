@@ -19,7 +19,7 @@ from jepsen.chaos.faults import (
     PROGRAM_MIX,
     cluster_options,
 )
-from jepsen.chaos.program import samples
+from jepsen.chaos.program import ports, samples
 from jepsen.chaos.program.schedule import FIRST
 from jepsen.chaos.server_command import TERMS
 from jepsen.options import above_zero, whole
@@ -38,12 +38,20 @@ MAX_COPIES: Final = 32
 TIMEOUT_S: Final = 30.0
 SECONDS: Final = 60
 KUBERNETES_S: Final = 90
-_ABBREVIATED: Final = {"--co": "--copies", "--lo": "--loop", "--pa": "--pause-seconds"}
+_ABBREVIATED: Final = {
+    "--b": "--binary",
+    "--co": "--copies",
+    "--l": "--loop",
+    "--lo": "--loop",
+    "--pa": "--pause-seconds",
+    "--re": "--restartable",
+}
 """A release accepted these, and later options begin with the same letters."""
 _FOR_WORKLOADS: Final = ("workloads", "clients", "rate", "network")
 _FOR_PROGRAMS: Final = (
     "allow",
     "apply",
+    "base_port",
     "check",
     "compare",
     "copies",
@@ -53,7 +61,10 @@ _FOR_PROGRAMS: Final = (
     "loop",
     "nodes",
     "patience",
+    "ready",
     "restartable",
+    "setup",
+    "supervised",
     "timeout",
     "shrink",
     "steps",
@@ -71,15 +82,31 @@ def _described(kinds: Mapping[str, type]) -> str:
     )
 
 
-def parser() -> argparse.ArgumentParser:
-    """Return the parser of the command line."""
+def _fault_lists() -> str:
     mix = {name: FOR_PROGRAMS[name] for name in PROGRAM_MIX}
     kubernetes = {name: FOR_CONTROLLERS[name] for name in KUBERNETES_MIX}
     others = {n: kind for n, kind in ALL_FAULTS.items() if n not in mix and n not in kubernetes}
+    return (
+        f"default faults with a command:\n{_described(mix)}\n"
+        f"default faults with --kubernetes:\n{_described(kubernetes)}\n"
+        f"other faults:\n{_described(others)}"
+    )
+
+
+def parser() -> argparse.ArgumentParser:
+    """Return the parser of the command line."""
     made = Parser(
         prog="kvstore chaos",
         usage="%(prog)s [options] [-- COMMAND [ARGUMENT ...]]",
         description="""\
+examples:
+  kvstore chaos -- ./my-test.sh
+      a program that checks its own results, and exits
+  kvstore chaos --strict --supervised --base-port 2379 -- ./my-service
+      a service as it is deployed, judged by its calls
+  kvstore chaos --kubernetes --apply config/crd --strict -- ./my-operator
+      a Kubernetes controller
+
 Start a cluster of real processes and inject faults.
 
 With a COMMAND, test that program. It finds the cluster in ETCDCTL_ENDPOINTS, or
@@ -88,10 +115,7 @@ Checks look for misuse of etcd in its calls; with --strict, their errors fail it
 Without one, run built-in workloads and check the server's guarantees.
 
 Exit code: 0 valid, 1 invalid, 2 wrong options or no start, 3 unknown.""",
-        epilog=f"without a command, {TERMS}\nworkloads:\n{_described(WORKLOADS)}\n"
-        f"default faults with a command:\n{_described(mix)}\n"
-        f"default faults with --kubernetes:\n{_described(kubernetes)}\n"
-        f"other faults:\n{_described(others)}",
+        epilog=f"without a command, {TERMS}\nworkloads:\n{_described(WORKLOADS)}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     made.add_argument(
@@ -127,7 +151,10 @@ Exit code: 0 valid, 1 invalid, 2 wrong options or no start, 3 unknown.""",
         "--faults",
         type=_names(ALL_FAULTS),
         default=tuple(FAULTS),
-        help="comma-separated, from the lists below",
+        help="only these, comma-separated",
+    )
+    made.add_argument(
+        "--list-faults", action="store_true", help="print all faults with their effects, and exit"
     )
     made.add_argument(
         "--network",
@@ -173,6 +200,31 @@ def _add_program_options(group: argparse._ArgumentGroup) -> None:
         type=_checks,
         metavar="NAME",
         help=f"turn a check off; repeatable: {', '.join(rules.CHECKS)}",
+    )
+    group.add_argument(
+        "--setup",
+        action="append",
+        metavar="SHELL_COMMAND",
+        help="run it before the program, to seed data or write a config file; with {copy} in it,"
+        " once for each copy",
+    )
+    group.add_argument(
+        "--ready",
+        metavar="SHELL_COMMAND",
+        help="faults wait until it exits with 0 (default: until the program has made no new kind"
+        " of call for a second)",
+    )
+    group.add_argument(
+        "--base-port",
+        type=whole(1, 65535),
+        metavar="PORT",
+        help="serve a program with a fixed address on the ports of kvstore local: 2379",
+    )
+    group.add_argument(
+        "--supervised",
+        action="store_true",
+        help="start the program again whenever it exits after a fault; it must stay up after"
+        " healing",
     )
     group.add_argument(
         "--check",
@@ -234,8 +286,8 @@ def _add_program_options(group: argparse._ArgumentGroup) -> None:
         "--timeout",
         type=above_zero,
         metavar="SECONDS",
-        help="time for the first call, and after healing for the exit, the check, or the end of the"
-        " work of --compare (default 30)",
+        help="time for --setup, the first call and --ready, and after healing for the exit, the"
+        " check, or the end of the work of --compare (default 30)",
     )
     group.add_argument(
         "--shrink",
@@ -266,12 +318,20 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
     if unknown:
         hint = "" if unknown[0].startswith("-") else "; write -- before a command"
         made.error(f"unrecognized arguments: {' '.join(unknown)}{hint}")
+    if options.list_faults:
+        print(_fault_lists(), end="")
+        made.exit()
     for name in _FOR_PROGRAMS if command is None else _FOR_WORKLOADS:
         if getattr(options, name) != made.get_default(name):
-            made.error(f"--{name} works only with{'' if command is None else 'out'} -- COMMAND")
+            flag = f"--{name.replace('_', '-')}"
+            made.error(f"{flag} works only with{'' if command is None else 'out'} -- COMMAND")
     options.load, *more = options.load or [None]
     if more:
         made.error("--load runs one command; join several as in 'first & second; wait'")
+    options.setup, *more = options.setup or [None]
+    if more:
+        made.error("--setup runs one command; join several as in 'first && second'")
+    _choose_ports(made, options)
     options.named_faults = options.faults
     named = [*options.faults, *(step.name for step in options.steps or ())]
     needing = [f"the fault {name}" for name in named if name in ONLY_KUBERNETES]
@@ -301,6 +361,20 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
 def _unabbreviated(word: str) -> str:
     flag, equals, value = word.partition("=")
     return _ABBREVIATED.get(flag, flag) + equals + value
+
+
+def _choose_ports(made: argparse.ArgumentParser, options: argparse.Namespace) -> None:
+    if any(flag.lstrip("-").startswith("listen-client-urls") for flag in options.flags):
+        made.error(
+            "--flags: chaos chooses --listen-client-urls itself; for a program with a fixed"
+            " address, pass --base-port 2379 instead"
+        )
+    if options.base_port and options.kubernetes:
+        made.error("--base-port does not work with --kubernetes: the program must use KUBECONFIG")
+    try:
+        options.ports = ports.chosen(options.size, options.base_port)
+    except ValueError as error:
+        made.exit(2, f"{error}\n")
 
 
 def _check_compare(
@@ -377,9 +451,8 @@ def _names(known: Iterable[str]) -> Callable[[str], tuple[str, ...]]:
         for name in chosen:
             if name not in known:
                 close = did_you_mean(meant(name, known))
-                raise argparse.ArgumentTypeError(
-                    f"{name!r} is not one of {', '.join(known)}{close}"
-                )
+                listed = "those in --list-faults" if known is ALL_FAULTS else ", ".join(known)
+                raise argparse.ArgumentTypeError(f"{name!r} is not one of {listed}{close}")
         return chosen
 
     return parse

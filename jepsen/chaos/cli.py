@@ -54,7 +54,8 @@ def main(arguments: Sequence[str]) -> int:
         if options.network == "namespaces" and (why := namespaces.missing()):
             raise UsageError(f"--network=namespaces: {why}")
         if command is not None:
-            program_command.require_programs(command, check=options.check, load=options.load)
+            shell = {name: getattr(options, name) for name in ("check", "load", "setup", "ready")}
+            program_command.require_programs(command, **shell)
         server = _server(options)
         invocation = Invocation(words, options, server, _directory(options.out), command or ())
         return EXIT_CODES[(program_command if command else server_command).execute(invocation)]
@@ -113,7 +114,7 @@ def _directory(out: Path | None) -> Path:
         "check.log",
         "shrink",
     )
-    names += ("reference-1",)
+    names += ("reference-1", "load.log", "setup.log", "setup-1.log", "ready.log", "ready-1.log")
     for path in (directory / name for name in names):
         if path.exists():
             raise UsageError(f"--out: the run would overwrite {path}: choose another folder")

@@ -95,6 +95,7 @@ class Cluster:
         peer_tls: bool = False,
         users: Mapping[str, str | User] | None = None,
         _own_user: OwnUser | None = None,
+        _client_ports: Sequence[int] = (),
     ) -> None:
         """Args:
         size: number of members, 1 to 9.
@@ -130,7 +131,15 @@ class Cluster:
         self.root_password = parsed[ROOT].password if parsed else ""
         self._admin = Admin(self, parsed, partial(send_by_grpc, self))
         self._layout = layout = self._new_layout(
-            directory, links, client_links, network, tls, call_faults, peer_tls, _own_user
+            directory,
+            links,
+            client_links,
+            network,
+            tls,
+            call_faults,
+            peer_tls,
+            _own_user,
+            _client_ports,
         )
         self._clients_made = Clients(self, layout.scheme, parsed)
         self.tls = layout.certificates.client if layout.certificates else None

@@ -45,6 +45,7 @@ class Layout:
         call_faults: bool = False,
         peer_tls: bool = False,
         own_user: OwnUser | None = None,
+        client_ports: Sequence[int] = (),
     ) -> None:
         if call_faults and network == "namespaces":
             raise ValueError("call_faults: faults on calls need network='proxies'")
@@ -56,7 +57,7 @@ class Layout:
         self._require_unused(directory)
         self._directory = directory
         self._between_members, self._to_clients = links, client_links
-        self._peer_tls = peer_tls
+        self._peer_tls, self._client_ports = peer_tls, client_ports
         self._tls_flags: dict[str, list[str]] = {}
         self.scheme = "https" if tls else "http"
         self._advertised_scheme = own_user.scheme if own_user else self.scheme
@@ -110,11 +111,12 @@ class Layout:
 
     def _public_ports(self, number: int) -> tuple[int, int]:
         """Return the client and peer port that others dial, with or without proxies; 0 for any."""
-        return 0, 0
+        return (self._client_ports[number] if number < len(self._client_ports) else 0), 0
 
     def _private_ports(self, count: int) -> list[int]:
         """Return free ports that are not among the public ones."""
-        return free_ports(count)
+        found = free_ports(count + len(self._client_ports))
+        return [port for port in found if port not in self._client_ports][:count]
 
     def _place(self, number: int) -> Place:
         if isinstance(self.links, Namespaces):

@@ -22,6 +22,7 @@ from jepsen.chaos.program.copies import CannotStart
 from jepsen.chaos.program.outcome import Outcome, judge
 from jepsen.chaos.program.output import last_lines
 from jepsen.chaos.program.plan import Plan
+from jepsen.chaos.program.processes import CHECK
 from jepsen.chaos.program.references import Comparison
 from jepsen.chaos.program.work import Goal
 from jepsen.chaos.progress import LinesOnly, Progress
@@ -72,6 +73,10 @@ def execute(invocation: Invocation) -> Validity:
         command=invocation.command,
         check=options.check or "",
         load=options.load or "",
+        setup=options.setup or "",
+        ready=options.ready or "",
+        supervised=options.supervised,
+        ports=options.ports,
         compare=options.compare,
         ignored=options.ignore or (),
         copies=options.copies,
@@ -165,7 +170,7 @@ def _shrink(
 
 def _how(outcome: Outcome) -> tuple[bool, ...]:
     """Tell an exit, a hang and a failed check apart."""
-    return () if outcome.culprit is None else (outcome.culprit.name == trial.CHECK, outcome.hung)
+    return () if outcome.culprit is None else (outcome.culprit.name == CHECK, outcome.hung)
 
 
 def _problem(verdict: Verdict) -> str:

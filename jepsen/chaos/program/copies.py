@@ -44,6 +44,7 @@ class Copy:
         lines: how many it has written, including those that `output` has dropped.
         panics: those in all of these lines.
         crashed: a fault has killed its present or last start.
+        pid: that of the process whose descendants are its own, or 0.
     """
 
     def __init__(
@@ -58,7 +59,7 @@ class Copy:
         self.output: deque[Line] = deque(maxlen=MAX_LINES)
         self.exits: list[Exit] = []
         self.panics = Panics()
-        self.lines = self.logged_bytes = 0
+        self.lines = self.logged_bytes = self.pid = 0
         self.running = self.crashed = False
         self._command, self._environment, self._now = command, environment, now
         self._control: socket.socket | None = None
@@ -76,7 +77,7 @@ class Copy:
         self._control, self.running, self.crashed = control, True, False
         try:
             with theirs:
-                _, self._pipes = await loop.subprocess_exec(
+                process, self._pipes = await loop.subprocess_exec(
                     lambda: _Pipes(self),
                     *_SUPERVISOR,
                     *self._command,
@@ -86,6 +87,7 @@ class Copy:
                     env=self._environment,
                     start_new_session=True,  # Ctrl-C reaches only us
                 )
+            self.pid = process.get_pid()
             kind, _, rest = (await loop.sock_recv(control, 1024)).decode().strip().partition(" ")
         except OSError as error:
             raise CannotStart(f"cannot run {self._command[0]}: {error}") from None
@@ -119,7 +121,7 @@ class Copy:
             self._control = None
         if self._pipes is not None:
             await self._pipes.close()
-            self._pipes = None
+            self._pipes, self.pid = None, 0
 
     def not_found(self) -> list[bytes]:
         """Return the commands that its shell has missed in its last lines."""

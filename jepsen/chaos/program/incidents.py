@@ -28,12 +28,14 @@ class Incidents:
 
     Attributes:
         failed: the recording in which an error was first certain. A later one could differ.
+        last: the latest verdict between two faults.
     """
 
     def __init__(self, plan: Plan, recording: Callable[[], Recording], over: asyncio.Event) -> None:
         self._plan, self._recording, self._over = plan, recording, over
         self._rested_at = 0.0
         self.failed: Recording | None = None
+        self.last: Verdict | None = None
 
     def judge(self) -> Verdict:
         """Judge the run so far. Call it in a thread of its own."""
@@ -46,15 +48,15 @@ class Incidents:
         self._rested_at = time.monotonic() + _REST * (time.monotonic() - began)
         return verdict
 
-    async def await_answers(self, progress: Progress) -> float:
-        """Wait while an incident is open, and end the run at an error. Return the time taken."""
+    async def await_answers(self, progress: Progress) -> None:
+        """Wait while an incident is open, and end the run at an error."""
         began = time.monotonic()
         if not self._plan.strict or began < self._rested_at:
-            return 0.0
+            return
         # Kubernetes' patience is most of a run, so there the faults go on meanwhile.
         longest_s = 0 if self._plan.kubernetes else calm.longest_wait_s(self._plan.patience_s)
         while not self._over.is_set():
-            verdict = await asyncio.to_thread(self.judge)
+            self.last = verdict = await asyncio.to_thread(self.judge)
             if self.failed:
                 self._over.set()
             elif not verdict.awaits_answer or time.monotonic() > began + longest_s:
@@ -64,4 +66,3 @@ class Incidents:
                 rest_s = max(_LOOK_S, self._rested_at - time.monotonic())
                 await asyncio.wait_for(self._over.wait(), rest_s)
         progress.fault("")
-        return time.monotonic() - began

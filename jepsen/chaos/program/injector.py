@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from random import Random
 from typing import Final
 
@@ -13,15 +13,16 @@ from jepsen.chaos.faults import Fault
 from jepsen.chaos.faults.apiserver import RestartApiserver
 from jepsen.chaos.faults.catalogue import Scripted, kind_of
 from jepsen.chaos.nemesis import Nemesis
-from jepsen.chaos.program import schedule
+from jepsen.chaos.program import habits, schedule
 from jepsen.chaos.program.outcome import Outcome
 from jepsen.chaos.program.plan import Plan
 from jepsen.chaos.program.schedule import Timed
 from jepsen.chaos.progress import Progress
 from kvstore.testing import Cluster
-from kvstore.testing.calls.activity import Activity
+from kvstore.testing.calls.activity import Activity, Need
 from kvstore.testing.faults import steps
 from kvstore.testing.faults.backend import Copy
+from kvstore.testing.faults.kind import Kind
 from kvstore.testing.faults.settling import Settling
 from kvstore.testing.kube import faults as request_faults
 from kvstore.testing.kube.control_plane import ControlPlane
@@ -51,10 +52,18 @@ class Injector:
         self._plan, self._cluster, self._plane, self._nemesis = plan, cluster, plane, nemesis
         self._activity, self._copies, self._outcome = activity, copies, outcome
         self._end = 0.0
+        self._met: Mapping[Need, int] | None = None
+        """In a strict run on etcd, when the program has last met each need of its own accord."""
+        self._missed: dict[Need, int] = {}
+        """When a fault last ended that had waited for each in vain."""
         self._settling = Settling(request_faults.proxy(plane), activity) if plane else None
         self._closing_due: float | None = None
         """When the last of the other faults ended, on the monotonic clock."""
         self.is_closing = False
+
+    def learn(self, met: Mapping[Need, int]) -> None:
+        """Take the program's habits, so that the next faults suit them."""
+        self._met = met
 
     async def run(
         self, end: float, progress: Progress, ready: Callable[[], Awaitable[float]]
@@ -93,6 +102,7 @@ class Injector:
                 await self._settle(self._closing_due, progress)
                 self.is_closing = True
             if over.is_set():
+                self._outcome.unspent_s = self._unspent_s(each)
                 return
             if not (paused := self._skips(each.name)):
                 if self._settling:
@@ -100,9 +110,18 @@ class Injector:
                 record = await self._nemesis.inject(self._fault(each), self._seconds(each))
                 if self._settling and record.effect and each.name == "pause-holder":
                     self._settling.note_thaw()
+                if not record.effect and (kind := kind_of(catalogue[each.name])):
+                    self._missed[kind.needs] = record.end
                 if record.effect or not over.is_set():  # or it had no time to hit anything
                     self._outcome.steps.append((each.step, record))
         self.is_closing |= self._closing_due is not None  # also if there was no closing fault
+
+    def _unspent_s(self, following: Timed) -> float:
+        """Return the time that the faults from one on would have taken."""
+        plan = self._plan
+        if plan.steps is None:
+            return max(0.0, self._end - time.monotonic())
+        return sum(s.number >= following.number for s in plan.steps) * (plan.pause_s + plan.fault_s)
 
     async def _settle(self, since: float, progress: Progress) -> None:
         """Wait until no new list and no new leader is due, as either would repair the next fault.
@@ -171,9 +190,19 @@ class Injector:
         plan, kind = self._plan, kind_of(self._plan.catalogue[name])
         if name in plan.named_faults or plan.steps or kind is None:
             return False
-        if need := kind.lacking(self._activity):
+        if need := kind.lacking(self._activity) or self._out_of_habit(kind):
             self._outcome.unfelt[name] = need
         return bool(need)
+
+    def _out_of_habit(self, kind: Kind) -> str:
+        """Return what a fault needs, if the program has done that only at times that are over."""
+        for need in (kind.needs, kind.felt_with, kind.idle_without):
+            if self._met is not None and need in habits.JUDGED and not self._has_habit(need):
+                return f"{need} while it lasts"
+        return ""
+
+    def _has_habit(self, need: Need) -> bool:
+        return self._met is None or self._met.get(need, 0) > self._missed.get(need, 0)
 
     def _seconds(self, each: Timed) -> float:
         if (kind := kind_of(fault := self._plan.catalogue[each.name])) is None:
@@ -190,5 +219,6 @@ class Injector:
         if isinstance(fault, Scripted):
             fault.scene.activity, fault.scene.copies = self._activity, self._copies
             fault.scene.plane, fault.scene.usual_s = self._plane, each.usual_s
+            fault.scene.is_idle = not self._has_habit(Need.CALL)
             fault.scene.may_revoke = "expire-lease" in self._plan.faults and not self._plane
         return fault

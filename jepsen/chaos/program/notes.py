@@ -8,11 +8,12 @@ from itertools import islice
 from typing import Final
 
 from jepsen.chaos.compare.expected import How
-from jepsen.chaos.program import trial
+from jepsen.chaos.program import ports
 from jepsen.chaos.program.copies import LOG_BYTES
 from jepsen.chaos.program.outcome import Outcome
 from jepsen.chaos.program.output import last_words
 from jepsen.chaos.program.plan import Plan
+from jepsen.chaos.program.processes import LOAD
 from kvstore.testing.checks import futile, terms, writes
 from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.faults.calls import SCRATCH_KEY
@@ -20,7 +21,7 @@ from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.recording.run import Recording, Role
 from kvstore.text.words import count, printable
 
-MAX_STEP_DOWNS: Final = 5
+MAX_RESTARTS: Final = 5
 MAX_FAILING_KINDS: Final = 3
 _OUTPUT_NS: Final = NS_PER_S // 4
 """Time after an exit in which its last output arrives."""
@@ -88,12 +89,25 @@ def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
             f"A process has {plan.patience_s:g} s to answer an incident. If yours waits longer on"
             " purpose, raise --patience."
         )
+    if verdict.failure and not outcome.untested:
+        yield from _advice_on_exit(plan, outcome)
     if plan.strict and verdict.validity is Validity.VALID and _watches_in_vain(outcome.recording):
         remedy = "Pass --load with a command that keeps writing there"
-        if load := next((each for each in outcome.processes if each.name == trial.LOAD), None):
+        if load := next((each for each in outcome.processes if each.name == LOAD), None):
             end = load.exits[-1]
             remedy = f"The load {end.text} at {end.time / NS_PER_S:.1f} s; see {load.log}"
         yield f"No watched key changed during the faults, so no event could be lost. {remedy}."
+
+
+def _advice_on_exit(plan: Plan, outcome: Outcome) -> Iterator[str]:
+    if outcome.hung or outcome.culprit is None or outcome.culprit.name not in plan.names:
+        return
+    if not outcome.call_count and not plan.kubernetes:
+        yield f"To reach the cluster, {ports.advice(plan.ports, plan.size)}."
+    elif plan.is_service and not plan.supervised and outcome.hits:
+        yield "If it exits on purpose, for a supervisor to start it again, pass --supervised."
+    elif plan.supervised and outcome.recording.healing is not None:
+        yield "If it needs longer without faults before a start succeeds, raise --patience."
 
 
 def _watches_in_vain(recording: Recording) -> bool:
@@ -116,13 +130,13 @@ def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[
         tried = {step.name for step, _ in outcome.steps} | {*outcome.left_out, *outcome.unfelt}
         if untried := [name for name in faults if name not in tried]:
             notes.append(f"The run ended before these faults came: {', '.join(untried)}.")
-    for copy, end in outcome.stepped_down[:MAX_STEP_DOWNS]:
+    for copy, end in outcome.restarted[:MAX_RESTARTS]:
         last = printable(last_words(copy.output, end.time + _OUTPUT_NS), 200)
         notes.append(
-            f"At {end.time / NS_PER_S:.1f} s, {copy.name} {end.text} after it had lost its Lease,"
+            f"At {end.time / NS_PER_S:.1f} s, {copy.name} {end.text},"
             f" and was started again.{f' Its last line was: {last}' * bool(last)}"
         )
-    if more := len(outcome.stepped_down[MAX_STEP_DOWNS:]):
+    if more := len(outcome.restarted[MAX_RESTARTS:]):
         notes.append(f"The report has {count(more, 'more such exit')}.")
     if whole_from := outcome.recording.whole_from:
         notes.append(f"The report omits the calls of the first {whole_from / NS_PER_S:.0f} s.")

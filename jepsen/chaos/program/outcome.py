@@ -11,12 +11,12 @@ from jepsen.chaos.compare.state import State
 from jepsen.chaos.faults import Fault
 from jepsen.chaos.program.copies import Copy
 from jepsen.chaos.program.plan import Plan
-from kvstore.testing.checks import futile, verdict
+from kvstore.testing.checks import absence, futile, verdict
 from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.faults import failing_writes
 from kvstore.testing.faults.steps import Step
 from kvstore.testing.recording import records
-from kvstore.testing.recording.records import Validity
+from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.recording.run import Exit, Recording
 from kvstore.text.words import count
 
@@ -29,7 +29,8 @@ class Outcome:
         call_count: all calls of the program, including those that the recording has dropped.
         culprit: the process whose output explains the failure.
         hung: it has failed by not exiting.
-        stepped_down: the exits with an error that followed the loss of a Lease.
+        restarted: the exits after which a supervisor has started a copy again.
+        unspent_s: the time of the faults that never came, because the program had exited.
         untested: why the run says nothing about the program, as a clause.
         unfelt: the faults that were skipped, with what the program lacked.
         state: with --compare, the last one, unless the run has failed before.
@@ -45,7 +46,8 @@ class Outcome:
     call_count: int = 0
     culprit: Copy | None = None
     hung: bool = False
-    stepped_down: list[tuple[Copy, Exit]] = field(default_factory=list)
+    restarted: list[tuple[Copy, Exit]] = field(default_factory=list)
+    unspent_s: float = 0.0
     untested: str = ""
     unfelt: dict[str, str] = field(default_factory=dict)
     left_out: dict[str, str] = field(default_factory=dict)
@@ -86,13 +88,23 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
         return replace(judged, validity=Validity.UNKNOWN), f"Unknown: {outcome.untested}."
     if judged.validity is Validity.INVALID:
         return judged, f"Invalid: {judged.reason}."
-    if why := _unproven(outcome, named, judged) or _closed_in_vain(plan, outcome):
+    why = _unproven(outcome, named, judged) or _closed_in_vain(plan, outcome)
+    if away := _absence(plan, outcome, judged):
+        why = f"{away.fact}, and {why}" if why else f"{away.fact}; {away.advice}"
+    if why:
         unknown = replace(judged, validity=Validity.UNKNOWN)
         return unknown, f"Unknown: the program passed, but {why}."
     hits = [fault.name for _, fault in outcome.hits]
     tried = f"{count(len(hits), 'fault')} of {count(len(set(hits)), 'kind')}"
     calls = count(outcome.call_count, "call")
     return judged, f"Valid: the program passed, with {calls} under {tried}."
+
+
+def _absence(plan: Plan, outcome: Outcome, judged: Verdict) -> absence.Absence | None:
+    if plan.compare:  # the same state proves that it has done its work
+        return None
+    unspent_ns = round(outcome.unspent_s * NS_PER_S)
+    return absence.find(judged.run, unspent_ns=unspent_ns, is_service=plan.is_service)
 
 
 def _with_differences(judged: Verdict, outcome: Outcome) -> Verdict:

@@ -23,6 +23,7 @@ class Plan:
     """``kvstore chaos --help`` explains the settings.
 
     Attributes:
+        ports: the client ports of --base-port.
         manifests: the objects of --apply.
         ignored: the patterns of --ignore.
         first: the faults that begin each round, in this order.
@@ -35,6 +36,10 @@ class Plan:
     command: Sequence[str]
     check: str
     load: str = ""
+    setup: str = ""
+    ready: str = ""
+    supervised: bool = False
+    ports: Sequence[int] = ()
     compare: bool = False
     ignored: Sequence[str] = ()
     copies: int
@@ -66,10 +71,16 @@ class Plan:
         """That of the URLs which the program gets."""
         return "https" if self.cluster.get("tls") else "http"
 
+    @property
+    def is_service(self) -> bool:
+        """Whether the run has a verdict without the program's exit."""
+        return bool(self.check or self.strict or self.supervised)
+
     def cluster_options(self) -> dict[str, Any]:
         """Return all arguments for `Cluster`."""
         name, _, password = self.user.partition(":")
         options = self.cluster | {"call_faults": True, "users": {name: password} if name else None}
+        options["_client_ports"] = self.ports
         if self.kubernetes:  # the members hold its Secrets, and any local user can dial them
             options |= {"tls": "mutual", "peer_tls": True, "_own_user": OwnUser(self.scheme)}
         return options
@@ -84,10 +95,14 @@ class Plan:
         """Those of the copies."""
         return [f"copy {n}" for n in range(1, self.copies + 1)] if self.copies > 1 else [PROGRAM]
 
+    def numbered(self, name: str, number: int) -> str:
+        """Return the name of a command that runs once for each copy."""
+        return f"{name} {number}" if self.copies > 1 else name
+
     def connect(
         self,
         cluster: Cluster,
-        name: str,
+        endpoints: Sequence[str],
         command: Sequence[str],
         number: int,
         more: Mapping[str, str],
@@ -97,9 +112,6 @@ class Plan:
         Args:
             more: variables in addition to etcdctl's.
         """
-        assert cluster.calls is not None
-        # Its own ports tell whose call it is. A single program gets the advertised ones.
-        endpoints = cluster.endpoints if name == PROGRAM else cluster.calls.endpoints(name)
         urls = [f"{self.scheme}://{endpoint}" for endpoint in endpoints]
         values = {"endpoints": ",".join(endpoints), "urls": ",".join(urls), "copy": str(number)}
         for placeholder, value in values.items():

@@ -41,6 +41,7 @@ class Need(StrEnum):
     CALL = "a call"
     WRITE = "a write"
     WATCH = "a watch"
+    EVENT = "a change of a watched key"
     LEASE = "a lease"
     LEASED_KEY = "a leased key"
     RELEASE = "the release of a leased key"

@@ -38,13 +38,19 @@ class _Member:
 
 
 class CallProxy(Control):
-    """One port for each member. All public methods may be called from any other thread."""
+    """One port for each member. All public methods may be called from any other thread.
+
+    Attributes:
+        identify: if set, returns the caller that has dialed an advertised port, or "". It gets the
+            two ends of the connection, and may block.
+    """
 
     def __init__(self, certificates: Certificates | None, own_user: OwnUser | None = None) -> None:
         """The clients of `own_user` need no certificate, even though the members demand one."""
         raise_open_files(OPEN_MAX)  # each connection takes two
         self._tls = Contexts(certificates, optional=bool(own_user)) if certificates else None
         self.own_user = own_user
+        self.identify: Callable[[Address, Address], str] | None = None
         super().__init__()
         self._members: list[_Member] = []
         self._ports: list[int] = []
@@ -131,6 +137,9 @@ class CallProxy(Control):
 
     async def _relay(self, member: _Member, caller: str, client: Accepted) -> None:
         reader, writer = client
+        source, target = writer.get_extra_info("peername"), writer.get_extra_info("sockname")
+        if caller == PROGRAM and self.identify and source:
+            caller = await asyncio.to_thread(self.identify, source, target) or caller
         connection = Connection(caller, member.name, partial(connections.reset, writer))
 
         def start(head: Head, near: Stream, far: Stream) -> Coroutine[Any, Any, None]:
@@ -139,7 +148,6 @@ class CallProxy(Control):
         session = writer.get_extra_info("ssl_object")
         context = self._tls.for_dialing(session) if self._tls and session else None
         has_certificate = bool(session and session.getpeercert())
-        source, target = writer.get_extra_info("peername"), writer.get_extra_info("sockname")
         first = await reader.readexactly(connections.FIRST_BYTES)
         if self._tls and self.own_user and not has_certificate:
             if source is None or not await self.own_user.has_dialed(source, target):

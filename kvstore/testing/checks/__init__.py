@@ -4,10 +4,12 @@ verdict     `judge`, which chaos and the simulation both call
 rules       one file for each check
 finding     what a check reports
 patience    the time that a process has to answer an incident
+absence     a program that was gone or silent for most of the faults
 calm        how long a run goes on after healing
 run         the recording with the indexes that checks share
 leased_keys how long each of them lasted
 reloads     whether a process started afresh after a lost watch
+temporary_watches  whether a watch may have served one job
 terms       who held each Lease of Kubernetes
 writes      which requests to kube-apiserver are a controller's work
 futile      requests to kube-apiserver that never worked

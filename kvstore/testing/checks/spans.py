@@ -53,3 +53,14 @@ class _Starts:
 
     def first(self, through: int) -> int:
         return self._earliest[bisect_left(self._throughs, through)]
+
+
+class Times:
+    """A fixed set of moments."""
+
+    def __init__(self, times: Iterable[int]) -> None:
+        self._times = [*sorted(times), NEVER]
+
+    def after(self, time: int) -> int:
+        """Return the first one from a moment on, or NEVER."""
+        return self._times[bisect_left(self._times, min(time, NEVER))]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from kvstore.testing.checks.finding import Finding, Found, Level
@@ -27,7 +27,7 @@ class Verdict:
     """The outcome of a run.
 
     Attributes:
-        history: that of the keys, as far as the checks could judge it.
+        run: the recording, as far as the checks could judge it.
         reason: why it is not valid, as a clause.
         failure: how a process has failed, as a clause.
         errors: the checks that have found one, if they count.
@@ -38,7 +38,7 @@ class Verdict:
     """
 
     validity: Validity
-    history: KeyHistory
+    run: Run = field(repr=False)
     reason: str = ""
     failure: str = ""
     errors: Sequence[str] = ()
@@ -47,6 +47,11 @@ class Verdict:
     notes: Sequence[str] = ()
     wait_ns: int = 0
     awaits_answer: bool = False
+
+    @property
+    def history(self) -> KeyHistory:
+        """That of the keys."""
+        return self.run.history
 
     @property
     def failed_check(self) -> str:
@@ -89,7 +94,7 @@ def judge(
     notes = _notes(run, still_open) if strict and validity is Validity.VALID else []
     return Verdict(
         validity=validity,
-        history=run.history,
+        run=run,
         reason=reason,
         failure=failure,
         errors=[each.check for each in errors],

@@ -37,7 +37,8 @@ def _member(scene: Scene) -> int:
         raise FaultMissed("no member runs")
     used = [n for n in active if cluster.members[n].name == scene.activity.member]
     others = used or [n for n in active if n != leader] or active
-    number = leader if role == "leader" and leader is not None else others[0]
+    hits_leader = role == "leader" and not scene.is_idle
+    number = leader if hits_leader and leader is not None else others[0]
     scene.targets.append(cluster.members[number].name)
     return number
 
@@ -65,7 +66,7 @@ def kill(scene: Scene) -> Script:
     yield scene.cluster.kill(_member(scene))
 
 
-@kind(Reach.MEMBERS, method=members.pause, mixes=_EVERY_MIX)
+@kind(Reach.MEMBERS, method=members.pause, mixes=_EVERY_MIX, idle_without=Need.CALL)
 def pause(scene: Scene) -> Script:
     """Freeze the leader or a follower."""
     yield scene.cluster.pause(_member(scene))
@@ -90,7 +91,7 @@ def partition(scene: Scene) -> Script:
     yield links.partition(scene.cluster, [_member(scene)])
 
 
-@kind(Reach.MEMBERS, method=links.cut, requires=Requires.LINKS, weight=0.5)
+@kind(Reach.MEMBERS, method=links.cut, requires=Requires.LINKS, idle_without=Need.CALL, weight=0.5)
 def cut(scene: Scene) -> Script:
     """Cut one direction between the leader and a follower."""
     cluster, member = scene.cluster, _member(scene)
@@ -100,7 +101,14 @@ def cut(scene: Scene) -> Script:
     yield links.cut(cluster, *scene.random.sample([member, other], 2))
 
 
-@kind(Reach.MEMBERS, method=links.slow, mixes=_EVERY_MIX, requires=Requires.DELAYS, weight=0.5)
+@kind(
+    Reach.MEMBERS,
+    method=links.slow,
+    mixes=_EVERY_MIX,
+    requires=Requires.DELAYS,
+    idle_without=Need.CALL,
+    weight=0.5,
+)
 def slow(scene: Scene) -> Script:
     """Delay the links of the leader or a follower by 0.1 to 0.2 s."""
     yield links.slow(scene.cluster, _member(scene), LINK_DELAY_S, LINK_DELAY_S)
@@ -128,7 +136,13 @@ def delay(scene: Scene) -> Script:
 
 
 # A program cannot tell a short silence from an election.
-@_on_calls(method=calls.silence_watch, mixes=_EVERY_MIX, needs=Need.WATCH, length=5)
+@_on_calls(
+    method=calls.silence_watch,
+    mixes=_EVERY_MIX,
+    needs=Need.WATCH,
+    idle_without=Need.EVENT,
+    length=5,
+)
 def silence_watch(scene: Scene) -> Script:
     """Silence all open watches, for five times as long as other faults last."""
     yield (yield from soon(partial(calls.silence_watch, scene.cluster)))

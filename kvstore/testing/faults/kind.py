@@ -65,6 +65,7 @@ class Scene:
         plane: the Kubernetes whose client the program is, if it is one.
         targets: the names of the members that the script has chosen so far.
         usual_s: how long a fault of the usual length lasts, for a script that keeps its own time.
+        is_idle: the program only waits for its member, so no fault on another one reaches it.
         on_incident: the script calls it before an incident, with a test of whether that has come.
     """
 
@@ -78,6 +79,7 @@ class Scene:
     plane: ControlPlane | None = None
     targets: list[str] = field(default_factory=list)
     usual_s: float = 0.0
+    is_idle: bool = False
     on_incident: Callable[[Callable[[], object]], None] = lambda _: None
 
 
@@ -114,6 +116,7 @@ class Kind:
         as_root: that method calls the cluster as root.
         needs: without this it has nothing to hit.
         felt_with: without this it takes effect, but the program cannot notice.
+        idle_without: unless this keeps happening, it is in force and nothing meets it.
         weight: how often the simulation draws it.
         length: how long it stays in force, as a multiple of the usual time.
         aimed: it tries one place in the program, so it has to come more often.
@@ -137,6 +140,7 @@ class Kind:
     """The workloads whose checks would blame the server for it."""
     needs: Need = Need.NOTHING
     felt_with: Need = Need.NOTHING
+    idle_without: Need = Need.NOTHING
     weight: float = 1.0
     length: float = 1.0
     aimed: bool = False

@@ -106,10 +106,10 @@ class _Symptoms:
         self._members = {call.member for call in calls}
         self._first_call = calls[0].start if calls else math.inf
         self._first_lease = next((c.start for c in calls if c.lease or c.renewals), math.inf)
-        self._disturbed = _Periods(filter(None, map(_disturbance, calls)))
-        self._alarm_reads = _Periods.of(call for call in calls if call.method in _SHOW_ALARMS)
-        self._watches = _Periods.of(call for call in calls if call.watches)
-        self._crashes = _Periods((end.time, end.time) for end in process.exits if end.failed)
+        self._disturbed = Periods(filter(None, map(_disturbance, calls)))
+        self._alarm_reads = Periods.of(call for call in calls if call.method in _SHOW_ALARMS)
+        self._watches = Periods.of(call for call in calls if call.watches)
+        self._crashes = Periods((end.time, end.time) for end in process.exits if end.failed)
         # If refused connections are recorded, they are failed calls, and need no inference.
         self._outages = _Outages(() if has_refusals else calls)
 
@@ -148,14 +148,16 @@ class _Symptoms:
         return is_party and (self._lost_service(fault) or crashed)
 
 
-class _Periods:
+class Periods:
+    """A fixed set of periods."""
+
     def __init__(self, periods: Iterable[tuple[int, int]]) -> None:
         ordered = sorted(periods)
         self._starts = [start for start, _ in ordered]
         self._latest_ends = list(accumulate((end for _, end in ordered), max))
 
     @classmethod
-    def of(cls, calls: Iterable[Call]) -> _Periods:
+    def of(cls, calls: Iterable[Call]) -> Periods:
         """Return the periods in which calls were open."""
         return cls((call.start, call.end) for call in calls)
 
@@ -173,7 +175,7 @@ class _Outages:
         for one, following in pairwise(calls):
             if one.member != following.member:
                 moves[one.member].append((following.start, following.start))
-        self._moves = {member: _Periods(times) for member, times in moves.items()}
+        self._moves = {member: Periods(times) for member, times in moves.items()}
         gaps = list(pairwise(call.start for call in calls))
         long_ns = max(SLOW_NS, 3 * median_low([end - start for start, end in gaps] or [0]))
         self._silences = [(start, end) for start, end in gaps if end - start > long_ns]

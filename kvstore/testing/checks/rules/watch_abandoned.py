@@ -45,7 +45,7 @@ def find(run: Run) -> Iterator[Finding]:
 class _Watches:
     def __init__(self, run: Run, life: Life) -> None:
         self._run, self._life, self._temporary = run, life, TemporaryWatches(run, life)
-        futile = dict.fromkeys(_futile(life))
+        self._futile = futile = dict(_futile(life))
         watches = [_use(watch) for watch, _ in life.watches if watch not in futile]
         reads = list(_read_uses(run, life))
         self._reads, self._uses = Uses(reads), Uses([*watches, *reads])
@@ -147,7 +147,8 @@ class _Watches:
         if missed is not None and missed.time <= due and not is_covered:
             what = f", and missed the events from {quoted(missed.key)} at revision"
             what += f" {missed.revision} on"
-        fault = run.causes.of_call(stream, watch.end)
+        lost, lost_stream = self._futile.get(watch, (watch, stream))
+        fault = run.causes.of_call(lost_stream, lost.end)
         return Finding(
             level=level,
             who=life.process.name,
@@ -190,18 +191,18 @@ def _only_guards_a_write(read: Read) -> bool:
     return bool(operations) and not any(each.span.overlaps(read.span) for each in operations)
 
 
-def _futile(life: Life) -> Iterator[Watch]:
-    """Yield the watches that asked for a revision after the server had called it compacted.
+def _futile(life: Life) -> Iterator[tuple[Watch, tuple[Watch, Call]]]:
+    """Yield the watches that asked for a revision after another had learned that it is compacted.
 
     The first such request is an answer like any other, since the process cannot know better.
     """
-    told: dict[Span, Watch] = {}
-    for watch, _ in life.watches:
-        last = told.get(watch.span)
+    told: dict[Span, tuple[Watch, Call]] = {}
+    for watch, stream in life.watches:
+        last, _ = told.get(watch.span, (None, None))
         knew = last is not None and last.end <= watch.start
         compacted = max(last.start_revision, last.last + 1) if last and knew else 0
         at_once = watch.end - watch.start < REACTION_NS and watch.last < watch.start_revision
         if at_once and watch.broken and 0 < watch.start_revision <= compacted:
-            yield watch
+            yield watch, told[watch.span]
         elif watch.ending is Ending.COMPACTED:
-            told[watch.span] = watch
+            told[watch.span] = watch, stream

@@ -17,8 +17,8 @@ from tests.jepsen.programs import chaos_here
 
 QUICK = ("--seed=1", "--size=1", "--fault-seconds=0.3", "--pause-seconds=0.5")
 WRITER = "while :; do etcdctl put jobs/$((n += 1)) new; sleep 0.2; done &"
-GRPC = f"{WRITER} while :; do etcdctl watch --prefix jobs/; done"
-"""It watches from "now" again whenever its watch is compacted."""
+GRPC = f"{WRITER} etcdctl get --prefix jobs/; while :; do etcdctl watch --prefix jobs/; done"
+"""It lists only once, and watches from "now" again whenever its watch is compacted."""
 GATEWAY = """if True:
     import contextlib, os, ssl, threading
     from urllib.request import urlopen

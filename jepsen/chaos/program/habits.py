@@ -1,0 +1,86 @@
+"""Finds what a program does of its own accord, so that a strict run can skip the other faults.
+
+A call of its start or of a recovery does not count: it will not come again while, say, `fail` is in
+force. The faults that aim at a recovery are there for such calls.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from kvstore.testing.calls.activity import Need
+from kvstore.testing.calls.rules import WRITES
+from kvstore.testing.checks.run import Life, Run
+from kvstore.testing.checks.spans import Times
+from kvstore.testing.faults.calls import SCRATCH_KEY
+from kvstore.testing.recording.calls import WAITING, Action, Call
+from kvstore.testing.recording.causes import Periods
+from kvstore.testing.recording.records import NS_PER_S
+
+JUDGED: Final = (Need.CALL, Need.WRITE, Need.RELEASE, Need.EVENT, Need.WATCH, Need.LEASE)
+"""The needs about which `last_met` tells."""
+_AFTERMATH_NS: Final = NS_PER_S
+"""Time after a step of a recovery in which a call still belongs to it."""
+_LONGEST_NS: Final = 10 * NS_PER_S
+"""A recovery that has not come by then was given up."""
+_LATELY_NS: Final = 5 * NS_PER_S
+"""A program that has had a watch or a lease so recently may have the next one soon."""
+
+
+def last_met(run: Run, started: int) -> dict[Need, int]:
+    """Return when the program has last met each need, after its start had ended at `started`."""
+    met, now = dict[Need, int](), run.recording.end
+    since = started + _AFTERMATH_NS // 4  # the start's last kind of call often comes in a burst
+    for life in run.lives:
+        recoveries = Periods(_recoveries(life))
+        for time, need in (*_of_calls(life), *_of_events(run, life)):
+            if time > max(since, met.get(need, 0)) and not recoveries.meet(time, time):
+                met[need] = time
+        if any(watch.first and watch.end > now - _LATELY_NS for watch, _ in life.watches):
+            met[Need.WATCH] = now
+        leases = (*life.grants.values(), *(own[-1][0] for own in life.renewals.values()))
+        if any(each.time + (each.ttl or 0) * NS_PER_S > now - _LATELY_NS for each in leases):
+            met[Need.LEASE] = now
+    return met
+
+
+def _of_calls(life: Life) -> Iterator[tuple[int, Need]]:
+    for call in life.calls:
+        yield from ((renewal.time, Need.CALL) for renewal in call.renewals[-1:] if renewal.ttl)
+        # Plain HTTP and health checks pass the proxy without faults.
+        is_etcds = call.method != "Check" and not call.method.startswith("/")
+        if call.answered and is_etcds and not (call.watches or call.renewals):
+            yield from ((call.start, need) for need in _needs(call))
+
+
+def _needs(call: Call) -> Iterator[Need]:
+    yield Need.CALL
+    if call.method in WRITES and (call.revision or call.method != "Txn"):
+        yield Need.WRITE
+    if call.method == "LeaseRevoke" or any(op.action is Action.DELETE for op in call.operations()):
+        yield Need.RELEASE
+
+
+def _of_events(run: Run, life: Life) -> Iterator[tuple[int, Need]]:
+    """The events that faults cause do not count."""
+    for watch in {watch.span: watch for watch, _ in life.watches}.values():
+        for change in run.events(watch, 0):
+            is_expiry = change.value is None and run.causes.of_expiry(life.process, change.time)
+            if change.key != SCRATCH_KEY and not is_expiry:
+                yield change.time, Need.EVENT
+
+
+def _recoveries(life: Life) -> Iterator[tuple[int, int]]:
+    """Yield the periods from each incident until the process has answered it."""
+    watched = Times(watch.start for watch, _ in life.watches if watch.first)
+    leased = Times(call.start for call in life.calls if call.answered and call.leases())
+    losses = [(watch.end, watched) for watch, _ in life.watches if watch.broken]
+    losses += [(life.told_of_end(lease), leased) for lease in life.renewals]
+    for time, answers in losses:
+        yield time, min(answers.after(time), time + _LONGEST_NS) + _AFTERMATH_NS
+    # A retry is not a habit either. If it is one, the call will come again.
+    answered = Times(call.start for call in life.calls if call.answered)
+    for call in life.calls:
+        if call.failed and call.method not in WAITING:
+            yield call.start, answered.after(call.end)

@@ -1,0 +1,56 @@
+"""The fixed client ports of ``--base-port``."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Sequence
+from typing import Final
+
+from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local_cluster.ports import DEFAULT_BASE_PORT, client_ports
+from kvstore.system.ports import require_free
+
+HOST: Final = "127.0.0.1"
+
+
+def chosen(size: int, base_port: int | None) -> Sequence[int]:
+    """Return those of ``kvstore local``, or none. Raises ValueError if one cannot be served."""
+    try:
+        ports = client_ports(size, base_port) if base_port else []
+    except LocalError as error:
+        raise ValueError(str(error)) from None
+    for port in ports:
+        if (why := _obstacle(port)) == errno.EADDRINUSE:
+            raise ValueError(
+                f"--base-port: port {port} is in use, and the program would reach whatever listens"
+                " there. Stop that, or choose another port for both"
+            )
+        if why:
+            raise ValueError(f"--base-port: cannot listen on port {port}; choose one above 1023")
+    return ports
+
+
+def advice(ports: Sequence[int], size: int) -> str:
+    """Tell where a program that has made no call should find the cluster."""
+    given = "ETCDCTL_ENDPOINTS, or {endpoints} in its arguments"
+    if ports:
+        return f"it must use {HOST}:{ports[0]}, {given}"
+    taken = [port for port in client_ports(size, DEFAULT_BASE_PORT) if _obstacle(port)]
+    first = f"stop the server on port {taken[0]}, which it may have used, and " if taken else ""
+    return (
+        f"it must use {given}. If its address is fixed, {first}pass --base-port {DEFAULT_BASE_PORT}"
+    )
+
+
+def _obstacle(port: int) -> int:
+    """Return the errno that keeps the proxy from being the only server on a port, or 0."""
+    try:
+        require_free(HOST, port)
+    except OSError as error:
+        return error.errno or errno.EADDRINUSE
+    try:  # clients try IPv6 first for the name localhost
+        socket.create_server(("::1", port), family=socket.AF_INET6).close()
+    except OSError as error:
+        return errno.EADDRINUSE * (error.errno == errno.EADDRINUSE)  # or there is no IPv6
+    return 0

@@ -1,0 +1,106 @@
+"""Decides whether a copy that has exited starts again, as its supervisor would."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from jepsen.chaos.nemesis import Nemesis
+from jepsen.chaos.program.copies import Copy
+from jepsen.chaos.program.kubernetes import Deployment
+from jepsen.chaos.program.outcome import Outcome
+from jepsen.chaos.program.plan import Plan
+from jepsen.chaos.progress import Progress
+from kvstore.testing.calls.activity import Activity
+from kvstore.testing.recording.records import NS_PER_S
+from kvstore.testing.recording.run import Exit
+
+STABLE_S: Final = 10.0
+"""A supervised copy has recovered once it has run for this long after healing."""
+CRASH_LOOP: Final = 3
+"""So many exits after healing are one, if the last start had no excuse."""
+MAX_LEASE_S: Final = 60
+"""Longest TTL that excuses a start: a key of its last life can keep a copy from working."""
+
+
+class Restarts:
+    """Those of one trial.
+
+    Attributes:
+        healing: when the faults were over, once they are.
+        last_at: when a copy was last started again, on the monotonic clock.
+    """
+
+    def __init__(
+        self,
+        plan: Plan,
+        deployment: Deployment | None,
+        nemesis: Nemesis,
+        activity: Activity,
+        outcome: Outcome,
+        progress: Progress,
+        fail: Callable[[Copy, str], None],
+    ) -> None:
+        self._plan, self._deployment, self._nemesis = plan, deployment, nemesis
+        self._activity, self._outcome = activity, outcome
+        self._progress, self._fail = progress, fail
+        self.healing: int | None = None
+        self.last_at = 0.0
+
+    def follows(self, copy: Copy, code: int) -> bool:
+        """Return whether a restart follows the exit that a copy has just made, and record that."""
+        if not (copy.crashed or self._stepped_down(copy, code) or self._is_supervised(copy, code)):
+            return False
+        self.last_at = time.monotonic()
+        return True
+
+    def unstable_s(self, copies: Sequence[Copy], now: int) -> float:
+        """Return for how much longer the copies have to run before they have recovered."""
+        assert self.healing is not None
+        since = max([self.healing, *(end.time for copy in copies for end in copy.exits[-1:])])
+        return max(0.0, STABLE_S - (now - since) / NS_PER_S)
+
+    def _stepped_down(self, copy: Copy, code: int) -> bool:
+        """Return whether a controller has exited because it had lost its Lease."""
+        plan = self._plan
+        if not (code or plan.is_service or plan.compare):
+            return False  # the run waits for just this exit
+        if not (self._deployment and self._deployment.has_lost_lease(copy, self.healing)):
+            return False
+        self._excuse(copy, " after it had lost its Lease", noted=bool(code))
+        return True
+
+    def _is_supervised(self, copy: Copy, code: int) -> bool:
+        plan, nemesis = self._plan, self._nemesis
+        is_the_work = plan.compare and not (plan.load or plan.kubernetes)
+        has_finished = not code and (plan.loop or is_the_work)
+        after_a_fault = nemesis.current or any(fault.effect for fault in nemesis.injected)
+        if not plan.supervised or has_finished or not after_a_fault:
+            return False
+        if not (exits := self._crash_loop(copy)):
+            self._excuse(copy, "", noted=True)
+            return True
+        end = copy.exits[-1]
+        times = f"{exits} times after healing"
+        if code:
+            copy.exits[-1] = replace(end, text=f"{end.text} in a crash loop, {times}")
+        else:  # on the wire, a service that gives up looks like a job that is done
+            self._fail(copy, f"the program {end.text} {times}; if it is a job, also pass --loop")
+        return False
+
+    def _crash_loop(self, copy: Copy) -> int:
+        """Return the number of a copy's exits since healing if they are a crash loop, or 0."""
+        if self.healing is None:
+            return 0
+        exits = [end.time for end in copy.exits if end.time > self.healing]
+        excused_s = self._plan.patience_s + min(self._activity.ttl_s, MAX_LEASE_S)
+        is_loop = len(exits) >= CRASH_LOOP and exits[-2] > self.healing + excused_s * NS_PER_S
+        return len(exits) * is_loop
+
+    def _excuse(self, copy: Copy, why: str, *, noted: bool) -> None:
+        end = copy.exits[-1] = Exit(copy.exits[-1].time, copy.exits[-1].text + why)
+        self._progress.say(f"{end.time / NS_PER_S:7.1f} s  {copy.name} {end.text}")
+        if noted:
+            self._outcome.restarted.append((copy, end))

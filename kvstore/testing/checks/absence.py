@@ -1,0 +1,151 @@
+"""Finds a program that was gone or silent for most of the faults, which then tested nothing.
+
+A job that has finished is gone too, but it has got over its faults. A service that has quit has
+not: its last incident is still open.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import accumulate
+from typing import Final, NamedTuple
+
+from kvstore.testing.checks.patience import REACTION_NS
+from kvstore.testing.checks.run import Life, Run, when
+from kvstore.testing.checks.spans import NEVER, Times
+from kvstore.testing.recording.calls import STREAMS, Action, Call
+from kvstore.testing.recording.records import NS_PER_S, Fault
+from kvstore.testing.recording.run import Role
+
+_PROBES: Final = ("Check", "Status", "MemberList")
+"""Client libraries send these by themselves, also after the program's own work has died."""
+_FINISHED: Final = "exited with code 0"
+_GIVING_UP: Final = 3
+"""So many failures in a row are retries."""
+
+
+class Absence(NamedTuple):
+    """Two clauses: since when the program was away, and what its user can do."""
+
+    fact: str
+    advice: str
+
+
+class _Setback(NamedTuple):
+    """An incident or a failed call. `overcome` is when the process had got over it, or NEVER."""
+
+    time: int
+    kind: str
+    overcome: int
+    fault: Fault | None
+
+
+def find(run: Run, *, unspent_ns: int, is_service: bool) -> Absence | None:
+    """Args: unspent_ns: the time of the faults that never came, because the program had exited."""
+    recording = run.recording
+    if not recording.faults or recording.healing is None or run.since:
+        return None
+    first, last = recording.faults[0].start, recording.healing + unspent_ns
+    start, end = max(_silences(run), key=lambda gap: min(gap[1], last) - max(gap[0], first))
+    share = (min(end, last) - max(start, first)) / max(1, last - first)
+    if share <= 0.5 or not (unspent_ns or _misses_a_fault(run, start, end)):
+        return None
+    lives = list({life.process.name: life for life in run.lives}.values())
+    exits = [life.process.exits[-1] for life in lives if not life.running]
+    has_exited = len(exits) == len(lives) and all(each.text == _FINISHED for each in exits)
+    still_open = [_open_setback(run, life, is_service=is_service) for life in lives]
+    if end == NEVER and has_exited and not all(still_open):
+        return None
+    fault = next((each.fault for each in still_open if each and end == NEVER), None)
+    missed = f"so it missed {share:.0%} of the time of the faults"
+    if end < NEVER:
+        fact = f"it made no call from {start / NS_PER_S:.1f} to {end / NS_PER_S:.1f} s, {missed}"
+        return Absence(fact, "give it work with --load, or let it call more often")
+    if has_exited and unspent_ns:
+        fact = f"it quit {when(max(each.time for each in exits), fault)}, {missed}"
+        return Absence(fact, "pass --supervised if it is a service, or --loop if it is a job")
+    fact = f"it fell silent {when(start, fault)}, {missed}"
+    return Absence(fact, "see whether an error has ended its work, or give it work with --load")
+
+
+def _silences(run: Run) -> Iterator[tuple[int, int]]:
+    """Yield the periods in which no copy had a call open. The last ends with NEVER."""
+    copies = (p for p in run.recording.processes if p.role in (Role.PROGRAM, Role.SHARED))
+    calls = [call for copy in copies for call in copy.calls]
+    own = [call for call in calls if not _is_probe(call)] or calls
+    periods = sorted(period for call in own for period in _busy(call)) or [(0, 0)]
+    ends = accumulate((end for _, end in periods), max)
+    yield from zip(ends, [*(start for start, _ in periods[1:]), NEVER], strict=True)
+
+
+def _is_probe(call: Call) -> bool:
+    return call.method in _PROBES or call.method.startswith("/")
+
+
+def _busy(call: Call) -> list[tuple[int, int]]:
+    """A client may keep a stream open that has no watch or lease any more."""
+    if call.method in ("Watch", "LeaseKeepAlive"):
+        renewals = [(each.time, each.time) for each in call.renewals]
+        return renewals + [(watch.start, watch.end) for watch in call.watches]
+    return [(call.start, call.end)]
+
+
+def _misses_a_fault(run: Run, start: int, end: int) -> bool:
+    """A fault can be the reason for a silence, as when the only member is down."""
+    copies = [life.process for life in run.lives]
+    felt = run.causes.touching(copies, start if end == NEVER else end)
+    return any(start < f.start and f.end < end and f not in felt for f in run.recording.faults)
+
+
+def _open_setback(run: Run, life: Life, *, is_service: bool) -> _Setback | None:
+    """Return the first of those that have ended a process's work, if any have."""
+    own_keys = {each.claim.key for each in run.leased_keys[life]}
+    tries = [call for call in life.calls if _is_work(call, own_keys)]
+    work = [call for call in tries if call.answered]
+    last_work = max((call.start for call in work), default=0)
+    setbacks = sorted(_setbacks(run, life, tries), key=lambda each: each.time)
+    for kind in dict.fromkeys(each.kind for each in setbacks):
+        streaks: dict[int, list[_Setback]] = {}
+        for each in (each for each in setbacks if each.kind == kind):
+            streaks.setdefault(each.overcome, []).append(each)
+        if not (final := streaks.pop(NEVER, [])):
+            continue
+        # Another thread may work on while a service shuts down.
+        is_last = final[-1].time > last_work or final[0].time > life.end - REACTION_NS
+        # A job that shrugs errors off may well end with one. A service has then given up.
+        longest = max(map(len, streaks.values()), default=0)
+        has_given_up = is_service and len(final) >= _GIVING_UP and len(final) > longest
+        if is_last and (not streaks or has_given_up):
+            return final[0]
+    return None
+
+
+def _setbacks(run: Run, life: Life, tries: list[Call]) -> Iterator[_Setback]:
+    worked = Times(call.start for call in tries if call.answered)
+    for call in tries:
+        if call.failed:
+            fault = run.causes.of_call(call, call.end)
+            yield _Setback(call.end, "call", worked.after(call.end), fault)
+    reads = (read.call.start for read in life.reads)
+    resumed = Times([*reads, *(watch.start for watch, _ in life.watches if watch.first)])
+    for watch, stream in life.watches:
+        if watch.broken:
+            fault = run.causes.of_call(stream, watch.end)
+            yield _Setback(watch.end, watch.ending, resumed.after(watch.end), fault)
+    granted = Times(grant.time for grant in life.grants.values())
+    expired = (each for each in run.leased_keys[life] if each.last and each.last.expired)
+    ends = {each.claim.lease: each.end for each in expired if each.end <= life.end}
+    for lease in life.renewals:
+        told = life.told_of_end(lease)
+        # One that was not told may still have seen its key go.
+        if (time := ends.get(lease, NEVER) if told == NEVER else told) < NEVER:
+            since = min(time, ends.get(lease, NEVER))
+            fault = run.causes.of_expiry(life.process, since)
+            yield _Setback(time, "lease", granted.after(since), fault)
+
+
+def _is_work(call: Call, own_keys: set[bytes]) -> bool:
+    """A process that quits may still give up its leased keys."""
+    releases = any(op.action is Action.DELETE and op.key in own_keys for op in call.operations())
+    is_cleanup = releases or call.method == "LeaseRevoke"
+    return not (call.method in STREAMS or _is_probe(call) or is_cleanup)
