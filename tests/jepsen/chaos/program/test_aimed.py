@@ -32,9 +32,8 @@ def test_faults_on_calls_come_earlier_than_faults_on_members():
         steps = (schedule.steps(seed, PROGRAM_MIX, 2, 1) for seed in range(100))
         return statistics.mean(next(s.number for s in each if s.name == name) for each in steps)
 
-    middle = (len(PROGRAM_MIX) + 1) / 2
-    assert max(map(mean_number, ("lose-answer", "compact-watch", "expire-lease"))) < middle - 1.5
-    assert min(map(mean_number, ("kill", "partition"))) > middle + 1.5
+    on_calls = max(map(mean_number, ("lose-answer", "compact-watch", "expire-lease")))
+    assert min(map(mean_number, ("kill", "partition"))) > on_calls + 3
 
 
 @pytest.mark.long

@@ -157,9 +157,11 @@ def test_a_first_fault_comes_as_soon_as_a_slow_starter_can_feel_it(tmp_path):
     options = [*QUICK, "--strict", "--patience=2", "--seconds=300"]
     code, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
     assert code == 1, output
-    hits = [fault.name for fault in load(tmp_path / "recording.jsonl").faults if fault.effect]
+    recording = load(tmp_path / "recording.jsonl")
+    watched = min(w.start for call in recording.processes[0].calls for w in call.watches)
+    hits = [fault.name for fault in recording.faults if fault.effect and fault.start > watched]
     assert [name for name in hits if "watch" in name][:1] == ["cut-watch"]
-    assert len(hits) <= 4
+    assert hits.index("cut-watch") <= 2  # the next fault is chosen before the pause
 
 
 @pytest.mark.parametrize("words", ["", "--copies 2 --restartable"])
