@@ -31,11 +31,10 @@ _LATELY_NS: Final = 5 * NS_PER_S
 def last_met(run: Run, started: int) -> dict[Need, int]:
     """Return when the program has last met each need, after its start had ended at `started`."""
     met, now = dict[Need, int](), run.recording.end
-    since = started + _AFTERMATH_NS // 4  # the start's last kind of call often comes in a burst
     for life in run.lives:
         recoveries = Periods(_recoveries(life))
         for time, need in (*_of_calls(life), *_of_events(run, life)):
-            if time > max(since, met.get(need, 0)) and not recoveries.meet(time, time):
+            if time > max(started, met.get(need, 0)) and not recoveries.meet(time, time):
                 met[need] = time
         if any(watch.first and watch.end > now - _LATELY_NS for watch, _ in life.watches):
             met[Need.WATCH] = now

@@ -198,7 +198,7 @@ class Injector:
         """Return what a fault needs, if the program has done that only at times that are over."""
         for need in (kind.needs, kind.felt_with, kind.idle_without):
             if self._met is not None and need in habits.JUDGED and not self._has_habit(need):
-                return f"{need} while it lasts"
+                return f"{need} after the start"
         return ""
 
     def _has_habit(self, need: Need) -> bool:

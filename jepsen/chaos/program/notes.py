@@ -122,11 +122,13 @@ def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[
     notes = list(outcome.notes)
     if validity is Validity.VALID:
         hit = {fault.name for _, fault in outcome.steps if fault.effect}
-        unfelt = [
-            f"{name} (needs {need})" for name, need in outcome.unfelt.items() if name not in hit
-        ]
-        if missed := dict.fromkeys([*map(outcome.with_need, outcome.missed), *unfelt]):
-            notes.append(f"Nothing to hit while they lasted: {', '.join(missed)}.")
+        missed = {name: outcome.with_need(name) for name in outcome.missed}
+        missed |= {n: f"{n} (needs {need})" for n, need in outcome.unfelt.items() if n not in hit}
+        # An incident that did not happen had no recovery either.
+        if listed := [
+            v for n, v in missed.items() if "+" not in n or n.split("+")[0] not in missed
+        ]:
+            notes.append(f"Nothing to hit while they lasted: {', '.join(listed)}.")
         tried = {step.name for step, _ in outcome.steps} | {*outcome.left_out, *outcome.unfelt}
         if untried := [name for name in faults if name not in tried]:
             notes.append(f"The run ended before these faults came: {', '.join(untried)}.")

@@ -26,11 +26,7 @@ _PROBE_AGAIN_S: Final = 0.3
 
 
 class Readiness:
-    """The starts of one trial.
-
-    Attributes:
-        last_new_call: when the copies last made a new kind of call in their first start.
-    """
+    """The starts of one trial."""
 
     def __init__(
         self,
@@ -47,7 +43,6 @@ class Readiness:
         self._timeout_s, self._over = timeout_s, over
         self._starting: dict[Copy, int] = {}
         """How many exits each had before its start."""
-        self.last_new_call = 0
 
     def expect(self, copy: Copy) -> None:
         """Note that a copy is about to start."""
@@ -95,7 +90,6 @@ class Readiness:
                 if new := _kinds(call) - kinds:
                     kinds |= new
                     quiet_at = time.monotonic() + QUIET_S
-                    self.last_new_call = max(self.last_new_call, call.start * (not exits))
             await asyncio.sleep(_POLL_S)
 
 

@@ -220,7 +220,7 @@ def test_a_strict_run_spends_no_time_on_faults_that_an_idle_watcher_cannot_feel(
     tried = {fault.name for fault in recorded(tmp_path)[0].faults}
     assert {"cut-watch", "fail-reload"} <= tried
     assert not tried & {"lose-answer", "nospace", "silence-watch"}
-    assert "lose-answer (needs a write while it lasts)" in output
+    assert "lose-answer (needs a write after the start)" in output
 
 
 def test_the_help_opens_with_three_examples_and_lists_faults_only_on_request(capsys):
