@@ -51,6 +51,11 @@ def test_the_commands_for_chaos_end_as_shown(terminal, words):
     terminal.run(shown)
 
 
+def test_the_service_runs_as_shown(terminal):
+    shown = command("docs/chaos.md", "agent.conf").omitting(DRAWN)
+    terminal.run(shown.edited(" -- ", " --steps expire-lease@1 -- "))
+
+
 def test_the_simulated_example_fails_and_is_fixed(terminal):
     terminal.use_default_timeouts()
     terminal.follow(blocks("docs/simulation.md"))
