@@ -23,6 +23,8 @@ _ID: Final = re.compile(
     rb"(?:^|[/:_.-])(?=[a-zA-Z]*\d)(?:\d+|[\da-fA-F]{6,}|[\da-zA-Z]{16,})(?![^/:_.-])"
 )
 """A number, a hash or a random token as a word of its own. "v1" and "k8s" are names."""
+_MAX_WORDS: Final = 16
+"""A key has a pattern for each of its words, so the rest of a longer one counts as one word."""
 
 _Pattern = tuple[bytes | None, ...]
 
@@ -77,7 +79,7 @@ class TemporaryWatches:
 def _patterns(span: Span) -> Iterator[_Pattern]:
     """Yield what ranges have in common that differ only in their numbers, or in one word."""
     yield (key_shape(span.key),)
-    words = _SEPARATOR.split(span.key.rstrip(b"/:"))
+    words = _SEPARATOR.split(span.key.rstrip(b"/:"), _MAX_WORDS)
     for at in range(len(words)):
         yield (*words[:at], None, *words[at + 1 :])
 

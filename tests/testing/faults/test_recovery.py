@@ -11,6 +11,9 @@ from kvstore.testing import simulate
 from kvstore.testing.calls import refusal
 from kvstore.testing.calls.refusal import REFUSAL_S, Refusal
 from kvstore.testing.faults.catalogue import KINDS
+from kvstore.testing.recording.causes import Causes
+from kvstore.testing.recording.records import Fault
+from kvstore.testing.recording.run import Reach, Recording
 from tests.testing.simulation.fixtures import reports_stay_in_the_tests_folder  # noqa: F401
 
 
@@ -66,6 +69,41 @@ def test_each_step_of_a_recovery_fails_for_its_own_time(service, fault, steps):
 
     failures = {}
     test()
+
+
+async def locks(_):
+    async with AsyncClient(timeout_s=0.3) as etcd:
+        while True:
+            with contextlib.suppress(ClientError):
+                async with etcd.lock("job"):
+                    await asyncio.sleep(0.2)
+            await asyncio.sleep(0.1)
+
+
+@pytest.mark.parametrize(
+    ("service", "fault", "method"),
+    [
+        (reloads, "cut-watch+fail", "Watch"),
+        (registers, "expire-tokens+fail", "Authenticate"),
+        (locks, "fail-release+fail", "LeaseRevoke"),
+    ],
+)
+def test_a_refusal_follows_its_incident_and_is_put_down_to_the_same_fault(service, fault, method):
+    @simulate(seeds=[1], strict=True, users={"app": "secret"})
+    async def test(sim):
+        sim.spawn("web", service, {})
+        await asyncio.sleep(2)
+        await sim.chaos(seconds=0.01, faults=[fault])
+        calls.extend(sim._world.proxy.recorded(lambda recorder: recorder.calls_of("web")))
+
+    calls = []
+    test()
+    refused = [call for call in calls if call.fault == "fail"]
+    assert method in {call.method for call in refused}
+    record = Fault(fault, [], 2 * 10**9, refused[-1].end, effect=1)
+    causes = Causes(Recording(faults=[record], reach={fault: Reach.CALLS}))
+    marked = [call for call in calls if call.hits]
+    assert all(causes.of_call(call, call.hits[-1].time) is record for call in marked)
 
 
 def test_every_incident_has_a_kind_whose_recovery_fails():

@@ -114,6 +114,21 @@ def test_fail_reload_finds_a_read_that_is_tried_only_once(tmp_path, retry, code)
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(("tries", "code"), [(2, 1), (100, 0)])
+def test_a_failing_recovery_finds_a_registration_that_gives_up(tmp_path, tries, code):
+    script = f"""for try in $(seq {tries}); do
+            lease=$(etcdctl lease grant 3 | cut -d' ' -f2)
+            etcdctl put workers/a up --lease=$lease && etcdctl lease keep-alive $lease &&
+                exec sh -c "$0" "$0"
+            sleep 0.1
+        done; sleep 99"""
+    options = [*QUICK, "--strict", "--patience=4", "--steps=expire-lease@1,expire-lease+fail@2"]
+    ended, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script, script)
+    assert ended == code, output
+    assert ("key-not-restored after expire-lease+fail" in output) == bool(code)
+
+
+@pytest.mark.long
 def test_the_load_runs_once_and_no_fault_is_aimed_at_it(tmp_path):
     writer = "echo begun; etcdctl watch a & while etcdctl put a 1; do sleep 0.1; done; exit 1"
     reader = "while :; do etcdctl get a; sleep 0.1; done"
