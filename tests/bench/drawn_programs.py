@@ -16,7 +16,7 @@ def errors(draw):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--start", type=int, default=1000, help="the first draw")
+    parser.add_argument("--start", type=int, default=2000, help="the first draw")
     parser.add_argument("--draws", type=int, default=500)
     parser.add_argument("--jobs", type=int, default=2)
     options = parser.parse_args()

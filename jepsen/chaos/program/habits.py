@@ -36,11 +36,13 @@ def last_met(run: Run, started: int) -> dict[Need, int]:
         for time, need in (*_of_calls(life), *_of_events(run, life)):
             if time > max(started, met.get(need, 0)) and not recoveries.meet(time, time):
                 met[need] = time
-        if any(watch.first and watch.end > now - _LATELY_NS for watch, _ in life.watches):
-            met[Need.WATCH] = now
+        for watch, _ in life.watches:
+            if watch.first and watch.end > now - _LATELY_NS:
+                met[Need.WATCH] = max(met.get(Need.WATCH, 0), watch.end)
         leases = (*life.grants.values(), *(own[-1][0] for own in life.renewals.values()))
-        if any(each.time + (each.ttl or 0) * NS_PER_S > now - _LATELY_NS for each in leases):
-            met[Need.LEASE] = now
+        for each in leases:
+            if each.ttl and each.time + each.ttl * NS_PER_S > now - _LATELY_NS:
+                met[Need.LEASE] = max(met.get(Need.LEASE, 0), each.time)
     return met
 
 

@@ -178,12 +178,15 @@ class Injector:
                 yield next(endless)._replace(name=kind.name)
 
     def _overdue(self) -> str:
-        """Return a first fault that was skipped because the program was still starting, if any."""
-        skipped = (name for name in self._plan.first if name in self._outcome.unfelt)
+        """Return a first fault whose turn came before the program could feel it, if any."""
+        passed_over = {*self._outcome.unfelt, *self._outcome.missed}
+        skipped = (name for name in self._plan.first if name in passed_over)
         return next((n for n in skipped if not self._has_come(n) and not self._skips(n)), "")
 
     def _has_come(self, name: str) -> bool:
-        return any(step.name == name for step, _ in self._outcome.steps)
+        """A run that knows the program's habits can afford a second try after a miss."""
+        tries = [fault for step, fault in self._outcome.steps if step.name == name]
+        return any(fault.effect for fault in tries) or len(tries) > (self._met is not None)
 
     def _skips(self, name: str) -> bool:
         """Spend no time on a default fault that the program has shown no way to feel."""

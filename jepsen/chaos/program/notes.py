@@ -87,7 +87,7 @@ def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
     elif replace(verdict, errors=of_checks).needs_patience:
         yield (
             f"A process has {plan.patience_s:g} s to answer an incident. If yours waits longer on"
-            " purpose, raise --patience."
+            f" purpose, raise --patience; if it need not answer, pass --allow {of_checks[0]}."
         )
     if verdict.failure and not outcome.untested:
         yield from _advice_on_exit(plan, outcome)

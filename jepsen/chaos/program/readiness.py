@@ -74,6 +74,7 @@ class Readiness:
         try:
             while self._goes_on(copy, exits) and not tries.done():
                 if time.monotonic() > end:
+                    self._starting.setdefault(copy, exits)  # after a fault, it may yet succeed
                     return probe
                 await asyncio.sleep(_POLL_S)
         finally:

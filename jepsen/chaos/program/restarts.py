@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -23,6 +23,8 @@ CRASH_LOOP: Final = 3
 """So many exits after healing are one, if the last start had no excuse."""
 MAX_LEASE_S: Final = 60
 """Longest TTL that excuses a start: a key of its last life can keep a copy from working."""
+_REPEAT_NS: Final = 2 * NS_PER_S
+"""An exit this soon after the last gets no line of its own, or a loop would fill the screen."""
 
 
 class Restarts:
@@ -56,12 +58,6 @@ class Restarts:
         self.last_at = time.monotonic()
         return True
 
-    def unstable_s(self, copies: Sequence[Copy], now: int) -> float:
-        """Return for how much longer the copies have to run before they have recovered."""
-        assert self.healing is not None
-        since = max([self.healing, *(end.time for copy in copies for end in copy.exits[-1:])])
-        return max(0.0, STABLE_S - (now - since) / NS_PER_S)
-
     def _stepped_down(self, copy: Copy, code: int) -> bool:
         """Return whether a controller has exited because it had lost its Lease."""
         plan = self._plan
@@ -83,11 +79,13 @@ class Restarts:
             self._excuse(copy, "", noted=True)
             return True
         end = copy.exits[-1]
-        times = f"{exits} times after healing"
+        times = f"{exits} exits after healing"
         if code:
-            copy.exits[-1] = replace(end, text=f"{end.text} in a crash loop, {times}")
+            copy.exits[-1] = replace(end, text=f"{end.text} in a crash loop of {times}")
         else:  # on the wire, a service that gives up looks like a job that is done
-            self._fail(copy, f"the program {end.text} {times}; if it is a job, also pass --loop")
+            self._fail(
+                copy, f"the program kept exiting with code 0 ({times}); for a job, add --loop"
+            )
         return False
 
     def _crash_loop(self, copy: Copy) -> int:
@@ -101,6 +99,8 @@ class Restarts:
 
     def _excuse(self, copy: Copy, why: str, *, noted: bool) -> None:
         end = copy.exits[-1] = Exit(copy.exits[-1].time, copy.exits[-1].text + why)
-        self._progress.say(f"{end.time / NS_PER_S:7.1f} s  {copy.name} {end.text}")
+        is_a_repeat = copy.exits[1:] and end.time - copy.exits[-2].time < _REPEAT_NS
+        if not is_a_repeat:
+            self._progress.say(f"{end.time / NS_PER_S:7.1f} s  {copy.name} {end.text}")
         if noted:
             self._outcome.restarted.append((copy, end))

@@ -18,10 +18,14 @@ async def run(plan: Plan, processes: Processes) -> tuple[Copy, str] | None:
             code = await asyncio.wait_for(setup.run(), plan.timeout_s)
         except TimeoutError:
             advice = "if it needs longer, raise --timeout"
-            return setup, f"the setup still ran after {plan.timeout_s:g} s; {advice}"
+            return setup, f"{_subject(setup)} still ran after {plan.timeout_s:g} s; {advice}"
         if code:
-            return setup, f"the setup {setup.exits[-1].text}"
+            return setup, f"{_subject(setup)} {setup.exits[-1].text}"
     return None
+
+
+def _subject(setup: Copy) -> str:
+    return "the " + setup.name.replace(" ", " of copy ")
 
 
 def _commands(plan: Plan, processes: Processes) -> Iterator[Copy]:

@@ -1,7 +1,7 @@
 """Tells a watch that may serve one job from a standing one, which its process needs for good.
 
 A process may rightly give a job up when its watch is lost. No call says so, but the name of the
-key, or the process's other watches, show that such watches come and go.
+key, or what the process does before and afterwards, shows that such watches come and go.
 """
 
 from __future__ import annotations
@@ -13,9 +13,10 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Final
 
+from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import Life, Run
 from kvstore.testing.checks.spans import NEVER
-from kvstore.testing.recording.calls import Action, Ending, Span, Watch
+from kvstore.testing.recording.calls import READS, Action, Ending, Operation, Span, Watch
 from kvstore.testing.recording.key_history import key_shape
 
 _SEPARATOR: Final = re.compile(rb"[/:]")
@@ -47,10 +48,17 @@ class TemporaryWatches:
                 earlier = self._first_finished.get(pattern, NEVER)
                 self._first_finished[pattern] = min(earlier, finished)
         self._deleted: dict[Span, list[int]] = defaultdict(list)
+        first_uses: dict[tuple[Action, bytes], int] = {}
+        self._calls = [call.start for call in life.calls if call.request is not None]
         for call in life.calls:
             for each in call.operations():
+                folder = each.key.rpartition(b"/")[0] or each.key
+                if not _is_probe(run, each):
+                    first_uses.setdefault((each.action, key_shape(folder)), call.start)
                 if each.action is Action.DELETE and each.span in of_span:
                     self._deleted[each.span].append(call.start)
+        self._new_work = list(first_uses.values())
+        """When it first read, wrote or deleted in each folder."""
 
     def _finished(self, watches: list[Watch]) -> int:
         """Return when it first closed a range's watch, and then did without for the patience."""
@@ -73,7 +81,25 @@ class TemporaryWatches:
         went_on = any(_any_between(self._begun[each], watch.end, due) for each in patterns)
         finished_one = any(self._first_finished[each] < watch.end for each in patterns)
         cleaned_up = bool(span.end) and _any_between(self._deleted[span], watch.end, due)
-        return bool(names_one) or went_on or finished_one or cleaned_up
+        is_one = bool(names_one) or went_on or finished_one or cleaned_up
+        return is_one or self._awaits_key(watch, due) or self._was_blocked(watch, due)
+
+    def _awaits_key(self, watch: Watch, due: int) -> bool:
+        """A process may wait for a key that never comes, and do without it after an error."""
+        versions = self._run.history.versions.get(watch.span.key, ())
+        return not watch.span.end and not (versions and versions[0].change.time <= due)
+
+    def _was_blocked(self, watch: Watch, due: int) -> bool:
+        """Return whether the end of a watch let the process begin its next piece of work."""
+        was_busy = _any_between(self._calls, watch.start + REACTION_NS, watch.end)
+        until = watch.end + REACTION_NS if was_busy else due
+        return _any_between(self._new_work, watch.end - 1, until)  # in a simulation, at once
+
+
+def _is_probe(run: Run, operation: Operation) -> bool:
+    """To learn the revision or to test a member, clients count one key, or get a made-up one."""
+    has_no_value = operation.action is Action.COUNT or operation.key not in run.history.versions
+    return operation.action in READS and not operation.end and has_no_value
 
 
 def _patterns(span: Span) -> Iterator[_Pattern]:

@@ -215,7 +215,9 @@ def _notes(run: Run, still_open: Sequence[Finding]) -> list[str]:
     healing = run.recording.healing
     calm_until = NEVER if healing is None else healing + CALM_S * NS_PER_S
     last_lives = {life.process.name: life for life in run.lives}
-    if early := [life for life in last_lives.values() if life.end < calm_until]:
+    # A later life may have made no call.
+    ends = {life: max([life.end, *(e.time for e in life.process.exits)]) for life in run.lives}
+    if early := [life for life in last_lives.values() if ends[life] < calm_until]:
         who = early[0].who if len(early) == 1 else count(len(early), "process", "processes")
         notes.append(
             f"The checks can judge the last faults only if a process runs for {CALM_S:g} s after"

@@ -247,6 +247,17 @@ async def jobs(habits):
         await asyncio.sleep(pause_s + 0.05)
 
 
+async def gate(habits):
+    """It waits a while for an optional setting, and then works with or without it."""
+    span = {"key": b"boot/override"} if habits.either() else under(b"boot/")
+    with contextlib.suppress(TimeoutError, *ERRORS):
+        async with asyncio.timeout(habits.random.uniform(3, 30)), habits.watch(span) as events:
+            await habits.list(span)
+            await anext(events)
+    key = b"work/" + habits.name()
+    await habits.forever(lambda: habits.call("KV/Put", pb.PutRequest(key=key)), 1)
+
+
 async def registry(habits):
     """It stays registered, under one name or under that of each lease."""
     name, by_lease = b"services/" + habits.name(), habits.either()
@@ -308,13 +319,14 @@ async def poll(habits):
     await habits.forever(lambda: habits.list(span), habits.random.uniform(0.5, 8))
 
 
-STYLES = [cache, head_of_queue, tail, jobs, registry, leader, scratch_data, lease_as_lock, poll]
-WEIGHTS = [4, 2, 2, 4, 1, 1, 1, 1, 1]
+WATCHING = {cache: 4, head_of_queue: 2, tail: 2, jobs: 4, gate: 1}
+LEASING = {registry: 1, leader: 1, scratch_data: 1, lease_as_lock: 1}
+WEIGHTS = WATCHING | LEASING | {poll: 1}
 
 
 def styles(draw):
     random = Random(draw)
-    return random.choices(STYLES, WEIGHTS, k=random.choice([1, 1, 2, 3]))
+    return random.choices(list(WEIGHTS), list(WEIGHTS.values()), k=random.choice([1, 1, 2, 3]))
 
 
 async def program(draw, copy):
@@ -335,9 +347,9 @@ async def writer():
 def incidents(draw):
     """Return the kinds of incident that a draw's program can have."""
     own, found = set(styles(draw)), []
-    if own & {cache, head_of_queue, tail, jobs}:
+    if own & set(WATCHING):
         found += ["cut-watch", "cut-watch+fail", "compact-watch", "fail-reload"]
-    if own & {registry, leader, scratch_data, lease_as_lock}:
+    if own & set(LEASING):
         found += ["expire-lease", "expire-lease+fail"]
     return found + ["fail-release", "fail-release+fail"] * (scratch_data in own)
 

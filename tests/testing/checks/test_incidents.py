@@ -203,7 +203,7 @@ def test_a_read_of_a_key_that_never_existed_replaces_no_watch(key, errors):
 
 @pytest.mark.parametrize(("fault", "errors"), [("restart", []), ("partition", ["watch-abandoned"])])
 def test_the_patience_begins_anew_after_a_fault_that_hides_attempts(fault, errors):
-    watch = Watch(Span(b"a"), S, first=2, last=1, end=5 * S, ending=Ending.CUT)
+    watch = Watch(Span(b"a", b"b"), S, first=2, last=1, end=5 * S, ending=Ending.CUT)
     recording = Recording(
         processes=[Process("program", [Call(S, 5 * S, "Watch", watches=[watch])])],
         faults=[Fault(fault, ["m0"], 5 * S, 9 * S, effect=1)],
@@ -521,11 +521,39 @@ def test_a_lost_watch_is_an_error_unless_it_may_have_served_one_job(names, level
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize(
+    ("key", "works_meanwhile", "level"),
+    [("override", True, "warning"), ("jobs/", False, "warning"), ("jobs/", True, "error")],
+)
+def test_a_wait_for_a_missing_key_or_before_other_work_may_be_given_up(key, works_meanwhile, level):
+    async def service(etcd, _):
+        waiting = asyncio.create_task(until_lost(etcd, key, prefix=key.endswith("/")))
+        if not works_meanwhile:
+            await waiting
+        await again(lambda: etcd.put("progress", "some"), 0.5)
+
+    assert after_compaction(service) == {f"{level} watch-abandoned"}
+
+
+def test_a_process_is_not_judged_before_its_next_renewal_could_tell_it_of_its_loss():
+    async def service(etcd, _):
+        async with etcd.register("web", "up", ttl=60):
+            await asyncio.Event().wait()
+
+    async def scenario(sim):
+        sim.spawn("web", serve, service, 0)
+        await asyncio.sleep(21)
+        sim.expire_lease()
+
+    assert findings(scenario) == set()
+
+
+@pytest.mark.medium
 @pytest.mark.parametrize(("tries", "level"), [(1, "warning"), (100, "error")])
 def test_a_healthy_watch_does_not_hide_a_dead_one_in_its_range(tries, level):
     async def stuck(etcd):
         for _ in range(tries):
-            await until_lost(etcd, "jobs/stop", start_revision=2)
+            await until_lost(etcd, "jobs/stop", prefix=True, start_revision=2)
             await asyncio.sleep(1)
 
     async def service(etcd, _):

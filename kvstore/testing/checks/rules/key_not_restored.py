@@ -6,8 +6,8 @@ warning if the key may be a lock or a claim on a job: a place in a queue, or lik
 process has released before, or if it was written under a lock that is lost too. So it is if the
 process took the key by a Txn or has revoked the ended lease, unless it goes on with a new lease.
 
-When a renewal finds that the lease has ended, grant a new one and write the key again. With our
-client, `register` does that for a key that is not a lock.
+When a renewal finds that the lease has ended, grant a new one and write the key again, and repeat
+both until they succeed. With our client, `register` does that for a key that is not a lock.
 """
 
 from __future__ import annotations
@@ -47,7 +47,10 @@ def _judge(run: Run, life: Life, attempts: _Attempts, leased: LeasedKey) -> Find
     assert leased.last is not None
     claim, gone = leased.claim, leased.last.change
     told = life.told_of_end(claim.lease)
-    since = gone.time if told == NEVER else max(gone.time, told)
+    # Clients renew a lease after at most half of its TTL, and cannot know of its end before that.
+    last = life.renewals[claim.lease][-1][0]
+    could_know = last.time + (last.ttl or 0) * NS_PER_S // 2
+    since = max(gone.time, could_know if told == NEVER else told)
     due, fault = run.due(life, since), run.causes.of_expiry(life.process, gone.time)
     answered = min(leased.rewritten, attempts.answer(claim, gone.time)) <= due
     # A revocation before it knew shows that it was done with the key. A later one only cleans up.

@@ -2,10 +2,11 @@
 neither watched nor read there again. Or it kept asking for a compacted revision, whatever its other
 watches did.
 
-It is a warning if the watch may have served one job, which a process can give up: its key has an
-id, or the process begins and ends others like it, and it keeps no leased key there. So it is if
-only another of its watches covers the range now. A former leader needs no watch. One unrelated read
-of the range hides the bug.
+It is a warning if the watch may have served one job or one wait, which a process can give up: its
+key has an id or has never existed, or the process ends other watches like it, or it goes on to new
+work. A process that keeps a leased key there has given nothing up. It is also a warning if only
+another of its watches covers the range now. A former leader needs no watch. One unrelated read of
+the range hides the bug.
 
 Treat the end of a watch as an error, and check that your library reports it. Watch again from the
 last event's revision plus one. After a compaction, list the keys and watch from the list's revision

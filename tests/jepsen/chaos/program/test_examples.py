@@ -14,7 +14,7 @@ def test_every_example_is_tested():
     files = {path.stem for path in EXAMPLES.iterdir() if path.is_file()}
     names = (*FAULT_OF, "controller")  # tests/kube/test_one_command.py runs that one
     twins = {f"{name}_{twin}" for name in names for twin in ("bug", "fixed")}
-    assert files == twins | {"hundred_deposits"}
+    assert files == twins | {"hundred_deposits", "agent"}  # tests/docs runs the agent
 
 
 @pytest.mark.long

@@ -166,8 +166,8 @@ def test_a_supervisor_does_not_excuse_an_exit_before_any_fault(tmp_path):
 @pytest.mark.parametrize(
     ("exit_code", "code", "said"),
     [
-        (1, 1, r"Invalid: the program exited with code 1 in a crash loop, \d+ times after healing"),
-        (0, 3, r"Unknown: the program exited with code 0 \d+ times after healing; if it is a job"),
+        (1, 1, r"Invalid: the program exited with code 1 in a crash loop of \d+ exits after"),
+        (0, 3, r"Unknown: the program kept exiting with code 0 .* for a job, add --loop"),
     ],
 )
 def test_a_service_that_never_starts_again_does_not_pass(tmp_path, exit_code, code, said):
@@ -177,6 +177,26 @@ def test_a_service_that_never_starts_again_does_not_pass(tmp_path, exit_code, co
     ended, output = run(tmp_path, script, *options)
     assert ended == code, output
     assert re.search(said, output)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("soon_stable")
+@pytest.mark.parametrize(
+    ("restart", "probe", "said"),
+    [
+        ("sleep 99", "true", "the service made no call after its restart at"),
+        (WRITER, "! test -e {}/again", "--ready did not succeed within 5 s"),
+    ],
+)
+def test_a_service_must_get_to_work_after_its_last_restart(tmp_path, restart, probe, said):
+    folder = shlex.quote(str(tmp_path))
+    script = f"""if mkdir {folder}/first; then
+            lease=$(etcdctl lease grant 3 | cut -d' ' -f2); etcdctl lease keep-alive $lease
+            touch {folder}/again; exit 1
+        fi; {restart}"""
+    options = ["--supervised", "--timeout=5", "--ready", probe.format(folder), "--pause-seconds=2"]
+    code, output = run(tmp_path, script, *options, "--steps=expire-lease@1")
+    assert (code, said in output) == (3, True), output
 
 
 @pytest.mark.long

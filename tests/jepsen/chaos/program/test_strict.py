@@ -89,7 +89,7 @@ def test_a_stuck_lock_ends_the_run_before_another_fault_can_free_it(tmp_path):
 def test_the_next_fault_waits_for_the_answer_or_for_the_end_of_the_patience(
     tmp_path, patience_s, code
 ):
-    script = "while :; do etcdctl get a; etcdctl watch a; sleep 5; done"
+    script = "etcdctl put a 1; while :; do etcdctl get a; etcdctl watch a; sleep 5; done"
     steps = ["--steps=compact-watch@1,fail@2", f"--patience={patience_s}", "--allow=list-watch-gap"]
     ended, output = chaos_here(tmp_path, *QUICK, "--strict", *steps, "--", "sh", "-c", script)
     assert ended == code, output
@@ -168,7 +168,7 @@ def test_a_load_that_prints_a_servers_not_found_lacks_no_command(tmp_path):
 
 @pytest.mark.long
 def test_a_first_fault_comes_as_soon_as_a_slow_starter_can_feel_it(tmp_path):
-    script = "etcdctl get a; sleep 2; etcdctl watch a; sleep 99"
+    script = "etcdctl put a 1; sleep 2; etcdctl watch a; sleep 99"
     options = [*QUICK, "--strict", "--patience=2", "--seconds=300"]
     code, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
     assert code == 1, output
