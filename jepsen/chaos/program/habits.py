@@ -22,17 +22,24 @@ JUDGED: Final = (Need.CALL, Need.WRITE, Need.RELEASE, Need.EVENT, Need.WATCH, Ne
 """The needs about which `last_met` tells."""
 _AFTERMATH_NS: Final = NS_PER_S
 """Time after a step of a recovery in which a call still belongs to it."""
+_START_NS: Final = 2 * NS_PER_S
+"""Time after the first call of a restart in which most programs have set themselves up."""
 _LONGEST_NS: Final = 10 * NS_PER_S
 """A recovery that has not come by then was given up."""
 _LATELY_NS: Final = 5 * NS_PER_S
 """A program that has had a watch or a lease so recently may have the next one soon."""
 
 
-def last_met(run: Run, started: int) -> dict[Need, int]:
-    """Return when the program has last met each need, after its start had ended at `started`."""
+def last_met(run: Run, started: int, *, loops: bool = False) -> dict[Need, int]:
+    """Return when the program has last met each need, after its start had ended at `started`.
+
+    If it `loops`, its later starts are its work. Otherwise they are recoveries.
+    """
     met, now = dict[Need, int](), run.recording.end
     for life in run.lives:
-        recoveries = Periods(_recoveries(life))
+        first_call = life.calls[0].start
+        restart = [] if loops or first_call < started else [(first_call, first_call + _START_NS)]
+        recoveries = Periods([*restart, *_recoveries(life)])
         for time, need in (*_of_calls(life), *_of_events(run, life)):
             if time > max(started, met.get(need, 0)) and not recoveries.meet(time, time):
                 met[need] = time

@@ -7,7 +7,7 @@ from kvstore.testing.calls.activity import Need
 from kvstore.testing.checks.run import Run
 from kvstore.testing.faults.calls import SCRATCH_KEY
 from kvstore.testing.recording.calls import Call, Ending, Renewal, Span, Watch
-from kvstore.testing.recording.run import Change, Process, Recording
+from kvstore.testing.recording.run import Change, Exit, Process, Recording
 
 S = 10**9
 EVERYTHING = Span(b"\0", b"\0")
@@ -33,6 +33,13 @@ def call(at_s, method, **fields):
 def test_a_call_of_the_start_or_of_a_recovery_is_not_a_habit(at_s, counts):
     assert needs(call(at_s, "Range")) == ({Need.CALL} if counts else set())
     assert needs(call(at_s, "Put")) == ({Need.CALL, Need.WRITE} if counts else set())
+
+
+@pytest.mark.parametrize("loops", [False, True])
+def test_the_writes_of_a_later_start_are_a_habit_only_in_a_loop(loops):
+    calls, exits = [call(0.5, "Put"), call(11, "Put")], [Exit(10 * S, "exited with code 0")]
+    run = Run(Recording(processes=[Process("program", calls, exits=exits)], end=30 * S))
+    assert (Need.WRITE in habits.last_met(run, S, loops=loops)) == loops
 
 
 def test_a_retry_is_not_a_habit_but_the_call_after_it_is():
