@@ -32,7 +32,8 @@ def started(directory, *, tls, size=1):
         kubernetes=True, copies=1, size=size, cluster={"tls": tls}, directory=directory, **unused
     )
     with start_cluster(size, directory, [], **plan.cluster_options()) as cluster:
-        [urls], variables = plan.connect(cluster, "check", ["{urls}"], 0, {})
+        endpoints = cluster.calls.endpoints("check")
+        [urls], variables = plan.connect(cluster, endpoints, ["{urls}"], 0, {})
         yield cluster, urls.split(","), variables
 
 
