@@ -217,11 +217,12 @@ def test_silent_peers_are_probed_after_a_third_of_the_read_timeout(
     """Times below etcd's 5 s are raised to it."""
     with Cluster(2, tmp_path, flags=[f"--raft-read-timeout={timeout}"]) as cluster:
         cluster.start()
-        port = cluster.members[1].place.peer_port
+        # A member that was not listening yet dials back, and then accepts no connection itself.
+        ports = [member.place.peer_port for member in cluster.members]
 
         def look() -> list[float] | None:
             with cluster.paused(0):  # no heartbeats, no data: only the kernel's timer is left
-                return keepalive_timers(port) or None
+                return [timer for port in ports for timer in keepalive_timers(port)] or None
 
         timers = wait_until(look, PATIENCE_S, "a timer")
         assert least <= max(timers) <= most
