@@ -38,7 +38,7 @@ class LeasedKey:
 
     @property
     def was_put(self) -> bool:
-        """Whether it was written whoever had it, which a lock never is."""
+        """Whether a plain Put wrote it. A lock needs a compare, so that it has one holder."""
         return self.call is not None and self.call.method == "Put"
 
     @property

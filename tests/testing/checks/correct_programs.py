@@ -305,7 +305,7 @@ async def scratch_data(habits):
 
 
 async def lease_as_lock(habits):
-    """Whoever has the lease with a fixed id is in charge. The others keep asking for it."""
+    """The holder of a lease with a fixed id leads. The other copies keep asking for that id."""
 
     async def step():
         async with habits.lease(ID=7) as (_, renewing):

@@ -82,6 +82,16 @@ def test_no_fault_comes_before_the_probe_succeeds(tmp_path):
 
 
 @pytest.mark.long
+def test_a_copy_that_is_never_ready_again_after_a_kill_does_not_pass(tmp_path):
+    folder = shlex.quote(str(tmp_path))
+    script = f"mkdir {folder}/first || touch {folder}/again; {WRITER}"
+    probe = f"--ready=sleep 2; ! test -e {folder}/again"
+    options = [probe, "--timeout=8", "--steps=kill-copy@1", "--check=true"]
+    code, output = run(tmp_path, script, *options)
+    assert (code, "--ready did not succeed within 8 s" in output) == (3, True), output
+
+
+@pytest.mark.long
 def test_no_fault_comes_while_a_start_makes_new_kinds_of_calls(tmp_path):
     start = (
         "for each in users roles pods nodes jobs tasks; do etcdctl put $each/a 1; sleep 0.2; done"
