@@ -45,6 +45,7 @@ _ABBREVIATED: Final = {
     "--lo": "--loop",
     "--pa": "--pause-seconds",
     "--re": "--restartable",
+    "--sh": "--shrink",
 }
 """A release accepted these, and later options begin with the same letters."""
 _FOR_WORKLOADS: Final = ("workloads", "clients", "rate", "network")
@@ -66,6 +67,7 @@ _FOR_PROGRAMS: Final = (
     "setup",
     "supervised",
     "timeout",
+    "show_values",
     "shrink",
     "steps",
     "strict",
@@ -267,6 +269,12 @@ def _add_program_options(group: argparse._ArgumentGroup) -> None:
         type=_manifests,
         metavar="FILE",
         help="with --kubernetes, first install the objects in a file or folder; repeatable",
+    )
+    group.add_argument(
+        "--show-values",
+        action="store_true",
+        help="show the text in Kubernetes objects other than Secrets, in findings and the report;"
+        " it may contain a copy of a Secret",
     )
     group.add_argument(
         "--nodes",

@@ -144,8 +144,13 @@ def test_chaos_finds_the_second_child_after_a_lost_answer(tmp_path):
     assert re.search(r"order-\w+ has \d receipts", output)
     assert "Faults that had touched it: lose-answer" in output
     report = html.unescape((tmp_path / "out/report.html").read_text())
-    for expected in ("/api/v1/namespaces/default/configmaps", "kind: ConfigMap", '"new" → "done"'):
+    for expected in (
+        "/api/v1/namespaces/default/configmaps",
+        "kind: ConfigMap",
+        "(hidden) → (hidden)",
+    ):
         assert expected in report
+    assert '"new" → "done"' not in report
     assert re.search(r"→ (50\d|UNAVAILABLE).* but applied as revision \d+, hit by lose", report)
 
 

@@ -1,10 +1,10 @@
-"""Puts the differences of a run into words, each with the fault and the request that led there."""
+"""Puts the differences of a run into words, each with a guess at the request that led there."""
 
 from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
 from jepsen.chaos.compare.expected import Difference, How, values_at
@@ -18,7 +18,7 @@ from kvstore.testing.recording.key_history import KeyHistory, Version
 from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.testing.recording.run import Change, Recording, Role
 from kvstore.testing.report.sentences import asked
-from kvstore.text.kube.objects import decode
+from kvstore.text.kube.objects import FIXED_WORDS, decode
 from kvstore.text.words import count, printable
 
 ADVICE: Final = {
@@ -31,11 +31,12 @@ ADVICE: Final = {
         " faults, name it with `--ignore`."
     ),
 }
+GUESS: Final = "That cause is a guess."
 _MAX_VALUE: Final = 100
 _MAX_EXPLAINED: Final = 50
 """The differences of one kind among which the best example is sought."""
-_MIN_SECRET: Final = 4
-"""A shorter value of a Secret would be found in most fields, so it must be the whole field."""
+_PLAIN: Final = re.compile(rf'[^"[{{].*|"({"|".join(FIXED_WORDS)})"')
+"""A field's value, in JSON, that is not free text."""
 
 
 class _Trouble(NamedTuple):
@@ -55,21 +56,22 @@ class _Cause(NamedTuple):
 
 def found(
     differences: Sequence[Difference],
-    secrets: Collection[str],
     recording: Recording,
     history: KeyHistory,
+    *,
+    shows_values: bool = False,
 ) -> list[Found]:
-    """Return the findings, one for each way to differ. `secrets` are the values to hide."""
+    """Return the findings, one for each way to differ."""
     explainer, results = _Explainer(recording, history), []
     for how in How:
         if same := [each for each in differences if each.how is how]:
-            findings = (explainer.finding(each, secrets) for each in same[:_MAX_EXPLAINED])
+            findings = (explainer.finding(each, shows_values) for each in same[:_MAX_EXPLAINED])
             best = min(findings, key=lambda each: (not each.telling, each.time))
             results.append(Found(how, ADVICE[how], best, len(same)))
     return results
 
 
-def words(difference: Difference, secrets: Collection[str]) -> str:
+def words(difference: Difference, *, shows_values: bool = False) -> str:
     """Return a clause that says how a run differs."""
     expected, actual, name = difference.expected, difference.actual, difference.name
     entry = (actual or expected)[-1]
@@ -85,7 +87,8 @@ def words(difference: Difference, secrets: Collection[str]) -> str:
     if difference.is_replaced:
         return f"{subject} was replaced, but keeps its first value without faults"
     old, new = (values_at(each, difference.path) for each in (expected, actual))
-    if entry.is_secret or _reveals([*old, *new], secrets):
+    has_free_text = entry.kind and not all(map(_PLAIN.fullmatch, [*old, *new]))
+    if entry.is_secret or (has_free_text and not shows_values):
         return f"{subject} is {'absent' if not new else 'different' if old else 'new'}"
     return f"{subject} is {_listed(new)} instead of {_listed(old)}"
 
@@ -94,12 +97,9 @@ def _listed(values: Sequence[str]) -> str:
     return printable(", ".join(values), _MAX_VALUE) if values else "absent"
 
 
-def _reveals(values: Iterable[str], secrets: Collection[str]) -> bool:
-    return any(
-        secret in value if len(secret) >= _MIN_SECRET else value == f'"{secret}"'
-        for value in values
-        for secret in secrets
-    )
+def sentence(clause: str) -> str:
+    """Return a result of `words` as a sentence."""
+    return f"T{clause[1:]}." if clause.startswith("the ") else f"The field {clause}."
 
 
 class _Explainer:
@@ -113,20 +113,17 @@ class _Explainer:
         self._inputs = _inputs(recording, history)
         self._inputs_by_name: dict[str, bytes | None] = {}
 
-    def finding(self, difference: Difference, secrets: Collection[str]) -> Finding:
+    def finding(self, difference: Difference, shows_values: bool) -> Finding:
         entry = (difference.actual or difference.expected)[-1]
         cause = (self._of_object if entry.kind else self._of_key)(difference, entry)
-        clause = words(difference, secrets)
-        begin = (
-            clause[0].upper() + clause[1:] if clause.startswith("the ") else f"The field {clause}"
-        )
+        why = f" {cause.text} {GUESS}" if cause.fault else f" {cause.text}"
         trouble = cause.trouble
         return Finding(
             level=Level.ERROR,
             who=trouble.who if trouble else self._recording.processes[0].name,
             time=cause.time,
             certain_at=self._recording.end,
-            text=f"{begin}. {cause.text}".strip(),
+            text=sentence(words(difference, shows_values=shows_values)) + why,
             calls=[trouble.call] if trouble else (),
             keys=[each.key for each in difference.actual or difference.expected],
             fault=cause.fault,

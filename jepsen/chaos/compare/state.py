@@ -5,7 +5,6 @@ A state holds the values of Secrets, so it stays in memory and has no repr.
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import json
 import re
@@ -80,12 +79,10 @@ class State:
     """All that is compared.
 
     Attributes:
-        secrets: the values that no sentence may contain.
         unused: the patterns of --ignore that have matched nothing.
     """
 
     entries: Sequence[Entry]
-    secrets: frozenset[str] = field(default=frozenset(), compare=False)
     unused: frozenset[str] = field(default=frozenset(), compare=False)
 
 
@@ -96,7 +93,6 @@ class _Parsed:
     entry: Entry | None
     uid: str = ""
     owners: tuple[str, ...] = ()
-    secrets: tuple[str, ...] = ()
 
 
 class Reader:
@@ -127,9 +123,8 @@ class Reader:
         versions = {(p.key, p.mod_revision): p for p in pairs if not p.lease}
         self._parsed = {each: known.get(each) or self._parse(p) for each, p in versions.items()}
         kept = _without_garbage(list(self._parsed.values()))
-        secrets = (secret for each in self._parsed.values() for secret in each.secrets)
         entries = [each.entry for each in kept if each.entry]
-        return State(entries, frozenset(secrets), frozenset(self._unused))
+        return State(entries, frozenset(self._unused))
 
     def _parse(self, pair: KeyValue) -> _Parsed:
         stored = decode(pair.key, pair.value, secrets=True)
@@ -177,7 +172,7 @@ class Reader:
                 is_terminating=bool(finalizers and metadata.get("deletionTimestamp")),
             )
         uids = tuple(owner.get("uid", "") for owner in owners)
-        return _Parsed(entry, metadata.get("uid", ""), uids, tuple(_spellings(data.values())))
+        return _Parsed(entry, metadata.get("uid", ""), uids)
 
     def _is_compared(self, key: bytes, stored: Stored, kind: str, metadata: dict[str, Any]) -> bool:
         is_lock = _LOCK in (metadata.get("annotations") or ())
@@ -259,15 +254,6 @@ def _without_counters(fields: Fields, generation: object) -> Fields:
 def _data(whole: dict[str, Any] | None) -> dict[str, str]:
     is_secret = whole is not None and (whole["apiVersion"], whole["kind"]) == ("v1", "Secret")
     return dict(whole.get("data") or {}) if whole and is_secret else {}
-
-
-def _spellings(values: Iterable[str]) -> Iterator[str]:
-    """Yield the values of a Secret as they could stand in a field of another object."""
-    for value in filter(None, values):
-        yield value
-        with contextlib.suppress(ValueError):
-            if plain := base64.b64decode(value).decode().strip():
-                yield written(plain)[1:-1]
 
 
 def _without_garbage(parsed: list[_Parsed]) -> list[_Parsed]:

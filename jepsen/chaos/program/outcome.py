@@ -36,7 +36,6 @@ class Outcome:
         state: with --compare, the last one, unless the run has failed before.
         still_ran: the program had not exited then.
         work_s: when the work that led to it ended.
-        secrets: the values that a finding on `differences` must not show.
     """
 
     catalogue: Mapping[str, type[Fault]]
@@ -57,7 +56,6 @@ class Outcome:
     still_ran: bool = False
     work_s: float = 0.0
     differences: Sequence[Difference] = ()
-    secrets: frozenset[str] = field(default=frozenset(), repr=False)
 
     @property
     def hits(self) -> list[tuple[Step, records.Fault]]:
@@ -83,7 +81,7 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
         outcome.recording, strict=plan.strict, allowed=plan.allowed, patience_s=plan.patience_s
     )
     if outcome.differences:
-        judged = _with_differences(judged, outcome)
+        judged = _with_differences(plan, judged, outcome)
     if outcome.untested:
         return replace(judged, validity=Validity.UNKNOWN), f"Unknown: {outcome.untested}."
     if judged.validity is Validity.INVALID:
@@ -107,9 +105,11 @@ def _absence(plan: Plan, outcome: Outcome, judged: Verdict) -> absence.Absence |
     return absence.find(judged.run, unspent_ns=unspent_ns, is_service=plan.is_service)
 
 
-def _with_differences(judged: Verdict, outcome: Outcome) -> Verdict:
+def _with_differences(plan: Plan, judged: Verdict, outcome: Outcome) -> Verdict:
     """Add the findings of --compare, which are errors in any run."""
-    found = findings.found(outcome.differences, outcome.secrets, outcome.recording, judged.history)
+    found = findings.found(
+        outcome.differences, outcome.recording, judged.history, shows_values=plan.shows_values
+    )
     entries = outcome.state.entries if outcome.state else ()
     noun = "object" if any(each.kind for each in entries) else "key"
     total = sum(abs(len(each.actual) - len(each.expected)) or 1 for each in outcome.differences)

@@ -42,6 +42,7 @@ class Plan:
     ports: Sequence[int] = ()
     compare: bool = False
     ignored: Sequence[str] = ()
+    shows_values: bool = False
     copies: int
     loop: bool
     kubernetes: bool = False

@@ -70,7 +70,7 @@ class Comparison:
         outcome, second = self._reference(progress, Goal(first=first, is_patient=self._is_patient))
         self._expected = expected = Expected([first, second])
         if disagreements := expected.disagreements:
-            example = findings.words(disagreements[0], first.secrets | second.secrets)
+            example = findings.words(disagreements[0], shows_values=self._plan.shows_values)
             more = f", and {len(disagreements) - 1:,} more differ" * bool(disagreements[1:])
             outcome.untested = (
                 f"two runs without faults have ended differently: in the second, {example}{more}."
@@ -112,7 +112,6 @@ class Comparison:
                 expected = self._learn(progress)
                 differences = expected.differences(state)
         outcome.differences = differences
-        outcome.secrets = state.secrets.union(*(each.secrets for each in expected.references))
         outcome.notes += _compared(expected, state)
 
 

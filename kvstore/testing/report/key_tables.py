@@ -22,18 +22,24 @@ MAX_OBJECT: Final = 4000
 _COLUMNS: Final = {"Time": "n", "Revision": "n", "Writer": "", "Value": "prose"}
 
 
-def render(history: KeyHistory, findings: Sequence[Finding] = ()) -> str:
+def render(
+    history: KeyHistory, findings: Sequence[Finding] = (), *, shows_values: bool = True
+) -> str:
     """Return a table for each key: first those of findings, then the last ones written."""
     cited = {key: each.time for each in findings for key in each.keys if key in history.versions}
     recent = sorted(history.versions, key=lambda key: -history.versions[key][-1].change.revision)
     keys = list(dict.fromkeys([*cited, *recent]))
-    parts = [_key(key, history.versions[key], cited.get(key)) for key in keys[:MAX_KEYS]]
+    parts = [
+        _key(key, history.versions[key], cited.get(key), shows_values) for key in keys[:MAX_KEYS]
+    ]
     if omitted := len(keys[MAX_KEYS:]):
         parts.append(f'<p class="dim">{count(omitted, "earlier key")} not shown.</p>')
+    if not shows_values and any(history.versions[key][0].change.stored for key in keys):
+        parts.insert(0, '<p class="dim">To see the text in objects, run with --show-values.</p>')
     return "".join(parts)
 
 
-def _key(key: bytes, versions: Sequence[Version], incident: int | None) -> str:
+def _key(key: bytes, versions: Sequence[Version], incident: int | None, shows_values: bool) -> str:
     title = f"{text(quoted(key))}: {count(len(versions), 'change')}"
     end = (
         len(versions) if incident is None else sum(v.change.time <= incident for v in versions) + 3
@@ -44,7 +50,7 @@ def _key(key: bytes, versions: Sequence[Version], incident: int | None) -> str:
             f"{version.change.time / NS_PER_S:.3f} s",
             str(version.change.revision),
             text(version.writer),
-            text(_value(version)) + _object(earlier, version),
+            text(_value(version)) + _object(earlier, version, shows_values),
         )
         for earlier, version in pairs[-MAX_VERSIONS:]
     ]
@@ -62,13 +68,15 @@ def _value(version: Version) -> str:
     return change.value + (f" with lease {change.lease:x}" if change.lease else "")
 
 
-def _object(earlier: Version | None, version: Version) -> str:
+def _object(earlier: Version | None, version: Version, shows_values: bool) -> str:
     """Return the changed fields of a Kubernetes object as markup, or the whole of a new one."""
     change, old = version.change, earlier and earlier.change.stored
-    if not change.stored or (found := compare(change.key, old or None, change.stored)) is None:
+    found = change.stored and compare(change.key, old or None, change.stored, text=shows_values)
+    if not found:
         return ""
     by = text(f" by {found.writer}") * bool(found.writer)
     if not old and (stored := decode(change.key, change.stored)):
+        stored = stored if shows_values else stored.without_text()
         return f"{by}<pre>{text(stored.text(change.revision), MAX_OBJECT)}</pre>"
     lines = "\n".join(
         line if mark in ("~", "note") else f"{mark} {line}" for mark, line in found.lines

@@ -50,7 +50,9 @@ def render(run: ProgramRun) -> str:
         "Timeline": _timeline(run, history, log, keys, writes),
         "Writes without an answer": _unanswered(writes, others, log),
         "Before the first failure": log.before_failure(),
-        "Keys": key_tables.render(history, [each.first for each in run.found]),
+        "Keys": key_tables.render(
+            history, [each.first for each in run.found], shows_values=run.shows_values
+        ),
         "Log": log.whole(),
         "Fewest faults that fail": _shrunk(run.shrunk) if run.shrunk else "",
         "Repeat this run": page.command(run.repeat),

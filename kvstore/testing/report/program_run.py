@@ -29,6 +29,7 @@ class ProgramRun:
         program, repeat: the command under test, and the command that repeats the run.
         keys: those that a failure is about, besides the keys of the findings.
         strict_option: how the user makes the checks' errors fail a run.
+        shows_values: the strings in Kubernetes objects may be shown, except those in Secrets.
         notes: sentences below the verdict, such as what was not recorded.
         facts: name -> value: seed, versions, machine.
         left_out: fault -> why it could not be injected here.
@@ -42,6 +43,7 @@ class ProgramRun:
     found: Sequence[Found] = ()
     keys: Sequence[bytes] = ()
     strict_option: str = "--strict"
+    shows_values: bool = True
     shrunk: Shrunk | None = None
     notes: Sequence[str] = ()
     facts: Mapping[str, str] = field(default_factory=dict)

@@ -37,10 +37,16 @@ class Difference:
 
 
 def compare(
-    key: bytes, old: bytes | None, new: bytes | None, *, secrets: bool = False
+    key: bytes, old: bytes | None, new: bytes | None, *, secrets: bool = False, text: bool = True
 ) -> Difference | None:
-    """Return None unless one of the values is Kubernetes'. A missing value is None."""
+    """Return None unless one of the values is Kubernetes'. A missing value is None.
+
+    Args:
+        text: show the objects' strings.
+    """
     before, after = (decode(key, value or b"", secrets=secrets) for value in (old, new))
+    if not text:
+        before, after = (each and each.without_text() for each in (before, after))
     if (known := after or before) is None:
         return None
     hidden = any(stored and stored.hidden for stored in (before, after))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
@@ -19,6 +19,8 @@ _SECRETS: Final = (b"/registry/secrets/", b"/kubernetes.io/secrets/")
 """The usual prefixes. Whatever is under them is taken for a Secret."""
 _PUBLIC: Final = ("apiVersion", "kind", "metadata", "type", "immutable")
 _HEX_ROW: Final = 16
+FIXED_WORDS: Final = ("", "True", "False", "Unknown")
+"""The only strings that are not free text: the empty one, and the states of a condition."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +52,27 @@ class Stored:
         if revision and isinstance(metadata := fields.get("metadata"), dict):
             fields = fields | {"metadata": metadata | {"resourceVersion": str(revision)}}
         return dump(fields)
+
+    def without_text(self) -> Stored:
+        """Hide each string but its kind and name. Any of them may be a Secret in some encoding."""
+        try:
+            fields = _without_text(self.fields)
+        except RecursionError:
+            fields = None
+        if fields and self.fields:
+            fields |= {name: self.fields[name] for name in ("apiVersion", "kind")}
+            for name in fields.get("metadata", {}).keys() & {"name", "namespace"}:
+                fields["metadata"][name] = self.fields["metadata"][name]
+        return replace(self, fields=fields, damaged=b"")
+
+
+def _without_text(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _without_text(each) for name, each in value.items()}
+    if isinstance(value, list):
+        return [_without_text(each) for each in value]
+    is_plain = value is None or isinstance(value, int | float) or value in FIXED_WORDS
+    return value if is_plain else Verbatim(HIDDEN, value)
 
 
 def decode(key: bytes, value: bytes, *, secrets: bool = False) -> Stored | None:

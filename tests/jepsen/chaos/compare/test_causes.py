@@ -46,7 +46,7 @@ def explain(expected, actual, order, deleted="", went_on=False, code="500"):
     )
     references = Expected([Reader().state(expected)] * 2)
     differences = references.differences(Reader().state(actual))
-    [found] = findings.found(differences, (), recording, KeyHistory(recording.processes, changes))
+    [found] = findings.found(differences, recording, KeyHistory(recording.processes, changes))
     return found.first
 
 
@@ -62,8 +62,8 @@ def test_an_unfinished_object_is_tied_to_the_failed_request_for_its_own_child():
 def test_a_leak_is_tied_to_the_deletion_that_the_program_has_missed():
     finding = explain([], [pair("Child", "w-1-child")], NAMES, deleted="w-1")
     assert finding.text == (
-        "The Child default/w-1-child is left over. The Widget default/w-1 was deleted at 21.0 s,"
-        " after cut-copy program at 20.0 s."
+        "The Child default/w-1-child is left over. The Widget default/w-1"
+        " was deleted at 21.0 s, after cut-copy program at 20.0 s. That cause is a guess."
     )
 
 

@@ -12,7 +12,9 @@ from jepsen.chaos.compare import findings
 from jepsen.chaos.compare.expected import Expected, How
 from jepsen.chaos.compare.state import Reader
 from kvstore.pb.kv_pb2 import KeyValue
+from kvstore.testing.recording.key_history import KeyHistory
 from kvstore.testing.recording.run import Change
+from kvstore.testing.report import key_tables
 
 SEEDS = range(40)
 BACKGROUND = {"kube-controller-manager"}
@@ -87,9 +89,8 @@ def expected(seed, *ignored):
     return Expected([Run(seed, luck).state(*ignored) for luck in (1, 2)])
 
 
-def told(references, state):
-    secrets = state.secrets.union(*(each.secrets for each in references.references))
-    return [(each.how, findings.words(each, secrets)) for each in references.differences(state)]
+def told(references, state, **options):
+    return [(each.how, findings.words(each, **options)) for each in references.differences(state)]
 
 
 def lose_a_child(run):
@@ -176,6 +177,31 @@ def test_a_copy_of_a_secret_that_only_the_references_have_is_hidden_too():
     references = Expected([state(luck, "postgres://app:opensesame@db") for luck in (1, 2)])
     [(_, sentence)] = told(references, state(3, "unset"))
     assert sentence.endswith(" is different")
+
+
+def nested(random, leaf):
+    for _ in range(random.randrange(4)):
+        leaf = random.choice([{"a": leaf}, [leaf], [{"name": "b", "value": leaf}]])
+    return leaf
+
+
+@pytest.mark.parametrize("kind", ["Widget", "Secret"])
+@pytest.mark.parametrize("asked", [False, True])
+def test_text_anywhere_in_an_object_is_shown_only_if_asked_and_never_from_a_secret(kind, asked):
+    for seed in SEEDS:
+        pairs = []
+        for version in (1, 2):
+            random, run = Random(seed), Run(1, 1)
+            text = random.choice(["", "1", "(", "True", '"', "2030-01-01 00:00 "]) + "PLANTED"
+            run.add(kind, "w", spec=nested(random, f"{text}{version}"))
+            pairs.append(run.pairs()[-1])
+            pairs[-1].mod_revision += version
+        old, new = (Reader().state([pair]) for pair in pairs)
+        [(_, sentence)] = told(Expected([old, old]), new, shows_values=asked)
+        history = KeyHistory([], [Change.of(0, pair, deleted=False) for pair in pairs])
+        for shown in (sentence, key_tables.render(history, shows_values=asked)):
+            assert ("PLANTED" in shown) == (asked and kind != "Secret"), shown
+            assert f"{kind} default/w" in shown
 
 
 @pytest.mark.parametrize("rotates", [False, True])
