@@ -41,7 +41,7 @@ settings.load_profile("quick")
 FIRST = (
     *("client/test_faults.py", "jepsen/chaos/test_chaos.py"),
     *("jepsen/chaos/program/test_program.py", "jepsen/chaos/program/test_strict.py"),
-    *("kube/test_chaos.py", "kube/test_one_command.py"),
+    *("kube/test_chaos.py", "kube/test_one_command.py", "kube/test_sweep.py"),
     *("kube/test_apiserver.py", "package/test_installed.py", "upgrade/test_upgrade.py"),
 )
 """Modules that take minutes in a long run."""

@@ -36,6 +36,7 @@ from kvstore.text.spelling import did_you_mean, meant
 
 MAX_COPIES: Final = 32
 TIMEOUT_S: Final = 30.0
+SIZE: Final = 3
 SECONDS: Final = 60
 KUBERNETES_S: Final = 90
 _ABBREVIATED: Final = {
@@ -46,6 +47,7 @@ _ABBREVIATED: Final = {
     "--pa": "--pause-seconds",
     "--re": "--restartable",
     "--sh": "--shrink",
+    "--u": "--user",
 }
 """A release accepted these, and later options begin with the same letters."""
 _FOR_WORKLOADS: Final = ("workloads", "clients", "rate", "network")
@@ -72,6 +74,7 @@ _FOR_PROGRAMS: Final = (
     "steps",
     "strict",
     "tls",
+    "update",
     "user",
 )
 
@@ -106,7 +109,7 @@ examples:
       a program that checks its own results, and exits
   kvstore chaos --strict --supervised --base-port 2379 -- ./my-service
       a service as it is deployed, judged by its calls
-  kvstore chaos --kubernetes --apply config/crd --strict -- ./my-operator
+  kvstore chaos --kubernetes --compare --apply crd.yaml --apply sample.yaml -- ./my-operator
       a Kubernetes controller
 
 Start a cluster of real processes and inject faults.
@@ -126,7 +129,9 @@ Exit code: 0 valid, 1 invalid, 2 wrong options or no start, 3 unknown.""",
         default=SECONDS,
         help=f"seconds of faults (default {SECONDS}; with --kubernetes, at least {KUBERNETES_S})",
     )
-    made.add_argument("--size", type=whole(1, 9), default=3, help="members, 1 to 9 (default 3)")
+    made.add_argument(
+        "--size", type=whole(1, 9), default=SIZE, help=f"members, 1 to 9 (default {SIZE})"
+    )
     made.add_argument("--seed", type=int, help="random seed (default: a new one)")
     made.add_argument(
         "--clients", type=whole(1), default=4, help="clients of each workload (default 4)"
@@ -243,7 +248,16 @@ def _add_program_options(group: argparse._ArgumentGroup) -> None:
         "--compare",
         action="store_true",
         help="do the work twice without faults, and fail unless faults lead to the same keys or"
-        " objects; with --kubernetes and no --load, the work is on copies of the applied objects",
+        " objects; with --kubernetes and no --load, hit each write on a copy of its own of the"
+        " applied samples, in one run",
+    )
+    group.add_argument(
+        "--update",
+        action="extend",
+        type=_manifests,
+        metavar="FILE",
+        help="with --kubernetes --compare, a changed version of a sample, to test that update too;"
+        " repeatable",
     )
     group.add_argument(
         "--ignore",
@@ -320,7 +334,7 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
     if "--" in words:
         at = words.index("--")
         words, command = words[:at], words[at + 1 :]
-    made.set_defaults(faults=(), workloads=(), seconds=None)
+    made.set_defaults(faults=(), workloads=(), seconds=None, size=None)
     words = [_unabbreviated(word) for word in words]
     options, unknown = made.parse_known_args(words)
     if unknown:
@@ -339,6 +353,7 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
     options.setup, *more = options.setup or [None]
     if more:
         made.error("--setup runs one command; join several as in 'first && second'")
+    options.size = options.size or _default_size(options)
     _choose_ports(made, options)
     options.named_faults = options.faults
     named = [*options.faults, *(step.name for step in options.steps or ())]
@@ -349,6 +364,7 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
     if options.kubernetes and options.user:
         made.error("--user does not work with --kubernetes: kube-apiserver sends no password")
     _check_compare(made, options, named)
+    _check_updates(made, options)
     if command is None:
         _choose_for_workloads(made, options)
     elif not options.faults:
@@ -359,7 +375,7 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
     open_ended = not options.seconds and not options.named_faults
     best = IN_FRONT if options.kubernetes else FIRST
     options.owed = [name for name in options.faults if open_ended and name in best]
-    options.fits_load = bool(options.load) and not options.seconds
+    options.has_seconds = bool(options.seconds)
     options.seconds = options.seconds or (KUBERNETES_S if options.kubernetes else SECONDS)
     if options.restartable:
         options.faults += tuple(n for n in defaults(Mix.RESTARTABLE) if n not in options.faults)
@@ -369,6 +385,13 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
 def _unabbreviated(word: str) -> str:
     flag, equals, value = word.partition("=")
     return _ABBREVIATED.get(flag, flag) + equals + value
+
+
+def _default_size(options: argparse.Namespace) -> int:
+    """A sweep is faster on one member, if neither a fault nor a check could tell."""
+    sweeps = options.kubernetes and options.compare and not options.load
+    may_use_members = options.faults or options.steps or options.seconds or options.check
+    return 1 if sweeps and not may_use_members else SIZE
 
 
 def _choose_ports(made: argparse.ArgumentParser, options: argparse.Namespace) -> None:
@@ -400,6 +423,18 @@ def _check_compare(
             "--compare needs work for the controller: --apply a sample of its custom resource, such"
             " as config/samples, or pass --load"
         )
+
+
+def _check_updates(made: argparse.ArgumentParser, options: argparse.Namespace) -> None:
+    if options.update and (options.load or not (options.kubernetes and options.compare)):
+        made.error("--update works only with --kubernetes --compare, and without --load")
+    known = samples.among(options.apply or ())
+    for update in options.update or ():
+        if not any(samples.is_same_object(update, each) for each in known):
+            made.error(
+                f"--update: {update} is not a version of a sample. Keep the apiVersion, kind,"
+                f" namespace and name of one in --apply, such as {known[0]}"
+            )
 
 
 def _choose_for_workloads(made: argparse.ArgumentParser, options: argparse.Namespace) -> None:

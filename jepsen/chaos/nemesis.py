@@ -77,6 +77,7 @@ class Nemesis:
     Attributes:
         done: what each fault did.
         injected: the record of each, with `current`, the one that has not ended, if any.
+        has_begun: `current` is in force, and no longer waits for its moment.
         ended: findings about members that ended by themselves.
         left_out: fault -> why it cannot be injected here.
         errors: fault -> why it last failed to begin or end.
@@ -94,6 +95,7 @@ class Nemesis:
         self.done: list[Done] = []
         self.injected: list[records.Fault] = []
         self.current: records.Fault | None = None
+        self.has_begun = False
         self.ended: list[Finding] = []
         self.left_out: dict[str, str] = {}
         self.errors: dict[str, str] = {}
@@ -127,7 +129,7 @@ class Nemesis:
         self._progress.fault(fault.name)
         try:
             done = await asyncio.to_thread(fault.begin)
-            record.targets, record.detail = done.targets, done.detail
+            record.targets, record.detail, self.has_begun = done.targets, done.detail, True
             told = " ".join([fault.name, *done.targets, done.detail]).rstrip()
             self._progress.say(f"{record.start / 1e9:7.1f} s  {told}")
             self._progress.fault(told)
@@ -145,7 +147,7 @@ class Nemesis:
         finally:
             fault.abandon()
             record.end, record.effect = self._recorder.now(), done.effect
-            record.detail, self.current = done.detail, None
+            record.detail, self.current, self.has_begun = done.detail, None, False
             self._progress.fault("")
         self._on_change()
         self.done.append(done)

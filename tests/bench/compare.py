@@ -26,7 +26,6 @@ from tests.clients.install import KOPF, KUBERNETES, require
 from tests.jepsen.programs import BIN, ENVIRONMENT, start
 from tests.kube.control_plane import without_controllers
 
-LIMIT_S = 300.0
 HANG_S = 900.0
 VARIABLE = "KVSTORE_TEST_OPERATOR"
 SOURCE = Path(__file__).parent / "operator"
@@ -40,7 +39,6 @@ FINDINGS = {
     "replaced-password": ("different",),
 }
 """Bug -> the kinds of finding that fit it. The bug `panic` is not here: it only gets a note."""
-DEFAULT_BUGS = ("leaked-child", "missing-child", "duplicate", "dropped-reconcile", "two-leaders")
 CORRECT = ("twin", "kopf", CONTROLLER_MANAGER)
 FINDING = re.compile(r"^\s*(error ([a-z-]+): .*)", re.MULTILINE)
 
@@ -116,7 +114,7 @@ def main() -> None:
     parser.add_argument("--jobs", type=int, default=1)
     options = parser.parse_args()
     bugs = options.programs == "bugs"
-    names = options.names or (DEFAULT_BUGS if bugs else CORRECT)
+    names = options.names or (tuple(FINDINGS) if bugs else CORRECT)
     known = FINDINGS if bugs else CORRECT
     if unknown := [name for name in names if name not in known]:
         parser.error(f"{unknown[0]} is unknown; choose from {', '.join(known)}")
@@ -134,8 +132,7 @@ def main() -> None:
         times = [seconds for future in futures if (seconds := future.result()) is not None]
         told = f"{name}: {'found' if bugs else 'passed'} in {len(times)} of {len(futures)}"
         if times:
-            told += f", {sum(each <= LIMIT_S for each in times)} within {LIMIT_S:g} s"
-            told += f", median {statistics.median(times):.0f} s"
+            told += f", median {statistics.median(times):.0f} s, longest {max(times):.0f} s"
         print(told)
 
 

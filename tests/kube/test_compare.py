@@ -1,4 +1,4 @@
-"""``kvstore chaos --kubernetes --compare`` makes its own load, and judges the objects."""
+"""``kvstore chaos --kubernetes --compare`` gives a controller work during the faults of --steps."""
 
 import json
 import re
@@ -42,17 +42,15 @@ def failed_verbs(recording):
     }
 
 
-def test_a_missing_and_a_leaked_child_are_named_with_their_requests_and_no_password(tmp_path):
+def test_a_missing_and_a_leaked_child_are_named_with_a_guessed_fault_and_no_password(tmp_path):
     code, output = run(tmp_path, "careless")
     assert code == 1, output
     failed = failed_verbs(tmp_path / "out" / "recording.jsonl")
     assert failed, output
     for finding, verb in (("missing", "create"), ("left-over", "delete")):
-        found = (
-            rf"error {finding}: The \w+ default/(w-\d+(?:-map)?) is [\w ]+\. At [\d.]+ s, {verb}"
-        )
-        request = r" /api/v1/namespaces/default/\w+/\1 of the program ended with .*, after fail at"
-        assert bool(re.search(found + request, output)) == (verb in failed), output
+        found = rf"error {finding}: The \w+ default/(w-\d+)(?:-map)? is [\w ]+\. The Widget \1 "
+        cause = r"gave the program work during .* That cause is a guess\."
+        assert bool(re.search(found + cause, output)) == (verb in failed), output
     files = ((tmp_path / "out" / name).read_text() for name in ("report.html", "recording.jsonl"))
     assert not any(word in text for text in (output, *files) for word in ("hunter-", "aHVudGVy"))
 

@@ -61,9 +61,10 @@ class Expected:
         random: the kinds and fields whose values differ between the references.
     """
 
-    def __init__(self, references: Sequence[State]) -> None:
-        self.references = references
-        words = ({w for e in each.entries for w in _WORD.findall(e.name)} for each in references)
+    def __init__(self, references: Sequence[State], word: re.Pattern[str] = _WORD) -> None:
+        """`word` matches the parts of a name that can be random."""
+        self.references, self._word = references, word
+        words = ({w for e in each.entries for w in word.findall(e.name)} for each in references)
         first_words, *other_words = words
         self._fixed_words = first_words.intersection(*other_words)
         self.random: set[tuple[str, Path]] = set()
@@ -72,6 +73,10 @@ class Expected:
         self._with_random_keys: set[tuple[str, Path]] = set()
         self._rotated: set[tuple[str, Path]] = set()
         self.disagreements: list[Difference] = []
+        # Kubernetes makes its objects in its own time, so they can only be left over.
+        self._tolerated = {
+            self._name(e) for each in references for e in each.entries if e.is_foreign
+        }
         self._groups, *others = map(self._grouped, references)
         for other in others:
             for name in sorted(self._groups.keys() | other.keys()):
@@ -94,6 +99,10 @@ class Expected:
             for name, group in self._groups.items()
         )
 
+    def add_random_values(self, other: Expected) -> None:
+        """Learn from other references, but not of fields that only some of them have."""
+        self.random |= other.random - other._optional
+
     def differences(self, state: State) -> list[Difference]:
         """Return one for each name whose entries are not as expected."""
         groups, found = self._grouped(state), []
@@ -105,14 +114,19 @@ class Expected:
                 agreeing.add(_shape(name))
         return [replace(each, is_isolated=_shape(each.name) in agreeing) for each in found]
 
-    def _grouped(self, state: State) -> dict[Name, list[Entry]]:
+    def _name(self, entry: Entry) -> Name:
         def masked(word: re.Match[str]) -> str:
             return word[0] if word[0] in self._fixed_words else "*"
 
+        text = self._word.sub(masked, entry.name)
+        return Name(entry.kind or _NUMBER.sub("*", text), text)
+
+    def _grouped(self, state: State) -> dict[Name, list[Entry]]:
         groups = defaultdict(list)
         for entry in sorted(state.entries, key=lambda each: each.created):
-            text = _WORD.sub(masked, entry.name)
-            groups[Name(entry.kind or _NUMBER.sub("*", text), text)].append(entry)
+            name = self._name(entry)
+            if not (entry.is_foreign and name in self._tolerated):
+                groups[name].append(entry)
         return groups
 
     def _learn(self, kind: str, one: Sequence[Entry], two: Sequence[Entry]) -> None:

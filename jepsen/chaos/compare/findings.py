@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from jepsen.chaos.compare.expected import Difference, How, values_at
-from jepsen.chaos.compare.state import Entry
+from jepsen.chaos.compare.state import Entry, Path
 from kvstore.testing.checks.finding import Finding, Found, Level
 from kvstore.testing.checks.run import when
 from kvstore.testing.kube.programs import APISERVER
@@ -32,6 +33,9 @@ ADVICE: Final = {
     ),
 }
 GUESS: Final = "That cause is a guess."
+MAX_LISTED: Final = 5
+_ALWAYS_RANDOM: Final = (".uid", ".name")
+"""The ends of the fields that tell objects apart, which nobody expects to be compared."""
 _MAX_VALUE: Final = 100
 _MAX_EXPLAINED: Final = 50
 """The differences of one kind among which the best example is sought."""
@@ -76,6 +80,8 @@ def words(difference: Difference, *, shows_values: bool = False) -> str:
     expected, actual, name = difference.expected, difference.actual, difference.name
     entry = (actual or expected)[-1]
     if difference.how is not How.DIFFERENT:
+        if entry.kind and actual[1:] and not expected:
+            return f"the {entry.title} and {len(actual) - 1:,} more of its kind are left over"
         if (expected and actual) or len(expected) + len(actual) > 1:
             named = f"{entry.kind or 'key'} {name.text}"
             return f"the {named} exists {count(len(actual), 'time')} instead of {len(expected):,}"
@@ -100,6 +106,28 @@ def _listed(values: Sequence[str]) -> str:
 def sentence(clause: str) -> str:
     """Return a result of `words` as a sentence."""
     return f"T{clause[1:]}." if clause.startswith("the ") else f"The field {clause}."
+
+
+def left_out(fields: Iterable[tuple[str, Path]], unused: Iterable[str]) -> Iterator[str]:
+    """Yield sentences on the random fields, and on the unused patterns of --ignore."""
+    random = sorted(
+        f"{kind} {''.join(path)}".strip()
+        for kind, path in fields
+        if not "".join(path).startswith(".metadata") or path[-1] not in _ALWAYS_RANDOM
+    )
+    if random:
+        yield f"Not compared, since it is random: {first_few(random)}."
+    for pattern in sorted(unused):
+        yield (
+            f"--ignore {shlex.quote(pattern)} has matched nothing; write a whole name, with * for"
+            " any text, or a field with its first dot."
+        )
+
+
+def first_few(names: Sequence[str]) -> str:
+    """Return a list in words."""
+    more = f" and {len(names) - MAX_LISTED:,} more" * (len(names) > MAX_LISTED)
+    return ", ".join(names[:MAX_LISTED]) + more
 
 
 class _Explainer:

@@ -12,7 +12,7 @@ import time
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.testing.faults.calls import SCRATCH_KEY
@@ -56,6 +56,8 @@ class Entry:
         mentions: the names of its owners, and the values of its labels.
         replaced: the fields of a Secret that do not have their first value.
         is_terminating: it is deleted, and waits for a finalizer that a controller has added.
+        is_foreign: only Kubernetes has written it, so it has no fields.
+        owners: their uids.
     """
 
     key: bytes
@@ -68,10 +70,22 @@ class Entry:
     mentions: tuple[str, ...] = ()
     replaced: frozenset[Path] = frozenset()
     is_terminating: bool = False
+    is_foreign: bool = False
+    uid: str = ""
+    owners: tuple[str, ...] = ()
 
     @property
     def is_secret(self) -> bool:
         return self.kind == "Secret"
+
+
+class Address(NamedTuple):
+    """Names one version of an object in a request. `place` has apiVersion, kind and namespace."""
+
+    place: tuple[str, str, str]
+    name: str
+    uid: str
+    revision: int
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -80,19 +94,26 @@ class State:
 
     Attributes:
         unused: the patterns of --ignore that have matched nothing.
+        deleted: the prefixes of the resources of which the program deletes objects.
+        background: the foreign objects of all other resources.
+        garbage: the objects whose owners are gone, and which nobody has deleted yet.
     """
 
     entries: Sequence[Entry]
     unused: frozenset[str] = field(default=frozenset(), compare=False)
+    deleted: tuple[bytes, ...] = field(default=(), compare=False)
+    background: Sequence[Entry] = field(default=(), compare=False)
+    garbage: Sequence[Address] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True, repr=False)
 class _Parsed:
-    """One version of a key. It has no `entry` if it is not compared."""
+    """One version of a key. It has an `entry` if it is compared, and an `address` until deleted."""
 
     entry: Entry | None
     uid: str = ""
     owners: tuple[str, ...] = ()
+    address: Address | None = None
 
 
 class Reader:
@@ -107,24 +128,33 @@ class Reader:
         self._unused = set(self._ignored)
         self._background = background
         self._parsed: dict[tuple[bytes, int], _Parsed] = {}
-        self._first_data: defaultdict[bytes, dict[str, str]] = defaultdict(dict)
+        self._first_data: defaultdict[tuple[bytes, tuple[str, ...]], dict[str, str]] = defaultdict(
+            dict
+        )
+        """By key and owners, since a new owner of the same name gets a new Secret."""
 
     def change(self, change: Change) -> None:
         """Learn the first values of Secrets from the store's events."""
         if change.stored and change.key.startswith(b"/registry/secrets/"):
             stored = decode(change.key, change.stored, secrets=True)
-            for name, value in _data(stored.fields if stored else None).items():
-                self._first_data[change.key].setdefault(name, value)
+            whole = (stored and stored.fields) or {}
+            for name, value in _data(whole).items():
+                self._first_data[change.key, _owners(whole)].setdefault(name, value)
 
-    def state(self, pairs: Iterable[KeyValue]) -> State:
+    def state(self, pairs: Iterable[KeyValue], deleted: tuple[bytes, ...] = ()) -> State:
         """Return the state that all keys of a store make."""
         known = self._parsed
         # A leased key says who is alive at the moment, and not what work was done.
         versions = {(p.key, p.mod_revision): p for p in pairs if not p.lease}
         self._parsed = {each: known.get(each) or self._parse(p) for each, p in versions.items()}
         kept = _without_garbage(list(self._parsed.values()))
-        entries = [each.entry for each in kept if each.entry]
-        return State(entries, frozenset(self._unused))
+        entries, background = list[Entry](), list[Entry]()
+        for entry in filter(None, (each.entry for each in kept)):
+            is_background = entry.is_foreign and not entry.key.startswith(deleted)
+            (background if is_background else entries).append(entry)
+        alive = {each.uid for each in kept}
+        garbage = [p.address for p in self._parsed.values() if p.address and p.uid not in alive]
+        return State(entries, frozenset(self._unused), deleted, background, garbage)
 
     def _parse(self, pair: KeyValue) -> _Parsed:
         stored = decode(pair.key, pair.value, secrets=True)
@@ -146,12 +176,13 @@ class Reader:
     def _object(self, pair: KeyValue, stored: Stored, whole: dict[str, Any]) -> _Parsed:
         kind, metadata = whole["kind"], whole.get("metadata", {})
         owners = metadata.get("ownerReferences") or ()
-        data = _data(whole)
-        entry = None
-        if self._is_compared(pair.key, stored, kind, metadata):
+        data, uid, uids = _data(whole), metadata.get("uid", ""), _owners(whole)
+        is_foreign = bool(stored.managers) and all(map(self._is_background, stored.managers))
+        entry, is_deleted = None, bool(metadata.get("deletionTimestamp"))
+        if self._is_compared(pair.key, stored, kind, metadata) and not (is_foreign and is_deleted):
             if any(self._is_background(m) and m.get("subresource") for m in stored.managers):
                 whole = {name: value for name, value in whole.items() if name != "status"}
-            first, prefix = self._first_data.get(pair.key, {}), metadata.get("generateName")
+            first, prefix = self._first_data.get((pair.key, uids), {}), metadata.get("generateName")
             # A Secret without an owner may well be the certificate that each start makes anew.
             replaced = [
                 name for name in data if owners and data[name] != first.get(name, data[name])
@@ -159,27 +190,34 @@ class Reader:
             name = f"{prefix}*" if prefix else metadata.get("name", "")
             finalizers = [f for f in metadata.get("finalizers") or () if "kubernetes" not in f]
             labels = metadata.get("labels") or {}
+            fields = {} if is_foreign else self._fields(whole)
             entry = Entry(
                 key=pair.key,
                 kind=kind,
                 name="/".join(filter(None, (metadata.get("namespace"), name))),
                 title=stored.title,
-                fields=_without_counters(self._fields(whole), metadata.get("generation")),
+                fields=_without_counters(fields, metadata.get("generation")),
                 writes=pair.version,
                 created=pair.create_revision,
                 mentions=(*(owner.get("name", "") for owner in owners), *labels.values()),
                 replaced=frozenset((".data", path_text((name,))) for name in replaced),
-                is_terminating=bool(finalizers and metadata.get("deletionTimestamp")),
+                is_terminating=bool(finalizers) and is_deleted,
+                is_foreign=is_foreign,
+                uid=uid,
+                owners=uids,
             )
-        uids = tuple(owner.get("uid", "") for owner in owners)
-        return _Parsed(entry, metadata.get("uid", ""), uids)
+        place = whole["apiVersion"], kind, metadata.get("namespace", "")
+        address = (
+            None if is_deleted else Address(place, metadata.get("name", ""), uid, pair.mod_revision)
+        )
+        # An object that waits for the program's finalizer is not the garbage collector's business.
+        return _Parsed(entry, uid, () if entry and entry.is_terminating else uids, address)
 
     def _is_compared(self, key: bytes, stored: Stored, kind: str, metadata: dict[str, Any]) -> bool:
         is_lock = _LOCK in (metadata.get("annotations") or ())
         is_bookkeeping = is_lock or key.startswith(BOOKKEEPING)
-        is_foreign = bool(stored.managers) and all(map(self._is_background, stored.managers))
         names = (key.decode(errors="backslashreplace"), stored.title, kind)
-        return not (is_bookkeeping or is_foreign or any(map(self._ignores, names)))
+        return not (is_bookkeeping or any(map(self._ignores, names)))
 
     def _is_background(self, manager: Mapping[str, Any]) -> bool:
         return manager.get("manager") in self._background
@@ -251,9 +289,14 @@ def _without_counters(fields: Fields, generation: object) -> Fields:
     return kept
 
 
-def _data(whole: dict[str, Any] | None) -> dict[str, str]:
-    is_secret = whole is not None and (whole["apiVersion"], whole["kind"]) == ("v1", "Secret")
-    return dict(whole.get("data") or {}) if whole and is_secret else {}
+def _data(whole: dict[str, Any]) -> dict[str, str]:
+    is_secret = (whole.get("apiVersion"), whole.get("kind")) == ("v1", "Secret")
+    return dict(whole.get("data") or {}) if is_secret else {}
+
+
+def _owners(whole: dict[str, Any]) -> tuple[str, ...]:
+    owners = whole.get("metadata", {}).get("ownerReferences") or ()
+    return tuple(owner.get("uid", "") for owner in owners)
 
 
 def _without_garbage(parsed: list[_Parsed]) -> list[_Parsed]:

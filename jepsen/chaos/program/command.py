@@ -33,7 +33,7 @@ from kvstore.testing.faults.steps import Step, spell
 from kvstore.testing.kube.programs import ControlPlaneError
 from kvstore.testing.recording import file
 from kvstore.testing.recording.records import NS_PER_S, Validity
-from kvstore.testing.report import program
+from kvstore.testing.report import coverage, program
 from kvstore.testing.report.program_run import ProgramRun, Shrunk
 from kvstore.text.words import printable
 
@@ -66,10 +66,10 @@ def require_programs(command: Sequence[str], **shell_commands: str | None) -> No
                 raise UsageError(f"--{option}: there is no program {first[1]!r}")
 
 
-def execute(invocation: Invocation) -> Validity:
-    """Raises NotStarted, UsageError, or KeyboardInterrupt with a text that says what was kept."""
-    options, directory = invocation.options, invocation.directory
-    plan = Plan(
+def plan_of(invocation: Invocation) -> Plan:
+    """Return the settings that a command line means."""
+    options = invocation.options
+    return Plan(
         command=invocation.command,
         check=options.check or "",
         load=options.load or "",
@@ -85,6 +85,7 @@ def execute(invocation: Invocation) -> Validity:
         kubernetes=options.kubernetes,
         nodes=options.nodes,
         manifests=options.apply or (),
+        updates=options.update or (),
         strict=options.strict,
         allowed=options.allow or (),
         patience_s=options.patience or patience.default_s(kubernetes=options.kubernetes),
@@ -95,6 +96,7 @@ def execute(invocation: Invocation) -> Validity:
         owed=options.owed,
         steps=options.steps,
         seconds=options.seconds,
+        has_seconds=options.has_seconds,
         fault_s=options.fault_seconds,
         pause_s=options.pause_seconds,
         timeout_s=options.timeout or TIMEOUT_S,
@@ -102,11 +104,17 @@ def execute(invocation: Invocation) -> Validity:
         size=options.size,
         user=options.user or "",
         cluster={"program": invocation.server, "flags": options.flags, "tls": options.tls},
-        directory=directory,
+        directory=invocation.directory,
     )
+
+
+def execute(invocation: Invocation) -> Validity:
+    """Raises NotStarted, UsageError, or KeyboardInterrupt with a text that says what was kept."""
+    options, directory = invocation.options, invocation.directory
+    plan = plan_of(invocation)
     run_trial: _RunTrial = _run
-    if plan.compare:
-        run_trial = Comparison(plan, _run, fits_load=options.fits_load).trial
+    if plan.compare and not plan.sweeps:
+        run_trial = Comparison(plan, _run).trial
     try:
         with Progress(sys.stdout) as progress:
             progress.say(f"seed {plan.seed}, in {directory}")
@@ -176,7 +184,7 @@ def _how(outcome: Outcome) -> tuple[bool, ...]:
 
 def _problem(verdict: Verdict) -> str:
     if verdict.failed_check in set(How):
-        return "the state differs from the runs without faults"
+        return "the state differs from that without faults"
     return verdict.failure or f"the checks found {verdict.failed_check}"
 
 
@@ -202,7 +210,8 @@ def _report(
     invocation: Invocation, plan: Plan, outcome: Outcome, verdict: Verdict, sentence: str
 ) -> ProgramRun:
     steps = [step for step, _ in outcome.steps]
-    drawn = {"steps": spell(steps)} if 0 < len(steps) <= MAX_SPELLED else {}
+    is_drawn = 0 < len(steps) <= MAX_SPELLED and not plan.sweeps
+    drawn = {"steps": spell(steps)} if is_drawn else {}
     return ProgramRun(
         recording=outcome.recording,
         validity=verdict.validity,
@@ -210,6 +219,7 @@ def _report(
         program=shlex.join(invocation.command),
         repeat=invocation.repeat(shrink=None, **drawn),
         found=verdict.found,
+        coverage=outcome.coverage,
         shows_values=plan.shows_values,
         notes=notes.of(plan, outcome, verdict),
         facts=invocation.facts(),
@@ -245,6 +255,8 @@ def _summary(run: ProgramRun, outcome: Outcome, report: Path) -> str:
         lines.append(f"last lines of {copy.log}:")
         last = last_lines(copy.output, LAST_LINES)
         lines += [*(f"  {printable(line, 300)}" for line in last), ""]
+    if run.coverage:
+        lines += [*coverage.lines(run.coverage), ""]
     for found in run.found:
         lines += [
             printable(str(found)),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from jepsen.chaos.compare.state import BOOKKEEPING, Reader, State
@@ -12,6 +12,7 @@ from jepsen.chaos.program.plan import Plan
 from kvstore.client import ClientError
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.testing import Cluster
+from kvstore.testing.kube import faults
 from kvstore.testing.kube.control_plane import NODES, ControlPlane
 from kvstore.testing.recording.run import Change
 
@@ -41,19 +42,26 @@ class Restless(Exception):
 class Convergence:
     """The states of one trial."""
 
-    def __init__(self, plan: Plan, cluster: Cluster, plane: ControlPlane | None) -> None:
-        self._plan, self._cluster = plan, cluster
+    def __init__(
+        self,
+        plan: Plan,
+        cluster: Cluster,
+        plane: ControlPlane | None,
+        deleted: Iterable[bytes] = (),
+    ) -> None:
+        """`deleted` are the prefixes under which the program has deleted objects in other runs."""
+        self._plan, self._cluster, self._plane, self._deleted = plan, cluster, plane, set(deleted)
         managers = (
             ("kubelet" if name == NODES else name for name in plane._components) if plane else ()
         )
         self._reader = Reader(plan.ignored, {*managers, *_OF_KUBE_APISERVER})
-        self._has_news = False
+        self.has_news = False
         self.quiet_s = min(KUBERNETES_QUIET_S if plane else QUIET_S, plan.patience_s)
 
     def change(self, change: Change) -> None:
         """Take an event of the store."""
         self._reader.change(change)
-        self._has_news |= not change.key.startswith(BOOKKEEPING) and not change.lease
+        self.has_news |= not change.key.startswith(BOOKKEEPING) and not change.lease
 
     async def at_rest(
         self,
@@ -74,19 +82,20 @@ class Convergence:
             has_had_time = now >= max(began + self._plan.patience_s, changed + self.quiet_s)
             was_over, is_due = await is_over(), has_had_time or now >= changed + needed_s
             # The store's events can come late, so only a read can end the wait.
-            if self._has_news or is_due or was_over:
-                self._has_news = False
-                if (latest := await self._read()) is not None:
-                    if was_over or (is_due and latest == state):
-                        return latest
-                    if latest != state:
-                        why = _change(state, latest, limit_s) if state else why
-                        state, changed = latest, now
-                        needed_s = await asyncio.to_thread(rest_s, latest)
+            needs_read = self.has_news or is_due or was_over
+            if needs_read and (latest := await self.read()) is not None:
+                if was_over or (is_due and latest == state):
+                    return latest
+                if latest != state:
+                    why = last_change(state, latest, limit_s) if state else why
+                    state, changed = latest, now
+                    needed_s = await asyncio.to_thread(rest_s, latest)
             await asyncio.sleep(_READ_EVERY_S)
         raise Restless(why, state)
 
-    async def _read(self) -> State | None:
+    async def read(self) -> State | None:
+        """Return the present state, or None if no member answers."""
+        self.has_news = False
         cluster, pairs = self._cluster, list[KeyValue]()
         endpoints = [cluster.members[number].own_endpoint for number in cluster.numbers]
         key, revision, more = b"\0", 0, True
@@ -99,10 +108,11 @@ class Convergence:
                     key = pairs[-1].key + b"\0" if more else key
         except ClientError:
             return None
-        return await asyncio.to_thread(self._reader.state, pairs)
+        self._deleted |= faults.proxy(self._plane).deleted() if self._plane else set()
+        return await asyncio.to_thread(self._reader.state, pairs, tuple(self._deleted))
 
 
-def _change(earlier: State, later: State, limit_s: float) -> str:
+def last_change(earlier: State, later: State, limit_s: float) -> str:
     """Name something that has changed, as --ignore takes it."""
     old, new = ({each.key: each for each in state.entries} for state in (earlier, later))
     key = min(key for key in old.keys() | new.keys() if old.get(key) != new.get(key))

@@ -33,11 +33,7 @@ _POLL_S: Final = 0.1
 
 
 class Injector:
-    """Fills in the outcome's `steps` and `unfelt`. It stops when the nemesis does.
-
-    Attributes:
-        is_closing: the first closing fault is about to begin, or has begun.
-    """
+    """Fills in the outcome's `steps` and `unfelt`. It stops when the nemesis does."""
 
     def __init__(
         self,
@@ -59,7 +55,6 @@ class Injector:
         self._settling = Settling(request_faults.proxy(plane), activity) if plane else None
         self._closing_due: float | None = None
         """When the last of the other faults ended, on the monotonic clock."""
-        self.is_closing = False
 
     def learn(self, met: Mapping[Need, int]) -> None:
         """Take the program's habits, so that the next faults suit them."""
@@ -75,7 +70,7 @@ class Injector:
                 which that puts the end off.
         """
         plan, over, catalogue = self._plan, self._nemesis.stop, self._plan.catalogue
-        progress.phase("injecting faults", None if plan.steps else plan.seconds)
+        progress.phase("injecting faults", None if plan.steps else plan.seconds or None)
         self._end, latest_end = end, end + plan.seconds
         names = [k.name for k in self._nemesis.available(catalogue[n] for n in plan.faults)]
         endless = schedule.steps(
@@ -99,8 +94,7 @@ class Injector:
                 self._end += later_s
                 progress.extend(later_s)
             if self._closing_due is not None:
-                await self._settle(self._closing_due, progress)
-                self.is_closing = True
+                await self.settle(self._closing_due, progress)
             if over.is_set():
                 self._outcome.unspent_s = self._unspent_s(each)
                 return
@@ -114,7 +108,6 @@ class Injector:
                     self._missed[kind.needs] = record.end
                 if record.effect or not over.is_set():  # or it had no time to hit anything
                     self._outcome.steps.append((each.step, record))
-        self.is_closing |= self._closing_due is not None  # also if there was no closing fault
 
     def _unspent_s(self, following: Timed) -> float:
         """Return the time that the faults from one on would have taken."""
@@ -123,7 +116,7 @@ class Injector:
             return max(0.0, self._end - time.monotonic())
         return sum(s.number >= following.number for s in plan.steps) * (plan.pause_s + plan.fault_s)
 
-    async def _settle(self, since: float, progress: Progress) -> None:
+    async def settle(self, since: float, progress: Progress) -> None:
         """Wait until no new list and no new leader is due, as either would repair the next fault.
 
         Each closing fault waits, because the one before it can break a connection.

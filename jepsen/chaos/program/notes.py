@@ -29,7 +29,8 @@ _OUTPUT_NS: Final = NS_PER_S // 4
 
 def of(plan: Plan, outcome: Outcome, verdict: Verdict) -> list[str]:
     """Return all notes on a trial."""
-    own = _notes(outcome, verdict.validity, plan.faults if plan.steps is None else ())
+    is_by_the_clock = plan.steps is None and (plan.has_seconds or not plan.sweeps)
+    own = _notes(outcome, verdict.validity, plan.faults if is_by_the_clock else ())
     doubts = [*_failing_requests(outcome.recording, verdict), *_panics(outcome)]
     if "two-leaders" not in plan.allowed:
         doubts += _election(outcome.recording)
@@ -79,7 +80,7 @@ def _election(recording: Recording) -> Iterator[str]:
 def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
     """Yield the options that may change what the checks can say."""
     of_checks = [name for name in verdict.errors if name not in set(How)]
-    if outcome.differences and outcome.still_ran:
+    if (outcome.differences or outcome.found) and outcome.still_ran:
         yield (
             f"The program had {plan.patience_s:g} s without faults to repair that. If it needs"
             " longer on purpose, raise --patience."

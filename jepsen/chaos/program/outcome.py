@@ -12,13 +12,19 @@ from jepsen.chaos.faults import Fault
 from jepsen.chaos.program.copies import Copy
 from jepsen.chaos.program.plan import Plan
 from kvstore.testing.checks import absence, futile, verdict
+from kvstore.testing.checks.finding import Found
 from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.faults import failing_writes
 from kvstore.testing.faults.steps import Step
 from kvstore.testing.recording import records
 from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.recording.run import Exit, Recording
+from kvstore.testing.report.coverage import Coverage, Result
 from kvstore.text.words import count
+
+
+class Untested(Exception):
+    """The run says nothing about the program. The text says why, as a clause."""
 
 
 @dataclass(slots=True)
@@ -36,6 +42,7 @@ class Outcome:
         state: with --compare, the last one, unless the run has failed before.
         still_ran: the program had not exited then.
         work_s: when the work that led to it ended.
+        found, coverage: those of a sweep.
     """
 
     catalogue: Mapping[str, type[Fault]]
@@ -56,6 +63,8 @@ class Outcome:
     still_ran: bool = False
     work_s: float = 0.0
     differences: Sequence[Difference] = ()
+    found: Sequence[Found] = ()
+    coverage: Coverage | None = None
 
     @property
     def hits(self) -> list[tuple[Step, records.Fault]]:
@@ -82,6 +91,9 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
     )
     if outcome.differences:
         judged = _with_differences(plan, judged, outcome)
+    if outcome.found:
+        differ = count(sum(each.count for each in outcome.found), "comparison")
+        judged = _with_errors(judged, outcome.found, f"{differ} with copies without faults failed")
     if outcome.untested:
         return replace(judged, validity=Validity.UNKNOWN), f"Unknown: {outcome.untested}."
     if judged.validity is Validity.INVALID:
@@ -94,6 +106,9 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
         return unknown, f"Unknown: the program passed, but {why}."
     hits = [fault.name for _, fault in outcome.hits]
     tried = f"{count(len(hits), 'fault')} of {count(len(set(hits)), 'kind')}"
+    if table := outcome.coverage:
+        reached = f"{table.count(Result.PASSED)} of {count(table.count(*Result), 'fault')}"
+        return judged, f"Valid: the program passed, and {reached} on its writes were reached."
     calls = count(outcome.call_count, "call")
     return judged, f"Valid: the program passed, with {calls} under {tried}."
 
@@ -114,7 +129,10 @@ def _with_differences(plan: Plan, judged: Verdict, outcome: Outcome) -> Verdict:
     noun = "object" if any(each.kind for each in entries) else "key"
     total = sum(abs(len(each.actual) - len(each.expected)) or 1 for each in outcome.differences)
     differ = count(total, f"{noun} differs", f"{noun}s differ")
-    reason = f"{differ} from the runs without faults"
+    return _with_errors(judged, found, f"{differ} from the runs without faults")
+
+
+def _with_errors(judged: Verdict, found: Sequence[Found], reason: str) -> Verdict:
     return replace(
         judged,
         validity=Validity.INVALID,
@@ -128,10 +146,10 @@ def _closed_in_vain(plan: Plan, outcome: Outcome) -> str:
     """Say so if the last faults on a controller found no work. Earlier damage may be repaired."""
     is_default = plan.compare and plan.kubernetes and not plan.named_faults and plan.steps is None
     last = [fault for _, fault in outcome.steps[-1:] if fault.name == failing_writes.NAME]
-    if not is_default or any(fault.effect for fault in last):
+    if plan.sweeps or not is_default or any(fault.effect for fault in last):
         return ""
     advice = "; let --load keep changing objects for at least 30 s, and for all faults 3 minutes"
-    return f"it wrote nothing that {failing_writes.NAME} could hit{advice * bool(plan.load)}"
+    return f"it wrote nothing that {failing_writes.NAME} could hit{advice}"
 
 
 def _unproven(outcome: Outcome, named: Sequence[str], judged: Verdict) -> str:

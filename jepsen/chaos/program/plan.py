@@ -25,6 +25,8 @@ class Plan:
     Attributes:
         ports: the client ports of --base-port.
         manifests: the objects of --apply.
+        updates: those of --update.
+        has_seconds: the user has chosen `seconds`.
         ignored: the patterns of --ignore.
         first: the faults that begin each round, in this order.
         owed: the faults that come once even if `seconds` are over.
@@ -48,6 +50,7 @@ class Plan:
     kubernetes: bool = False
     nodes: int = 0
     manifests: Sequence[Manifest] = ()
+    updates: Sequence[Manifest] = ()
     strict: bool = False
     allowed: Collection[str] = ()
     patience_s: float
@@ -58,6 +61,7 @@ class Plan:
     owed: Sequence[str] = ()
     steps: Sequence[Step] | None
     seconds: float
+    has_seconds: bool = False
     fault_s: float
     pause_s: float
     timeout_s: float
@@ -76,6 +80,11 @@ class Plan:
     def is_service(self) -> bool:
         """Whether the run has a verdict without the program's exit."""
         return bool(self.check or self.strict or self.supervised)
+
+    @property
+    def sweeps(self) -> bool:
+        """Whether it compares copies of the samples, in one run."""
+        return self.compare and self.kubernetes and not self.load
 
     def cluster_options(self) -> dict[str, Any]:
         """Return all arguments for `Cluster`."""

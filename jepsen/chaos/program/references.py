@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
@@ -20,9 +19,6 @@ MIN_S: Final = 10.0
 """Faults last this long even after a shorter load, since the program has yet to act on it."""
 CLOSING_S: Final = 45.0
 """On Kubernetes, time for a last fault that outlasts a Lease, and then for the closing ones."""
-MAX_LISTED: Final = 5
-_ALWAYS_RANDOM: Final = (".uid", ".name")
-"""The ends of the fields that tell objects apart, which nobody expects to be compared."""
 
 Run = Callable[[Plan, Progress, Goal], Outcome]
 
@@ -37,9 +33,8 @@ class _Unusable(Exception):
 class Comparison:
     """The references of one command line. They run when the first trial needs them."""
 
-    def __init__(self, plan: Plan, run: Run, *, fits_load: bool) -> None:
-        """`fits_load` lets the faults last as long as --load has taken in the references."""
-        self._plan, self._run, self._fits_load = plan, run, fits_load
+    def __init__(self, plan: Plan, run: Run) -> None:
+        self._plan, self._run = plan, run
         self._expected: Expected | None = None
         self._work_s = 0.0
         self._count = 0
@@ -49,7 +44,7 @@ class Comparison:
         """Run a trial with faults, and fill in its differences."""
         try:
             expected = self._expected or self._learn(progress)
-            if self._fits_load:
+            if plan.load and not plan.has_seconds:
                 plan = replace(plan, seconds=self._seconds(plan), owed=())
             progress.say("the run with faults")
             outcome = self._run(plan, progress, Goal(expected, self._work_s))
@@ -117,19 +112,6 @@ class Comparison:
 
 def _compared(expected: Expected, state: State) -> list[str]:
     noun = "object" if any(each.kind for each in state.entries) else "key"
-    told = [f"Compared {count(len(state.entries), noun)} with those of runs without faults."]
-    random = sorted(
-        f"{kind} {''.join(path)}".strip()
-        for kind, path in expected.random
-        if not "".join(path).startswith(".metadata") or path[-1] not in _ALWAYS_RANDOM
-    )
-    if random:
-        more = f" and {len(random) - MAX_LISTED:,} more" * (len(random) > MAX_LISTED)
-        told.append(f"Not compared, since it is random: {', '.join(random[:MAX_LISTED])}{more}.")
+    told = f"Compared {count(len(state.entries), noun)} with those of runs without faults."
     unused = set(state.unused).intersection(*(each.unused for each in expected.references))
-    told += (
-        f"--ignore {shlex.quote(pattern)} has matched nothing; write a whole name, with * for any"
-        " text, or a field with its first dot."
-        for pattern in sorted(unused)
-    )
-    return [" ".join(told)]
+    return [" ".join([told, *findings.left_out(expected.random, unused)])]

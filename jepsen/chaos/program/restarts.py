@@ -32,6 +32,7 @@ class Restarts:
 
     Attributes:
         healing: when the faults were over, once they are.
+        instead_of_crash: set while errors stand for a crash. An exit is then excused, and calls it.
         last_at: when a copy was last started again, on the monotonic clock.
     """
 
@@ -49,11 +50,17 @@ class Restarts:
         self._activity, self._outcome = activity, outcome
         self._progress, self._fail = progress, fail
         self.healing: int | None = None
+        self.instead_of_crash: Callable[[], None] | None = None
         self.last_at = 0.0
 
     def follows(self, copy: Copy, code: int) -> bool:
         """Return whether a restart follows the exit that a copy has just made, and record that."""
-        if not (copy.crashed or self._stepped_down(copy, code) or self._is_supervised(copy, code)):
+        if self.instead_of_crash and not copy.crashed:
+            self.instead_of_crash()
+            self._excuse(copy, " just before kill-copy", noted=False)
+        elif not (
+            copy.crashed or self._stepped_down(copy, code) or self._is_supervised(copy, code)
+        ):
             return False
         self.last_at = time.monotonic()
         return True

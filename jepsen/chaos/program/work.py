@@ -1,29 +1,27 @@
 """Takes a trial of ``--compare`` through a fixed amount of work, to its last state.
 
-The work is that of the samples' load, or of ``--load``, or else the program's own until it exits.
+The work is that of ``--load``, or else the program's own until it exits.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from jepsen.chaos.compare.expected import Expected
 from jepsen.chaos.compare.state import State
+from jepsen.chaos.program import ending
 from jepsen.chaos.program.convergence import Convergence, Restless
-from jepsen.chaos.program.plan import Plan
-from jepsen.chaos.program.samples import LoadError, SampleLoad
-from jepsen.chaos.progress import Progress
-from kvstore.testing import Cluster
-from kvstore.testing.kube.control_plane import ControlPlane
-from kvstore.testing.recording.records import Fault
+from jepsen.chaos.program.outcome import Untested
+from jepsen.chaos.program.run import Run
+from kvstore.testing.checks import futile
+from kvstore.testing.recording.records import NS_PER_S
 
 _SHORT_QUIET_S: Final = 2.0
-"""Enough where little depends on it, as before the faults."""
+"""Enough where little depends on it."""
 _POLL_S: Final = 0.05
 
 
@@ -43,94 +41,56 @@ class Goal(NamedTuple):
     is_patient: bool = False
 
 
-class Untested(Exception):
-    """The run says nothing about the program. The text says why, as a clause."""
-
-
 class Work:
-    """Its methods raise Untested, and return early once `has_failed` says that the run has."""
+    """Its methods raise Untested, and return early once the run has failed."""
 
-    def __init__(
-        self,
-        plan: Plan,
-        goal: Goal,
-        cluster: Cluster,
-        plane: ControlPlane | None,
-        progress: Progress,
-        has_failed: Callable[[], bool],
-    ) -> None:
-        self._plan, self.goal, self._progress, self._has_failed = plan, goal, progress, has_failed
-        self._convergence = Convergence(plan, cluster, plane)
-        self.change = self._convergence.change
-        self._samples: SampleLoad | None = None
-        self._steps: asyncio.Task[None] | None = None
-        self._are_faults_over = False
-        if plane and not plan.load:
-            self._samples = SampleLoad(plane._api, plan.manifests, plan.seconds)
+    def __init__(self, run: Run, goal: Goal) -> None:
+        self._run, self._goal, self.is_reference = run, goal, goal.expected is None
+        references = goal.expected.references if goal.expected else ()
+        deleted = (prefix for each in references for prefix in each.deleted)
+        self._convergence = Convergence(run.plan, run.cluster, run.plane, deleted)
+        run.on_change = self._convergence.change
 
-    @property
-    def is_the_programs(self) -> bool:
-        """Whether the work ends when the program exits, as it does without a load."""
-        return self._samples is None and not self._plan.load
+    async def prepare(self) -> None:
+        """Let a controller begin. After a short load, the faults on writes come at once."""
+        if self._run.plan.kubernetes:
+            await self._until(self._run.has_written, self._run.plan.timeout_s)
 
-    def read_samples(self) -> list[str]:
-        """Return notes on them. Call this before the program starts."""
-        with _load_errors():
-            if self._samples:
-                self._samples.read_samples()
-        return self._samples.notes if self._samples else []
-
-    async def prepare(self, has_written: Callable[[], bool]) -> None:
-        """Create the first copies of the samples, if any, and let the program begin its work."""
-        timeout_s = self._plan.timeout_s
-        if self._samples is None:
-            if self._plan.kubernetes:  # after a short load, the faults on writes come at once
-                await self._until(has_written, timeout_s)
-            return
-        self._progress.phase("creating the first objects")
-        await self._await_load(asyncio.create_task(self._samples.prepare()), timeout_s)
-        await self._until(has_written, timeout_s)
-
-        async def is_over() -> bool:
-            return self._has_failed()
-
-        with contextlib.suppress(Restless):  # the end of a reference will say so
-            await self._convergence.at_rest(lambda _: _SHORT_QUIET_S, is_over, timeout_s)
-
-    def accompany(
-        self, current: Callable[[], Fault | None], is_closing: Callable[[], bool]
-    ) -> None:
-        """Start the steps of the samples' load. `current` returns the fault in force."""
-
-        async def steps(samples: SampleLoad) -> None:
-            await samples.accompany(current, is_closing, lambda: self._are_faults_over)
-            await samples.finish()
-
-        if self._samples:
-            self._steps = asyncio.create_task(steps(self._samples))
-
-    async def finish(self, load_runs: Callable[[], bool]) -> None:
-        """Wait for the end of the load, after the faults."""
-        self._are_faults_over = True
-        limit_s = self._plan.seconds + self._plan.timeout_s + self.goal.work_s
-        if self._steps is None and not load_runs():
-            return
-        self._progress.phase("waiting for the load to end")
-        if self._steps:
-            await self._await_load(self._steps, limit_s)
-        elif not await self._until(lambda: not load_runs(), limit_s):
-            raise Untested(
-                f"the load still ran after {limit_s:.0f} s without faults; --compare needs one that"
-                " ends. If it needs more time, raise --timeout"
-            )
-
-    async def last_state(self, is_over: Callable[[], Awaitable[bool]]) -> State:
-        """Wait until the state is as expected, or has had its time.
+    async def complete(self, end: float) -> None:
+        """Wait for the end of the work, and keep the state that it has led to.
 
         Args:
-            is_over: returns whether the program has exited or failed.
+            end: that of the faults, on the monotonic clock.
         """
-        plan, (expected, work_s, first, is_patient) = self._plan, self.goal
+        run, extra_s = self._run, self._run.plan.timeout_s + self._goal.work_s
+        if (load := run.load) is None:
+            left_s = max(0.0, end - time.monotonic())
+            await ending.wait_for_exits(run, left_s + extra_s, is_reference=self.is_reference)
+        elif not load.exits:
+            run.progress.phase("waiting for the load to end")
+            if not await self._until(
+                lambda: bool(load.exits), limit_s := run.plan.seconds + extra_s
+            ):
+                raise Untested(
+                    f"the load still ran after {limit_s:.0f} s without faults; --compare needs one"
+                    " that ends. If it needs more time, raise --timeout"
+                )
+        run.outcome.work_s = run.now() / NS_PER_S
+        state = await self._last_state()
+        if run.has_failed():
+            return
+        if self.is_reference and not run.has_written():
+            why = futile.never_wrote(run.recording()) or "it wrote nothing"
+            raise Untested(f"the program has left nothing to compare, as {why}")
+        run.outcome.state, run.outcome.still_ran = state, bool(run.running)
+
+    async def _last_state(self) -> State:
+        """Wait until the state is as expected, or has had its time."""
+        run, plan, (expected, work_s, first, is_patient) = self._run, self._run.plan, self._goal
+
+        async def is_over() -> bool:
+            await run.incidents.await_answers(run.progress)
+            return run.has_failed() or not run.running
 
         def rest_s(state: State) -> float:
             quiet_s = self._convergence.quiet_s
@@ -143,9 +103,9 @@ class Work:
             return _SHORT_QUIET_S if is_known else quiet_s
 
         if expected is None:
-            self._progress.phase("waiting until nothing changes")
+            run.progress.phase("waiting until nothing changes")
         else:
-            self._progress.phase("waiting for the same state as without faults")
+            run.progress.phase("waiting for the same state as without faults")
         limit_s = plan.patience_s + plan.timeout_s + work_s
         try:
             return await self._convergence.at_rest(rest_s, is_over, limit_s)
@@ -154,37 +114,11 @@ class Work:
                 raise Untested(str(restless)) from None
             return restless.state  # the references came to rest in less time
 
-    async def close(self) -> None:
-        """Stop the samples' load."""
-        if self._steps:
-            self._steps.cancel()
-            await asyncio.gather(self._steps, return_exceptions=True)
-
-    async def _await_load(self, task: asyncio.Task[None], seconds: float) -> None:
-        assert self._samples is not None
-        try:
-            if not await self._until(task.done, seconds):
-                slow = f"the load still ran after {seconds:.0f} s; raise --timeout"
-                raise Untested(self._samples.failure or slow)
-            with _load_errors():
-                if task.done():
-                    task.result()
-        finally:
-            task.cancel()
-
     async def _until(self, condition: Callable[[], bool], seconds: float) -> bool:
         """Return False if the time has run out."""
         end = time.monotonic() + seconds
-        while not (condition() or self._has_failed()):
+        while not (condition() or self._run.has_failed()):
             if time.monotonic() > end:
                 return False
             await asyncio.sleep(_POLL_S)
         return True
-
-
-@contextlib.contextmanager
-def _load_errors() -> Iterator[None]:
-    try:
-        yield
-    except LoadError as error:
-        raise Untested(str(error)) from None

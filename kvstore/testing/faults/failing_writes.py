@@ -1,67 +1,37 @@
-"""Fails the writes of a controller, one kind at a time. A kind is a verb and a resource.
+"""Fails each distinct write of a controller as it comes, one at a time.
 
 A bug in the handling of one error shows only if that write fails and the following ones succeed.
-Errors at random rarely do just that, and a retry of another write repairs what was skipped.
 """
 
 from __future__ import annotations
 
-import contextlib
-from functools import partial
-from random import Random
-from typing import TYPE_CHECKING, Final
+import time
+from typing import Final
 
-from kvstore.testing.calls.rules import Rule
-from kvstore.testing.faults.cluster_kinds import draw_seed
-from kvstore.testing.faults.injection import FaultMissed
-from kvstore.testing.faults.kind import Scene, Script, Wait
-from kvstore.testing.kube import faults
-from kvstore.testing.recording.requests import target
-
-if TYPE_CHECKING:
-    from kvstore.testing.kube.control_plane import ControlPlane
+from kvstore.testing.kube.proxy.writes import Attempt, WriteRule
+from kvstore.testing.recording.key_history import key_shape
 
 NAME: Final = "fail-write"
-MAX_TURNS: Final = 8
-AWAIT_WRITE: Final = 2.5
-"""Longest wait for a turn's write, as a multiple of a fault's usual time."""
 LINGER: Final = 0.5
-"""The same for the time after it. A reconcile that is already queued must fail too."""
-RARE: Final = 0.2
-"""A kind that is so much rarer than the commonest comes last, as its turn may wait in vain."""
+"""How long a write fails, as a share of a fault's usual time. A queued reconcile must fail too."""
+MAX_NAMES: Final = 4
+"""For one verb and resource. Names that all differ would otherwise shield every later write."""
 
 
-def in_turn(scene: Scene, plane: ControlPlane) -> Script:
-    """Fail each of the program's commonest kinds of write, in an order of the seed."""
-    proxy, seed = faults.proxy(plane), draw_seed(scene)
-    if not (counts := dict(proxy.written().most_common(MAX_TURNS))):
-        raise FaultMissed("the program has not written any object")
+class FailingWrites(WriteRule):
+    """Writes are the same if their objects' names differ only in numbers or a generated suffix."""
 
-    def rank(kind: tuple[str, str]) -> tuple[bool, float]:
-        return counts[kind] < RARE * max(counts.values()), Random(f"{seed}/{kind}").random()
+    def __init__(self, usual_s: float) -> None:
+        self.hits, self.turn_end, self._linger_s = 0, time.monotonic(), LINGER * usual_s
+        self._turns: list[tuple[object, bytes]] = []
 
-    rules = {f"{verb} {name}": _rule(name, verb) for name, verb in sorted(counts, key=rank)}
-    in_force = contextlib.ExitStack()
-    first, *_ = rules.values()
-    in_force.callback(proxy.add(first))
-    yield plane.etcd._injections.add(
-        NAME,
-        [],
-        f"on {', then '.join(rules)}",
-        unit="request",
-        hits=lambda: sum(rule.hits for rule in rules.values()),
-        undo=in_force.close,
-    )
-    for rule in rules.values():
-        if rule is not first:
-            in_force.close()
-            in_force.callback(proxy.add(rule))
-        yield Wait(AWAIT_WRITE * scene.usual_s, partial(getattr, rule, "hits"))
-        yield Wait(LINGER * scene.usual_s)
-
-
-def _rule(name: str, verb: str) -> Rule:
-    qualified, _, subresource = name.partition("/")
-    resource, _, group = qualified.partition(".")
-    prefix = target(resource, group, subresource)
-    return Rule(NAME, frozenset({verb}), prefix, None, 1.0, 0, error="500")
+    def refuses(self, attempt: Attempt) -> str:
+        request, now = attempt.request, time.monotonic()
+        write = kind, _ = (request.verb, request.targets), key_shape(request.shape(attempt.name))
+        is_due = write not in self._turns and sum(k == kind for k, _ in self._turns) < MAX_NAMES
+        if is_due and now >= self.turn_end:
+            self._turns.append(write)
+            self.turn_end = now + self._linger_s
+        is_hit = now < self.turn_end and write == self._turns[-1]
+        self.hits += is_hit
+        return NAME * is_hit

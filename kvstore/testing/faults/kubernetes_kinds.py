@@ -34,6 +34,9 @@ BEHIND_S: Final = 2.0
 """Extra time for silent watches that have not missed an event yet."""
 IDLE_S: Final = 4.0
 """A kill does not wait for a write of a program that has not written for this long."""
+AWAIT_WRITE: Final = 4
+MAX_FAILING: Final = 30
+"""As multiples of a fault's usual time: how long fail-write waits for a new write, and may last."""
 _on_requests = partial(kind, Reach.CALLS, requires=Requires.PROXY, mixes=Mix.KUBERNETES)
 
 
@@ -153,8 +156,14 @@ def fail(scene: Scene) -> Script:
 
 @_on_requests(needs=Need.WRITE, length=0, closing=3)
 def fail_write(scene: Scene) -> Script:
-    """Answer one kind of write at a time with 500, such as "create secrets"; up to eight kinds."""
-    yield from failing_writes.in_turn(scene, _plane(scene))
+    """Answer each distinct write with 500 for a second, one at a time."""
+    plane, rule = _plane(scene), failing_writes.FailingWrites(scene.usual_s)
+    undo = faults.proxy(plane).add_write_rule(rule)
+    yield plane.etcd._injections.add(
+        failing_writes.NAME, [], unit="request", hits=lambda: rule.hits, undo=undo
+    )
+    await_s = AWAIT_WRITE * scene.usual_s
+    yield Wait(MAX_FAILING * scene.usual_s, lambda: time.monotonic() > rule.turn_end + await_s)
 
 
 @_on_requests(needs=Need.CALL)

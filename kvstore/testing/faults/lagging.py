@@ -66,8 +66,7 @@ def in_turn(scene: Scene, plane: ControlPlane) -> Script:
 def _choose(proxy: RequestProxy, seed: int) -> list[str]:
     if not (watches := proxy.watches()):
         raise FaultMissed("no client has an open watch")
-    written = {resource.partition("/")[0] for resource, _ in proxy.written()}
-    return order((watch.request.full_resource for watch in watches), written, seed)
+    return order((watch.request.full_resource for watch in watches), proxy.written(), seed)
 
 
 def _words(resources: Iterable[str]) -> str:

@@ -57,6 +57,11 @@ class Manifest:
     name: str
     text: str = field(repr=False)
 
+    @property
+    def place(self) -> tuple[str, str, str]:
+        """The arguments of `collection`."""
+        return self.api_version, self.kind, self.namespace
+
     def __str__(self) -> str:
         return f"{self.file}: {self.kind} {self.name}".rstrip()
 
@@ -149,8 +154,8 @@ def install(api: Api, manifests: Iterable[Manifest]) -> None:
         if manifest.kind != _CRD:
             _await_served(api, unserved)
         try:
-            if (path := _collection(resources, manifest)) is None:
-                path = _collection(resources := api.resources(), manifest)
+            if (path := collection(resources, *manifest.place)) is None:
+                path = collection(resources := api.resources(), *manifest.place)
             if path is None:
                 raise ControlPlaneError(
                     f"{manifest}: kube-apiserver has no such kind in {manifest.api_version};"
@@ -170,13 +175,16 @@ def install(api: Api, manifests: Iterable[Manifest]) -> None:
     _await_served(api, unserved)
 
 
-def _collection(resources: dict[str, list[Object]], manifest: Manifest) -> str | None:
-    for each in resources.get(manifest.api_version, ()):
-        if (each.get("responseKind") or {}).get("kind") == manifest.kind:
-            root = "apis" if "/" in manifest.api_version else "api"
-            space = f"namespaces/{quote(manifest.namespace or 'default', safe='')}/"
+def collection(
+    resources: dict[str, list[Object]], api_version: str, kind: str, namespace: str
+) -> str | None:
+    """Return the path under which objects are created, or None if their kind is not served."""
+    for each in resources.get(api_version, ()):
+        if (each.get("responseKind") or {}).get("kind") == kind:
+            root = "apis" if "/" in api_version else "api"
+            space = f"namespaces/{quote(namespace or 'default', safe='')}/"
             scope = space * (each["scope"] == "Namespaced")
-            return f"/{root}/{manifest.api_version}/{scope}{each['resource']}"
+            return f"/{root}/{api_version}/{scope}{each['resource']}"
     return None
 
 

@@ -13,7 +13,15 @@ from kvstore.testing.recording.key_history import KeyHistory
 from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.recording.run import Process, Recording
 from kvstore.testing.recording.unanswered import UnansweredWrite
-from kvstore.testing.report import cause_lanes, key_tables, page, svg, tenures, unanswered_writes
+from kvstore.testing.report import (
+    cause_lanes,
+    coverage,
+    key_tables,
+    page,
+    svg,
+    tenures,
+    unanswered_writes,
+)
 from kvstore.testing.report.page import text
 from kvstore.testing.report.program_log import Log, stays_open, style_of
 from kvstore.testing.report.program_run import ProgramRun, Shrunk
@@ -47,6 +55,7 @@ def render(run: ProgramRun) -> str:
     log = Log(recording, history, run.found, writes)
     sections = {
         "Findings": "".join(_found(each, log) for each in run.found),
+        "Coverage": coverage.render(run.coverage) if run.coverage else "",
         "Timeline": _timeline(run, history, log, keys, writes),
         "Writes without an answer": _unanswered(writes, others, log),
         "Before the first failure": log.before_failure(),

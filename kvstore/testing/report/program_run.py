@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from kvstore.testing.checks.finding import Found
 from kvstore.testing.recording.records import Explain, Validity
 from kvstore.testing.recording.run import Recording
+from kvstore.testing.report.coverage import Coverage
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +42,7 @@ class ProgramRun:
     program: str
     repeat: str
     found: Sequence[Found] = ()
+    coverage: Coverage | None = None
     keys: Sequence[bytes] = ()
     strict_option: str = "--strict"
     shows_values: bool = True

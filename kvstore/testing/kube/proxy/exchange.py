@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import time
 from collections import Counter, defaultdict
@@ -19,6 +20,7 @@ from kvstore.testing.calls.rules import HANG, RESET, Rule
 from kvstore.testing.calls.streams import End, Head, Part, Reset, Stream, is_last
 from kvstore.testing.kube.proxy import bodies, watches
 from kvstore.testing.kube.proxy.watches import OpenWatch, status_words
+from kvstore.testing.kube.proxy.writes import Attempt, WriteRule
 from kvstore.testing.recording import requests
 from kvstore.testing.recording.calls import OK, Action, Ending, Operation
 from kvstore.testing.recording.recorder import Recorder
@@ -36,7 +38,9 @@ class Shared(Interception):
     Attributes:
         held: the number of each caller's requests that its gate has stopped.
         oldest: for a caller and the prefix of a resource, the oldest revision to watch from.
-        written: counts all callers' work by resource and verb: ("jobs.batch/status", "patch").
+        written: the resources on which any caller has worked, such as "jobs.batch".
+        deleted: the prefixes of those of which one has deleted an object.
+        lists: counts the lists of each resource.
     """
 
     activity: Activity = field(default_factory=Activity)
@@ -45,7 +49,10 @@ class Shared(Interception):
     gates: defaultdict[str, Gate] = field(default_factory=lambda: defaultdict(Gate))
     held: Counter[str] = field(default_factory=Counter)
     oldest: dict[tuple[str, bytes], int] = field(default_factory=dict)
-    written: Counter[tuple[str, str]] = field(default_factory=Counter)
+    write_rules: list[WriteRule] = field(default_factory=list)
+    written: set[str] = field(default_factory=set)
+    deleted: set[bytes] = field(default_factory=set)
+    lists: Counter[str] = field(default_factory=Counter)
 
 
 class Exchange:
@@ -59,6 +66,7 @@ class Exchange:
         method = head.get(b":method").decode("latin-1")
         self._request = requests.parse(method, head.get(b":path").decode(errors="replace"))
         self._began, self._revision = time.monotonic(), shared.recorder.revision
+        self._attempt: Attempt | None = None
         self._was_held = self._may_conflict = False
         fields = [each for each in head.fields if each[0].lower() != b"accept-encoding"]
         # HTTP/2 sends a head as soon as a later stream opens, so that alone must not be a write.
@@ -93,8 +101,14 @@ class Exchange:
         self._name(name := request.name or facts.name[:MAX_NAME])
         self._may_conflict = bool(facts.revision)
         await self._pass_gate()
-        if (rule := self._select("fail") or self._select("fail-write")) is not None:
+        if (rule := self._select("fail")) is not None:
             return await self._end_with(rule)
+        if self._is_work():
+            self._attempt = Attempt(self._caller, request, name, body, self._record.call, self._lag)
+            for each in self._shared.write_rules:
+                if fault := each.refuses(self._attempt):
+                    self._server.cancel()
+                    return await self._answer_with(fault, "500")
         oldest = self._shared.oldest.get((self._caller, request.prefix), 0)
         if request.verb == "watch" and 0 < request.resumes_at < oldest:
             return await self._expire(oldest)
@@ -137,6 +151,19 @@ class Exchange:
                 return rule
         return None
 
+    def _lag(self, seconds: float) -> int:
+        opened, fault = self._shared.watches, object()
+        silenced = [w for w in opened if w.request.full_resource == self._request.full_resource]
+
+        def resume() -> None:
+            for watch in opened.keys() & silenced:
+                watch.resume(fault)
+
+        for watch in silenced:
+            watch.silence(fault, "silence-watch")
+        asyncio.get_running_loop().call_later(seconds, resume)
+        return len(silenced)
+
     def _is_work(self) -> bool:
         return self._request.is_work and self._record.call.key not in self._shared.activity.claims
 
@@ -172,6 +199,10 @@ class Exchange:
         if isinstance(last, End):
             self._learn(status, body)
             applied = request.is_write and status < HTTPStatus.MULTIPLE_CHOICES
+            if applied and self._attempt and self._is_work():  # it may have turned out to be a lock
+                for each in self._shared.write_rules:
+                    if each.loses(self._attempt, body):
+                        return await self._answer_with("lose-answer", "504")
             if applied and (rule := self._select("lose-answer")) is not None:
                 return await self._end_with(rule)
             if (rule := self._select("delay")) is not None:
@@ -206,6 +237,7 @@ class Exchange:
             call.request = Operation(Action.GET, *request.span, partial=facts.partial)
             call.read_at = facts.revision
             self._allow_watch_from(facts.revision)
+            shared.lists[request.full_resource] += 1
         elif request.is_write and succeeded:
             # A write that changes nothing returns the revision of an earlier one.
             call.revision = facts.revision * (facts.revision > self._revision)
@@ -214,8 +246,9 @@ class Exchange:
             elif request.is_work:
                 shape = request.shape(facts.name or request.name)
                 shared.activity.on_write(self._caller, call, {shape: 0})
-                resource = f"{request.full_resource}/{request.subresource}".rstrip("/")
-                shared.written[resource, request.verb] += 1
+                shared.written.add(request.full_resource)
+                if request.verb in ("delete", "deletecollection"):
+                    shared.deleted.add(request.prefix)
 
     def _allow_watch_from(self, revision: int) -> None:
         """Note the revision of a list, or of the bookmark that ends a streamed list."""
@@ -246,10 +279,13 @@ class Exchange:
         error = rule.next_error(unless="504" if self._request.verb == "watch" else "")
         if error == HANG:
             await rule.hold(None)
-        self._record.hit(rule.name)
         if error == RESET:
             return break_off(self._connection, rule.name)
-        *parts, last = bodies.error(status := "504" if error == HANG else error)
+        return await self._answer_with(rule.name, "504" if error == HANG else error)
+
+    async def _answer_with(self, fault: str, status: str) -> None:
+        self._record.hit(fault)
+        *parts, last = bodies.error(status)
         return await self._finish(parts, last, int(status))
 
     async def _send(self, parts: Iterable[Part]) -> None:

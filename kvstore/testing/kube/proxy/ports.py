@@ -22,6 +22,7 @@ from kvstore.testing.calls.streams import Head, Stream
 from kvstore.testing.kube.programs import APISERVER
 from kvstore.testing.kube.proxy.exchange import Exchange, Shared, break_off
 from kvstore.testing.kube.proxy.watches import OpenWatch
+from kvstore.testing.kube.proxy.writes import WriteRule
 from kvstore.testing.listener import Listener, Probe
 from kvstore.testing.loop_thread import LoopThread
 from kvstore.testing.owners import Address
@@ -79,9 +80,22 @@ class RequestProxy(Interceptor[Shared]):
         """Return those that are open."""
         return self._each(lambda _: True, lambda _: None)
 
-    def written(self) -> Counter[tuple[str, str]]:
-        """Count all callers' work by resource and verb: ("jobs.batch/status", "patch")."""
+    def written(self) -> set[str]:
+        """Return the resources on which any caller has worked, such as "jobs.batch"."""
         return self._call(self._shared.written.copy)
+
+    def deleted(self) -> set[bytes]:
+        """Return the prefixes of the resources of which any caller has deleted an object."""
+        return self._call(self._shared.deleted.copy)
+
+    def lists(self, resource: str) -> int:
+        """Return how often a resource has been listed."""
+        return self._shared.lists[resource]
+
+    def add_write_rule(self, rule: WriteRule) -> Callable[[], None]:
+        """Put a rule in force; return the function that ends it."""
+        self._call(partial(self._shared.write_rules.append, rule))
+        return partial(self._heal, partial(self._shared.write_rules.remove, rule))
 
     def port(self, caller: str) -> int:
         """Return the port whose requests are recorded under a name. It opens at the first call."""

@@ -1,6 +1,7 @@
 """Two states differ exactly in what is not random, on drawn stores."""
 
 import base64
+import itertools
 import json
 import time
 import uuid
@@ -235,6 +236,23 @@ def test_what_is_ignored_may_differ_and_nothing_else(bug, pattern):
     assert run.state(pattern, "status.size").unused == {"status.size"}
     duplicate_a_child(run)
     assert len(told(expected(1, pattern), run.state(pattern))) == 1
+
+
+def test_what_kubernetes_has_made_is_left_over_only_if_the_program_always_deletes_it():
+    def state(has_claim, deleted, **metadata):
+        run = Run(1, 1)
+        if has_claim:
+            run.add("Claim", "data-0", manager="kube-controller-manager")["metadata"] |= metadata
+        return Reader((), BACKGROUND).state(run.pairs(), deleted)
+
+    for *references, faulted, deletes in itertools.product((False, True), repeat=4):
+        deleted = (b"/registry/claims/",) * deletes
+        compared = Expected([state(each, deleted) for each in references])
+        leak = [(How.LEFT_OVER, "the Claim default/data-0 is left over")]
+        is_a_leak = deletes and faulted and not any(references)
+        assert told(compared, state(faulted, deleted)) == leak * is_a_leak
+        assert told(compared, state(faulted, deleted, deletionTimestamp="now")) == []
+        assert not compared.disagreements
 
 
 def test_a_difference_is_isolated_only_while_similar_objects_agree():

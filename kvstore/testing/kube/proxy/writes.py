@@ -1,0 +1,38 @@
+"""The interface for faults that choose a write by its object, and not only by its kind."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from kvstore.testing.recording.calls import Call
+from kvstore.testing.recording.requests import Request
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Attempt:
+    """One try of a write that is not on a Lease or an Event.
+
+    Attributes:
+        name: that of the object, or the prefix of a name that is to be generated.
+        lag: silences the watches on its resource for some seconds, and returns their number.
+    """
+
+    caller: str
+    request: Request
+    name: str
+    body: bytes
+    call: Call
+    lag: Callable[[float], int]
+
+
+class WriteRule:
+    """The proxy calls it in its event loop."""
+
+    def refuses(self, attempt: Attempt) -> str:
+        """Return the fault that answers with 500 in place of kube-apiserver, or ""."""
+        return ""
+
+    def loses(self, attempt: Attempt, answer: bytes) -> bool:
+        """Return whether a write that has succeeded is answered with 504."""
+        return False

@@ -1,0 +1,62 @@
+"""The table of a controller's writes by faults, for the terminal and the report."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+from kvstore.testing.report import page
+from kvstore.text.words import printable
+
+
+class Result(StrEnum):
+    """That of one fault on one write."""
+
+    PASSED = "passed"
+    FAILED = "FAILED"
+    NOT_REACHED = "not reached"
+
+
+_STYLES: Final = {Result.PASSED: "valid", Result.FAILED: "invalid", Result.NOT_REACHED: "unknown"}
+_IMPOSSIBLE: Final = "-"
+
+
+@dataclass(frozen=True, slots=True)
+class Coverage:
+    """`stages` has heading -> write -> fault -> result, without faults that cannot hit a write."""
+
+    faults: Sequence[str]
+    stages: Mapping[str, Mapping[str, Mapping[str, Result]]]
+
+    def count(self, *results: Result) -> int:
+        """Return the number of cells with one of these results."""
+        rows = (row for writes in self.stages.values() for row in writes.values())
+        return sum(each in results for row in rows for each in row.values())
+
+
+def lines(coverage: Coverage) -> list[str]:
+    """Return it as text."""
+    rows = [["", *coverage.faults]]
+    for heading, writes in coverage.stages.items():
+        rows.append([printable(heading), *[""] * len(coverage.faults)])
+        for write, row in writes.items():
+            results = (row.get(fault, _IMPOSSIBLE) for fault in coverage.faults)
+            rows.append([f"  {printable(write)}", *results])
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+
+
+def render(coverage: Coverage) -> str:
+    """Return it as markup."""
+
+    def badge(result: Result | None) -> str:
+        return f'<span class="badge {_STYLES[result]}">{result}</span>' if result else _IMPOSSIBLE
+
+    rows = []
+    for heading, writes in coverage.stages.items():
+        rows.append([f"<b>{page.text(heading)}</b>", *[""] * len(coverage.faults)])
+        for write, row in writes.items():
+            rows.append([page.text(write), *(badge(row.get(fault)) for fault in coverage.faults)])
+    return page.table({"Write": "prose", **dict.fromkeys(coverage.faults, "")}, rows)
