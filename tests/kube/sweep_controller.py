@@ -21,6 +21,8 @@ WIDGETS = "/apis/example.test/v1/namespaces/default/widgets"
 SECRETS = "/api/v1/namespaces/default/secrets"
 ON = set(sys.argv[1:])
 PAUSE_S = 3
+CAPACITY = 15
+failed = set()
 cached, provisioned, suspected, ready_at = set(), set(), {}, {}
 client.ASK_S = 600
 link = http.client.HTTPSConnection(HOST, api._port, context=api._context)
@@ -134,7 +136,15 @@ threading.Thread(target=follow_secrets, daemon=True).start()
 write("POST", MAPS, {"metadata": {"name": "shared"}, "data": {"total": "0"}}, done=409)
 for _ in range(ROUNDS):
     with contextlib.suppress(ApiError):
-        for each in request("GET", WIDGETS)["items"]:
-            with contextlib.suppress(ApiError):
-                reconcile(each)
+        widgets = request("GET", WIDGETS)["items"]
+        # With many Widgets, periodic work leaves it no time for retries.
+        is_overloaded = "starves" in ON and len(widgets) > CAPACITY
+        if is_overloaded:
+            write("PATCH", f"{WIDGETS}/w", {"metadata": {}})
+        for each in widgets:
+            try:
+                if not (is_overloaded and each["metadata"]["uid"] in failed):
+                    reconcile(each)
+            except ApiError as error:
+                failed |= {each["metadata"]["uid"]} if error.status == 500 else set()
     time.sleep(0.2)

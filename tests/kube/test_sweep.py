@@ -104,3 +104,8 @@ def test_a_shared_count_must_be_back_once_all_copies_are_deleted(tmp_path):
 def test_a_controller_is_not_blamed_for_exiting_at_the_errors_that_stand_for_a_crash(tmp_path):
     code, output = run(tmp_path, "exits-at-errors", "--faults=kill-copy")
     assert code == 0, output
+
+
+def test_a_controller_is_not_blamed_if_the_other_copies_have_starved_one(tmp_path):
+    code, output = run(tmp_path, "starves", "--faults=fail-write,lose-answer")
+    assert (code, "differs so far" in output) == (0, True), output

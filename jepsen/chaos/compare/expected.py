@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from jepsen.chaos.compare.state import TIME, Entry, Path, State
+from jepsen.chaos.compare.state import TIME, Entry, Fields, Path, State
 
 _WORD: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}|[^\W_]{5,}")
 """The parts of a name that can be random. Shorter ones would often agree by chance."""
@@ -169,11 +169,11 @@ class Expected:
         self, kind: str, expected: Sequence[Entry], actual: Sequence[Entry]
     ) -> Iterator[Path]:
         wanted, got = _values(expected), _values(actual)
-        paths = wanted.keys() | got.keys()
+        paths = (p for p in wanted.keys() | got.keys() if wanted.get(p) != got.get(p))
         # If a whole condition is absent, its status says more than its time.
         for path in sorted(paths, key=lambda p: (TIME in str(wanted.get(p)), p)):
-            old, new = wanted.get(path, []), got.get(path, [])
-            if old == new or (kind, path) in self._optional:
+            old, new = wanted.get(path, ()), got.get(path, ())
+            if (kind, path) in self._optional:
                 continue
             is_random_value = (kind, path) in self.random and len(old) == len(new)
             parents = ((kind, path[:depth]) for depth in range(len(path)))
@@ -182,17 +182,19 @@ class Expected:
                 yield path
 
 
-def values_at(entries: Sequence[Entry], path: Path) -> list[str]:
+def values_at(entries: Sequence[Entry], path: Path) -> Sequence[str]:
     """Return the values of one field in the entries of one name."""
-    return _values(entries).get(path, [])
+    return _values(entries).get(path, ())
 
 
-def _values(entries: Sequence[Entry]) -> dict[Path, list[str]]:
+def _values(entries: Sequence[Entry]) -> Fields:
+    if len(entries) == 1:
+        return entries[0].fields
     found: dict[Path, list[str]] = defaultdict(list)
     for entry in entries:
         for path, values in entry.fields.items():
             found[path] += values
-    return {path: sorted(values) for path, values in found.items()}
+    return {path: tuple(sorted(values)) for path, values in found.items()}
 
 
 def _forks(own: Mapping[Path, object], other: Mapping[Path, object]) -> set[Path]:

@@ -82,7 +82,7 @@ def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
     of_checks = [name for name in verdict.errors if name not in set(How)]
     if (outcome.differences or outcome.found) and outcome.still_ran:
         yield (
-            f"The program had {plan.patience_s:g} s without faults to repair that. If it needs"
+            f"The program had {plan.patience_s:g} s to repair that. If it needs"
             " longer on purpose, raise --patience."
         )
     elif replace(verdict, errors=of_checks).needs_patience:

@@ -92,8 +92,10 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
     if outcome.differences:
         judged = _with_differences(plan, judged, outcome)
     if outcome.found:
-        differ = count(sum(each.count for each in outcome.found), "comparison")
-        judged = _with_errors(judged, outcome.found, f"{differ} with copies without faults failed")
+        differ = count(
+            sum(each.count for each in outcome.found), "result differs", "results differ"
+        )
+        judged = _with_errors(judged, outcome.found, f"{differ} from the copies without faults")
     if outcome.untested:
         return replace(judged, validity=Validity.UNKNOWN), f"Unknown: {outcome.untested}."
     if judged.validity is Validity.INVALID:

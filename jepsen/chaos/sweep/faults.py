@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from random import Random
 from typing import Final
@@ -65,12 +65,8 @@ class Round:
         ]
         self.cells: dict[Cell, SampleCopy] = {}
 
-    async def inject(self, meanwhile: Callable[[], None]) -> None:
-        """Inject the aimed faults. Errors and lost answers stay armed for writes that come late.
-
-        Args:
-            meanwhile: called now and then, once the references are in their stages.
-        """
+    async def inject(self) -> None:
+        """Inject all but the stale caches. Errors and lost answers stay armed for late writes."""
         work = self._work
         if CRASH in aimed(self._run.plan):
             await self._crash()
@@ -85,14 +81,17 @@ class Round:
         self._begin(ERROR, LOST_ANSWER)
         await work.advance(*references)
         await self._launch(failing)
-        if lagging:
-            recovering = [*references, *failing]
-            await work.until(
-                lambda: work.rested_s(recovering) >= work.rest_s, self._run.plan.timeout_s
-            )
+        recovering = [*references, *failing]
+        await work.until(lambda: work.rested_s(recovering) >= work.rest_s, self._run.plan.timeout_s)
+
+    async def lag(self) -> None:
+        """Inject the stale caches, in the time in which the errors could still do late damage."""
+        work, lagging = (
+            self._work,
+            [c for cell, c in self.cells.items() if cell.fault == STALE_CACHE],
+        )
         self._begin(STALE_CACHE)
         for copy in lagging:  # one at a time, since all copies share a cache
-            meanwhile()
             await work.advance(copy)
             await work.until(partial(getattr, copy, "is_hit"), self._run.plan.fault_s)
             await work.until(lambda: time.monotonic() > work.writes.lag_end, math.inf)

@@ -71,7 +71,9 @@ class Parts:
             entry,
             name=self._copies.plain_name(entry.name, copy),
             title=self._copies.plain(entry.title, copy),
-            fields={plain(path): plain(values) for path, values in entry.fields.items()},
+            fields={
+                plain(path): tuple(sorted(plain(values))) for path, values in entry.fields.items()
+            },
             replaced=frozenset(map(plain, entry.replaced)),
         )
 

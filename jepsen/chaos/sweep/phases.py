@@ -8,29 +8,23 @@ A second, slower round follows if the program has made writes only after a pause
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Sequence
-from typing import Final
+from collections.abc import Sequence
 
 from jepsen.chaos.compare import findings
 from jepsen.chaos.compare.state import Path
 from jepsen.chaos.program import ending, samples
 from jepsen.chaos.program.outcome import Untested
 from jepsen.chaos.program.run import Run
-from jepsen.chaos.program.samples import Action, Refused, Sample
+from jepsen.chaos.program.samples import Refused, Sample
 from jepsen.chaos.sweep import baseline, results, timed
 from jepsen.chaos.sweep.baseline import Baseline, Remainder
-from jepsen.chaos.sweep.cohort import Cohort, Comparison
-from jepsen.chaos.sweep.copies import STALE_CACHE, Cell, SampleCopy
+from jepsen.chaos.sweep.cohort import Cohort
+from jepsen.chaos.sweep.copies import Cell
 from jepsen.chaos.sweep.faults import Round
-from jepsen.chaos.sweep.workload import REST_S, Over, Workload
+from jepsen.chaos.sweep.patience import Patience
+from jepsen.chaos.sweep.workload import Over, Workload
 from kvstore.testing.checks import futile
-from kvstore.testing.recording.records import NS_PER_S
 from kvstore.testing.report.coverage import Result
-
-MORE_REFERENCES: Final = 8
-"""Before a copy is blamed. Three references often agree on a value that has only a few choices."""
-MAX_SHOWN: Final = 10
-"""Differences that are shown while the patience runs."""
 
 
 async def sweep(run: Run) -> None:
@@ -63,7 +57,7 @@ class _Sweep:
         self._work, self._run, self._samples = work, work.run, found
         self._cells: dict[Cell, Result] = {}
         self._random: set[tuple[str, Path]] = set()
-        self._shown: set[SampleCopy] = set()
+        self._patience = Patience(work)
         self._has_late_writes = False
 
     async def run(self) -> None:
@@ -97,7 +91,9 @@ class _Sweep:
         run.restarts.healing = None
         if is_first:
             await timed.inject(work, this)
-        await this.inject(lambda: self._show(cohort.compare() for cohort in this.cohorts))
+        await this.inject()
+        self._patience.show(cohort.compare() for cohort in this.cohorts)
+        await this.lag()
         await run.heal()
         run.progress.phase("comparing the copies")
         await self._compare(this, this.cohorts, work.quiet_s)
@@ -140,81 +136,25 @@ class _Sweep:
 
     async def _compare(self, this: Round, cohorts: Sequence[Cohort], rest_s: float) -> None:
         """Keep the results of the present stage."""
-        run, compared = self._run, await self._converge(this, cohorts, rest_s)
+        run, compared = self._run, await self._patience.wait(this, cohorts, rest_s)
         wrong = {copy: own for each in compared.values() for copy, own in each.wrong.items()}
         doubts = [(c.references[0], each.doubts[0]) for c, each in compared.items() if each.doubts]
         if doubts and not wrong:
             raise Untested(baseline.disagreement(*doubts[0], shows_values=run.plan.shows_values))
         run.outcome.found = results.found(run, wrong)
+        run.outcome.notes += results.waits_for_pods(wrong) if not run.plan.nodes else ()
         self._random.update(*(each.random for each in compared.values()))
         self._has_late_writes |= any(cohort.has_late_writes for cohort in cohorts)
+        judged = self._patience.retired.union(*(each.judged for each in compared.values()))
         for cell, copy in this.cells.items():
             self._cells.setdefault(cell, Result.NOT_REACHED)
-            if copy.is_hit and any(copy in each.judged for each in compared.values()):
+            if copy.is_hit and copy in judged:
                 self._cells[cell] = Result.FAILED if copy in wrong else Result.PASSED
-
-    async def _converge(
-        self, this: Round, cohorts: Sequence[Cohort], rest_s: float
-    ) -> dict[Cohort, Comparison]:
-        """Wait until all copies are like their references and at rest, or have had their time."""
-        work, patience_s, began = self._work, self._run.plan.patience_s, time.monotonic()
-        copies = [copy for cohort in cohorts for copy in cohort.copies]
-        # A cache that has caught up leaves no retry pending that could do damage later.
-        at_risk = [copy for copy in copies if not (copy.aim and copy.aim.fault == STALE_CACHE)]
-        is_waiting = False
-        more: dict[Cohort, list[SampleCopy]] = {}
-        while True:
-            await work.next_state()
-            # Comparing costs time that a busy program needs, and shows nothing while it works.
-            since = max([began, *(copy.aim.hit_at for copy in copies if copy.aim)])
-            if (
-                min(work.rested_s(copies), work.read_at - work.writes.lag_end) < REST_S
-                and work.read_at < began + work.quiet_s
-            ):
-                continue
-            compared = {cohort: cohort.compare() for cohort in cohorts}
-            suspects = [cohort for cohort, each in compared.items() if each.wrong or each.doubts]
-            has_lasted = all(work.read_at >= copy.changed_at + rest_s for copy in at_risk)
-            if not suspects and has_lasted and work.rested_s(copies) >= work.rest_s:
-                return compared
-            self._show(compared.values())
-            if suspects and not is_waiting:
-                is_waiting, left_s = True, since + patience_s - time.monotonic()
-                self._run.progress.phase("waiting until the copies are like the references", left_s)
-            at_rest = (c for c in suspects if work.rested_s(c.references) >= work.quiet_s)
-            more |= await this.more_references(
-                [c for c in at_rest if c not in more], MORE_REFERENCES
-            )
-            references = [
-                r for cohort in cohorts for r in (*cohort.references, *more.get(cohort, ()))
-            ]
-            is_quiet = work.rested_s([*copies, *references]) >= work.quiet_s
-            are_equally_old = all(c.has_equal_ages(work.read_at - work.rest_s) for c in suspects)
-            has_had_time = work.read_at > since + patience_s and is_quiet and are_equally_old
-            if not has_had_time and not work.is_overdue(since):
-                continue
-            # Only if the references have stopped changing is a copy wrong that has not.
-            if not has_had_time and work.rested_s(references) < min(
-                patience_s, self._run.plan.timeout_s
-            ):
-                raise work.restless(references)
-            return {cohort: cohort.compare(more.get(cohort, ())) for cohort in cohorts}
-
-    def _show(self, compared: Iterable[Comparison]) -> None:
-        run = self._run
-        for copy, differences in (pair for each in compared for pair in each.wrong.items()):
-            is_new = copy not in self._shown and len(self._shown) < MAX_SHOWN
-            if is_new and self._work.rested_s([copy]) >= REST_S:
-                self._shown.add(copy)
-                words = results.words(copy, differences, shows_values=run.plan.shows_values)
-                run.progress.say(f"{run.now() / NS_PER_S:7.1f} s  differs so far: {words}")
 
     async def _compare_remainder(self, remainder: Remainder) -> None:
         work, run = self._work, self._run
         run.progress.phase("comparing what the copies have shared")
-        for copy in [*work.copies.by_number.values()]:
-            while copy.sample.stages[copy.stage].action is not Action.DELETE:
-                await work.advance(copy)
+        await work.delete(work.copies.by_number.values())
         end = time.monotonic() + run.plan.patience_s
         while True:
             await work.next_state()

@@ -31,6 +31,7 @@ _EFFECTS: Final = {
     STALE_CACHE: 'kept "{}" out of the program\'s cache for a while',
     CRASH: 'killed the program just before "{}"',
 }
+_WITH_PODS: Final = ("Pod", "Deployment", "StatefulSet", "DaemonSet", "Job")
 _ADVICE: Final = {
     STALE_CACHE: "Expect a cache to miss your own writes. Use fixed names, or read past the cache.",
     CRASH: "Keep nothing only in memory, and keep a finalizer until the cleanup is done.",
@@ -64,12 +65,17 @@ def cause(copy: SampleCopy) -> str:
     return f"The {copy.title} met no fault, so one on the program or on another copy did that."
 
 
+def symptom(copy: SampleCopy, differences: Sequence[Difference]) -> object:
+    """Return what is equal for copies that differ in the same way."""
+    gravest = _gravest(differences)
+    return copy.sample, gravest.how, gravest.name, gravest.path
+
+
 def found(run: Run, wrong: Mapping[SampleCopy, Sequence[Difference]]) -> list[Found]:
     """Return one finding for each way to differ."""
     alike: dict[object, list[SampleCopy]] = defaultdict(list)
     for copy, differences in wrong.items():
-        gravest = _gravest(differences)
-        alike[copy.sample, gravest.how, gravest.name, gravest.path].append(copy)
+        alike[symptom(copy, differences)].append(copy)
     results = []
     for copies in sorted(alike.values(), key=lambda each: min(map(_rank, each))):
         copy = min(copies, key=_rank)
@@ -90,6 +96,15 @@ def found(run: Run, wrong: Mapping[SampleCopy, Sequence[Difference]]) -> list[Fo
             Found(gravest.how, advice or findings.ADVICE[gravest.how], finding, len(copies))
         )
     return results
+
+
+def waits_for_pods(wrong: Mapping[SampleCopy, Sequence[Difference]]) -> list[str]:
+    """Return a note if only the lack of nodes may keep a status from being repaired."""
+    in_status = (c for c, own in wrong.items() if all(d.path[:1] == (".status",) for d in own))
+    has_pods = any(entry.kind in _WITH_PODS for copy in in_status for entry in copy.part.entries)
+    return [
+        "No pod became ready. If the program repairs a status only then, pass --nodes 1."
+    ] * has_pods
 
 
 def in_remainder(run: Run, differences: Sequence[Difference]) -> Found:

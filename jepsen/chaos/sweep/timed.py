@@ -33,7 +33,7 @@ _MAX_SPARES: Final = 20
 _CONTEST_S: Final = 3.0
 """Two processes that have both written within this time may both take themselves for the leader."""
 _SECONDS_PER_SPARE: Final = 10
-_POLL_S: Final = 0.1
+_POLL_S: Final = 0.5
 
 
 def by_the_clock(plan: Plan, *, has_lease: bool, has_anonymous_writes: bool) -> Plan | None:
@@ -46,7 +46,7 @@ def by_the_clock(plan: Plan, *, has_lease: bool, has_anonymous_writes: bool) -> 
     names += (n for n in (LOST_ANSWER, ERROR) if has_anonymous_writes and n in plan.faults)
     # The others close any run of several faults.
     owed = [n for n in names if n in ("cut-copy", "compact-watch") or not names[1:]]
-    return replace(plan, faults=names, owed=owed, seconds=0) if names else None
+    return replace(plan, faults=names, owed=owed, seconds=0, pause_s=0) if names else None
 
 
 async def inject(work: Workload, this: Round) -> None:
@@ -85,6 +85,7 @@ async def _faults(work: Workload, plan: Plan) -> None:
     end = time.monotonic() + past_lease_s(run.activity.ttl_s)
     while _is_contested(work) and time.monotonic() < end and not run.over.is_set():
         await run.wait(_POLL_S)
+        await run.incidents.await_answers(run.progress)
     await injector.settle(time.monotonic() - _CONTEST_S, run.progress)
 
 

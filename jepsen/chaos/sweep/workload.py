@@ -15,7 +15,7 @@ from jepsen.chaos.program import samples
 from jepsen.chaos.program.convergence import Convergence, last_change
 from jepsen.chaos.program.outcome import Untested
 from jepsen.chaos.program.run import Run
-from jepsen.chaos.program.samples import Refused, Sample
+from jepsen.chaos.program.samples import Action, Refused, Sample
 from jepsen.chaos.sweep.copies import Copies, SampleCopy
 from jepsen.chaos.sweep.parts import Parts
 from jepsen.chaos.sweep.writes import Writes
@@ -32,7 +32,8 @@ _READ_EVERY_S: Final = 0.2
 _IDLE_READ_S: Final = 0.5
 """The store's events can come late, so only a read shows that nothing has changed."""
 _RETRY_S: Final = 0.3
-_JUDGE_EVERY_S: Final = 2.0
+_JUDGE_EVERY_S: Final = 15.0
+"""The checks of a strict run read all calls again each time."""
 
 
 class Over(Exception):
@@ -60,7 +61,7 @@ class Workload:
         self._proxy.add_write_rule(self.writes)
         self.state = self.remainder = State([])
         self.watched: set[str] = set()
-        self.read_at = self._judged_at = 0.0
+        self.read_at = self._judged_at = time.monotonic()
         self.rest_s, self.quiet_s = REST_S, max(REST_S, self._convergence.quiet_s)
         self.on_change: Callable[[SampleCopy], None] = lambda _: None
         self._resource = {s: requests.parse("GET", s.collection).full_resource for s in all_samples}
@@ -70,25 +71,35 @@ class Workload:
 
     async def advance(self, *copies: SampleCopy) -> None:
         """Take each into its next stage."""
-        plan = self.run.plan
-        for copy in copies:
-            copy.stage, copy.before, copy.has_matched = copy.stage + 1, copy.part, False
-            end = time.monotonic() + plan.patience_s + plan.timeout_s
-            while True:
-                try:
-                    await asyncio.to_thread(
-                        samples.act, self._api, copy.sample, copy.number, copy.stage
-                    )
-                    break
-                except Refused as refused:
-                    self._require_program()
-                    if self.run.nemesis.current:
-                        end = time.monotonic() + plan.patience_s + plan.timeout_s
-                    if not refused.may_pass or time.monotonic() > end:
-                        raise Untested(f"{refused}; for work of your own, pass --load") from None
-                await asyncio.sleep(_RETRY_S)
-            copy.acted_at = time.monotonic()
-            self._note_change(copy)
+        for result in await asyncio.gather(*map(self._advance, copies), return_exceptions=True):
+            if result is not None:
+                raise result
+
+    async def delete(self, copies: Iterable[SampleCopy]) -> None:
+        """Delete those that exist, without their remaining updates."""
+        existing = [c for c in copies if c.sample.stages[c.stage].action is not Action.DELETE]
+        for copy in existing:
+            copy.stage = max(copy.stage, len(copy.sample.versions) - 1)
+        await self.advance(*existing)
+
+    async def _advance(self, copy: SampleCopy) -> None:
+        plan, since = self.run.plan, time.monotonic()
+        copy.stage, copy.before, copy.has_matched = copy.stage + 1, copy.part, False
+        while True:
+            try:
+                await asyncio.to_thread(
+                    samples.act, self._api, copy.sample, copy.number, copy.stage
+                )
+                break
+            except Refused as refused:
+                self._require_program()
+                since = time.monotonic() if self.run.nemesis.current else since
+                is_overdue = time.monotonic() > since + plan.patience_s + plan.timeout_s
+                if is_overdue or not refused.may_pass:
+                    raise Untested(f"{refused}; for work of your own, pass --load") from None
+            await asyncio.sleep(_RETRY_S)
+        copy.acted_at = time.monotonic()
+        self._note_change(copy)
 
     async def until(self, condition: Callable[[], object], seconds: float) -> bool:
         """Follow the state meanwhile. Return False if the time has run out."""

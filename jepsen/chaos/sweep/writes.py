@@ -22,12 +22,13 @@ from kvstore.testing.kube.proxy import bodies
 from kvstore.testing.kube.proxy.writes import Attempt, WriteRule
 from kvstore.text.kube.objects import decode
 
-LAG: Final = 0.5
+LAG: Final = 0.35
 LONG_LAG: Final = 2.0
 """As multiples of a fault's usual time. kube-apiserver refuses to create a fixed name twice, but
 nothing stops a duplicate with a random one. So there the lag outlasts a program's short wait."""
 MAX_WRITES: Final = 500
 """Of one copy in one stage. A program that makes more is in a loop."""
+_PAUSE_S: Final = 2.0
 _Place = tuple[str, str, str]
 """A resource, a namespace and a name."""
 
@@ -46,13 +47,20 @@ class Writes(WriteRule):
         self._copies, self._usual_s = copies, usual_s
         self.anonymous: set[str] = set()
         self.tried_at: dict[str, float] = {}
-        self.progress_at = self.lag_end = 0.0
+        self.progress_at = self.lag_end = self._busy_since = 0.0
         self._revisions: dict[_Place, int] = {}
         self._mentions: dict[_Place, set[SampleCopy]] = {}
         self._all_mentions: defaultdict[_Place, set[SampleCopy]] = defaultdict(set)
 
+    def busy_s(self) -> float:
+        """Return for how long the program has been writing without a pause."""
+        now, last = time.monotonic(), max(self.tried_at.copy().values(), default=0.0)
+        return now - self._busy_since if now < last + _PAUSE_S else 0.0
+
     def refuses(self, attempt: Attempt) -> str:
-        now = self.tried_at[attempt.caller] = time.monotonic()
+        now = time.monotonic()
+        self._busy_since = self._busy_since if self.busy_s() else now
+        self.tried_at[attempt.caller] = now
         for copy in self._subjects(attempt):
             if (aim := copy.aim) is None or not aim.is_armed or aim.fault == LOST_ANSWER:
                 continue
