@@ -67,6 +67,7 @@ class Aim:
 
     Attributes:
         fixed: the words that are not random in the names of its sample's writes.
+        is_resumed: the program has tried a write for its copy since it was disarmed.
         call: the first that it has hit. It came from `caller` at `hit_at`, on the monotonic clock.
     """
 
@@ -75,6 +76,7 @@ class Aim:
     write: Write
     fixed: Collection[str]
     is_armed: bool = True
+    is_resumed: bool = False
     call: Call | None = None
     caller: str = ""
     hit_at: float = 0.0

@@ -8,7 +8,7 @@ from typing import Final
 
 from jepsen.chaos.sweep import results
 from jepsen.chaos.sweep.cohort import Cohort, Comparison
-from jepsen.chaos.sweep.copies import STALE_CACHE, SampleCopy
+from jepsen.chaos.sweep.copies import CRASH, STALE_CACHE, SampleCopy
 from jepsen.chaos.sweep.faults import Round
 from jepsen.chaos.sweep.workload import REST_S, Workload
 from kvstore.testing.recording.records import NS_PER_S
@@ -74,6 +74,8 @@ class Patience:
                 # A copy that keeps changing is wrong only if the references have stopped.
                 if work.rested_s(references) < min(plan.patience_s, plan.timeout_s):
                     raise work.restless(references)
+            if is_overloaded:
+                _drop_starved(suspects)
             return {cohort: cohort.compare(more.get(cohort, ())) for cohort in cohorts}
 
     def show(self, compared: Iterable[Comparison]) -> None:
@@ -108,3 +110,10 @@ class Patience:
             cohort.faulted = [copy for copy in cohort.faulted if copy not in self.retired]
         await self._work.delete(self.retired)
         self._relieved_at = time.monotonic()
+
+
+def _drop_starved(suspects: Mapping[Cohort, Comparison]) -> None:
+    """Leave the copies unjudged to which a busy program has not come since its restart."""
+    for cohort, each in suspects.items():
+        starved = [c for c in each.wrong if c.aim and c.aim.fault == CRASH and not c.aim.is_resumed]
+        cohort.faulted = [copy for copy in cohort.faulted if copy not in starved]

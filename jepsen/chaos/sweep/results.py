@@ -34,7 +34,7 @@ _EFFECTS: Final = {
 _WITH_PODS: Final = ("Pod", "Deployment", "StatefulSet", "DaemonSet", "Job")
 _ADVICE: Final = {
     STALE_CACHE: "Expect a cache to miss your own writes. Use fixed names, or read past the cache.",
-    CRASH: "Keep nothing only in memory, and keep a finalizer until the cleanup is done.",
+    CRASH: "Decide each step from what is stored, and keep a finalizer until the cleanup is done.",
 }
 
 

@@ -62,7 +62,10 @@ class Writes(WriteRule):
         self._busy_since = self._busy_since if self.busy_s() else now
         self.tried_at[attempt.caller] = now
         for copy in self._subjects(attempt):
-            if (aim := copy.aim) is None or not aim.is_armed or aim.fault == LOST_ANSWER:
+            if (aim := copy.aim) is None or aim.fault == LOST_ANSWER:
+                continue
+            if not aim.is_armed:
+                aim.is_resumed = True
                 continue
             is_aimed_at = self._is_aimed_at(aim, copy, attempt)
             is_first = is_aimed_at and not aim.call
