@@ -248,8 +248,8 @@ def _add_program_options(group: argparse._ArgumentGroup) -> None:
         "--compare",
         action="store_true",
         help="do the work twice without faults, and fail unless faults lead to the same keys or"
-        " objects; with --kubernetes and no --load, hit each write on a copy of its own of the"
-        " applied samples, in one run",
+        " objects; with --kubernetes and no --load, copy the applied samples instead, and inject"
+        " faults at each of the controller's writes",
     )
     group.add_argument(
         "--update",

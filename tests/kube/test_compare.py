@@ -49,7 +49,7 @@ def test_a_missing_and_a_leaked_child_are_named_with_a_guessed_fault_and_no_pass
     assert failed, output
     for finding, verb in (("missing", "create"), ("left-over", "delete")):
         found = rf"error {finding}: The \w+ default/(w-\d+)(?:-map)? is [\w ]+\. The Widget \1 "
-        cause = r"gave the program work during .* That cause is a guess\."
+        cause = r"was \w+ during the fault .* That cause is a guess\."
         assert bool(re.search(found + cause, output)) == (verb in failed), output
     files = ((tmp_path / "out" / name).read_text() for name in ("report.html", "recording.jsonl"))
     assert not any(word in text for text in (output, *files) for word in ("hunter-", "aHVudGVy"))

@@ -41,6 +41,7 @@ class Difference:
     Attributes:
         path: the first field that is different.
         is_replaced: that field is random, but has not kept its first value as in the references.
+        source: that field is random, but lacks the value of this other one.
         is_isolated: similar entries are as expected. Otherwise time alone may explain it.
     """
 
@@ -50,6 +51,7 @@ class Difference:
     actual: Sequence[Entry]
     path: Path = ()
     is_replaced: bool = False
+    source: str = ""
     is_isolated: bool = False
 
 
@@ -77,7 +79,7 @@ class Expected:
         self._tolerated = {
             self._name(e) for each in references for e in each.entries if e.is_foreign
         }
-        self._groups, *others = map(self._grouped, references)
+        self._groups, *others = map(self.grouped, references)
         for other in others:
             for name in sorted(self._groups.keys() | other.keys()):
                 one, two = self._groups.get(name, ()), other.get(name, ())
@@ -105,7 +107,7 @@ class Expected:
 
     def differences(self, state: State) -> list[Difference]:
         """Return one for each name whose entries are not as expected."""
-        groups, found = self._grouped(state), []
+        groups, found = self.grouped(state), []
         agreeing = set()
         for name in sorted(self._groups.keys() | groups.keys()):
             if difference := self._compare(name, self._groups.get(name, ()), groups.get(name, ())):
@@ -121,7 +123,8 @@ class Expected:
         text = self._word.sub(masked, entry.name)
         return Name(entry.kind or _NUMBER.sub("*", text), text)
 
-    def _grouped(self, state: State) -> dict[Name, list[Entry]]:
+    def grouped(self, state: State) -> dict[Name, list[Entry]]:
+        """Return the entries of each name, oldest first."""
         groups = defaultdict(list)
         for entry in sorted(state.entries, key=lambda each: each.created):
             name = self._name(entry)

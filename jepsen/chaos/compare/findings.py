@@ -83,13 +83,16 @@ def words(difference: Difference, *, shows_values: bool = False) -> str:
         if entry.kind and actual[1:] and not expected:
             return f"the {entry.title} and {len(actual) - 1:,} more of its kind are left over"
         if (expected and actual) or len(expected) + len(actual) > 1:
-            named = f"{entry.kind or 'key'} {name.text}"
+            is_named = entry.kind and "*" not in name.text
+            named = entry.title if is_named else f"{entry.kind or 'key'} {name.text}"
             return f"the {named} exists {count(len(actual), 'time')} instead of {len(expected):,}"
         if not actual and "*" in name.text:  # its name in the reference means nothing here
             return f"the {entry.kind or 'key'} {name.text} is missing"
         return f"the {entry.title} is {'left over' if actual else 'missing'}"
     field = "".join(difference.path)
     subject = f"{field} of the {entry.title}" if field else f"the {entry.title}"
+    if difference.source:
+        return f"{subject} lacks the value of {difference.source}, which it has without faults"
     if difference.is_replaced:
         return f"{subject} was replaced, but keeps its first value without faults"
     old, new = (values_at(each, difference.path) for each in (expected, actual))

@@ -29,7 +29,7 @@ _OUTPUT_NS: Final = NS_PER_S // 4
 
 def of(plan: Plan, outcome: Outcome, verdict: Verdict) -> list[str]:
     """Return all notes on a trial."""
-    is_by_the_clock = plan.steps is None and (plan.has_seconds or not plan.sweeps)
+    is_by_the_clock = plan.steps is None and (not plan.sweeps or plan.has_seconds)
     own = _notes(outcome, verdict.validity, plan.faults if is_by_the_clock else ())
     doubts = [*_failing_requests(outcome.recording, verdict), *_panics(outcome)]
     if "two-leaders" not in plan.allowed:

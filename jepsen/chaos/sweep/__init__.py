@@ -11,6 +11,7 @@ In this package a *copy* is one of a sample, and a *reference* is a copy without
     timed      injects a few faults by the clock
     faults     injects those at each write
     cohort     compares copies with their references
+    passwords  compares the random values of Secrets within one copy
     patience   waits until they agree, or a difference is certain
     results    makes the findings and the table
 """

@@ -15,6 +15,7 @@ from jepsen.chaos.program.samples import Action
 from jepsen.chaos.sweep.baseline import Baseline
 from jepsen.chaos.sweep.copies import WORD, SampleCopy
 from jepsen.chaos.sweep.parts import SHARED
+from jepsen.chaos.sweep.passwords import Passwords
 
 
 @dataclass(slots=True, repr=False)
@@ -94,10 +95,11 @@ class Cohort:
         if more and any(each.name.kind == SHARED for each in expected.disagreements):
             # Through a shared object, a fault can hurt the references too.
             judged, expected = self.copies, self._expected(more)
-        unsure = {each.name for each in expected.disagreements}
+        unsure, passwords = {each.name for each in expected.disagreements}, Passwords(expected)
         result = Comparison(doubts=expected.disagreements, random=expected.random, judged=judged)
         for copy in (each for each in judged if each.stage >= self.stage):
-            if differences := [d for d in expected.differences(copy.part) if d.name not in unsure]:
+            found = (*expected.differences(copy.part), *passwords.differences(copy.part))
+            if differences := [d for d in found if d.name not in unsure]:
                 result.wrong[copy] = differences
         return result
 

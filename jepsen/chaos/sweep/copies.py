@@ -88,6 +88,7 @@ class SampleCopy:
 
     Attributes:
         fault: the one that it has met, whether or not that was aimed at a write.
+        fault_stage: the stage into which it went during a fault by the clock.
         is_bystander: it was at rest during that fault, or during all faults by the clock.
         part: its objects, with `NUMBER` for its number. `before` has those of the last stage.
         made: the successful writes of each stage, with whole names and without ordinals.
@@ -99,6 +100,7 @@ class SampleCopy:
     number: int
     aim: Aim | None = None
     fault: Fault | None = None
+    fault_stage: int = 0
     is_bystander: bool = False
     stage: int = -1
     acted_at: float = 0.0

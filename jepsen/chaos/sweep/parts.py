@@ -51,16 +51,18 @@ class Parts:
 
     def _pieces(self, entry: Entry) -> Iterator[_Piece]:
         copies = self._copies
-        if not (owners := set(copies.mentioned(entry.name))):
+        if not (owners := set(named := copies.mentioned(entry.name))):
             owners = self._all_mentions[entry.key]
             owners.update(copies.mentioned(str((entry.owners, entry.mentions, entry.fields))))
         if len(owners) == 1:
             [copy] = owners
-            copies.by_uid[entry.uid] = copy
+            if named or entry.owners:  # any other object may yet turn out to be shared
+                copies.by_uid[entry.uid] = copy
             yield copy, self._plain(entry, copy)
         elif not owners:
             yield None, entry
         else:
+            copies.by_uid.pop(entry.uid, None)
             yield from self._shared(entry)
 
     def _plain(self, entry: Entry, copy: SampleCopy) -> Entry:

@@ -52,9 +52,9 @@ class Patience:
                 return compared
             self.show(suspects.values())
             if suspects and not is_announced:
-                is_announced, left_s = True, self._deadline(suspects) - time.monotonic()
+                is_announced = True
                 self._run.progress.phase(
-                    "waiting for the program to repair that", max(left_s, work.quiet_s)
+                    f"giving each copy at least {plan.patience_s:g} s to become like the references"
                 )
             is_overloaded = min(rested_s, work.writes.busy_s()) >= work.quiet_s
             if suspects and is_overloaded and self._relieved_at < began:

@@ -24,16 +24,17 @@ from jepsen.chaos.sweep.faults import Round
 from jepsen.chaos.sweep.patience import Patience
 from jepsen.chaos.sweep.workload import Over, Workload
 from kvstore.testing.checks import futile
+from kvstore.testing.kube.programs import CONTROLLER_MANAGER, ControlPlaneError, find
 from kvstore.testing.report.coverage import Result
 
 
 async def sweep(run: Run) -> None:
-    """Fill in the run's outcome. Raises Untested."""
+    """Fill in the run's outcome. Raises Untested, ControlPlaneError."""
     assert run.plane is not None
     try:  # it blocks, so the program has not started yet
         found, notes = samples.read(run.plane._api, run.plan.manifests, run.plan.updates)
     except Refused as refused:
-        raise Untested(str(refused)) from None
+        raise ControlPlaneError(str(refused)) from None
     if not found:
         advice = "the samples cannot be copied into a load, so pass your own with --load"
         raise Untested(f"{advice}. {notes[0].removesuffix('.')}")
@@ -118,6 +119,9 @@ class _Sweep:
             notes.append(
                 f"These writes name no copy, so faults hit them only by the clock: {anonymous}."
             )
+        kinds = {entry.kind for each in learned for entry in each.expected[0].references[0].entries}
+        if "StatefulSet" in kinds and not find(CONTROLLER_MANAGER):
+            notes.append(f"Without {CONTROLLER_MANAGER}, no StatefulSet got pods or volume claims.")
         if anonymous and remainder and remainder.tracked:
             return learned
         if not (busy := [each for each in learned if any(each.writes)]):
@@ -142,7 +146,7 @@ class _Sweep:
         if doubts and not wrong:
             raise Untested(baseline.disagreement(*doubts[0], shows_values=run.plan.shows_values))
         run.outcome.found = results.found(run, wrong)
-        run.outcome.notes += results.waits_for_pods(wrong) if not run.plan.nodes else ()
+        run.outcome.notes += results.notes(run.plan, wrong)
         self._random.update(*(each.random for each in compared.values()))
         self._has_late_writes |= any(cohort.has_late_writes for cohort in cohorts)
         judged = self._patience.retired.union(*(each.judged for each in compared.values()))

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from jepsen.chaos.compare import findings
 from jepsen.chaos.compare.expected import Difference, How
+from jepsen.chaos.program.plan import Plan
 from jepsen.chaos.program.run import Run
 from jepsen.chaos.sweep.copies import (
     AIMED,
@@ -34,7 +35,7 @@ _EFFECTS: Final = {
 _WITH_PODS: Final = ("Pod", "Deployment", "StatefulSet", "DaemonSet", "Job")
 _ADVICE: Final = {
     STALE_CACHE: "Expect a cache to miss your own writes. Use fixed names, or read past the cache.",
-    CRASH: "Decide each step from what is stored, and keep a finalizer until the cleanup is done.",
+    CRASH: "Make each step safe to repeat, and decide it from what is stored, not from memory.",
 }
 
 
@@ -61,7 +62,8 @@ def cause(copy: SampleCopy) -> str:
         during = causes.name(fault) if fault else "the faults before the sweep"
         return f"The {copy.title} was at rest during {during}."
     if fault and not aim:
-        return f"The {copy.title} gave the program work during {causes.name(fault)}."
+        stage = stages[copy.fault_stage].words
+        return f"The {copy.title} was {stage} during the fault {causes.name(fault)}."
     return f"The {copy.title} met no fault, so one on the program or on another copy did that."
 
 
@@ -98,13 +100,16 @@ def found(run: Run, wrong: Mapping[SampleCopy, Sequence[Difference]]) -> list[Fo
     return results
 
 
-def waits_for_pods(wrong: Mapping[SampleCopy, Sequence[Difference]]) -> list[str]:
-    """Return a note if only the lack of nodes may keep a status from being repaired."""
+def notes(plan: Plan, wrong: Mapping[SampleCopy, Sequence[Difference]]) -> Iterator[str]:
+    """Yield the options that may explain these differences."""
     in_status = (c for c, own in wrong.items() if all(d.path[:1] == (".status",) for d in own))
     has_pods = any(entry.kind in _WITH_PODS for copy in in_status for entry in copy.part.entries)
-    return [
-        "No pod became ready. If the program repairs a status only then, pass --nodes 1."
-    ] * has_pods
+    if has_pods and not plan.nodes:
+        yield "No pod became ready. If the program repairs a status only then, pass --nodes 1."
+    shown = map(_gravest, wrong.values())
+    has_text = any(findings.words(d) != findings.words(d, shows_values=True) for d in shown)
+    if has_text and not plan.shows_values:
+        yield "To see the values that differ, pass --show-values."
 
 
 def in_remainder(run: Run, differences: Sequence[Difference]) -> Found:

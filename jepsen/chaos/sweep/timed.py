@@ -120,7 +120,7 @@ async def _keep_busy(
                 copy = own.pop()
             else:
                 continue
-            copy.fault = fault
+            copy.fault, copy.fault_stage = fault, cohort.stage
             cohort.faulted.append(copy)
             await work.advance(copy)
         due = time.monotonic() + _WORK_EVERY * work.run.plan.fault_s

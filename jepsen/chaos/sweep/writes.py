@@ -37,7 +37,7 @@ class Writes(WriteRule):
     """Its times are on the monotonic clock.
 
     Attributes:
-        anonymous: the verbs and resources of the writes that belong to no copy.
+        anonymous: the writes that belong to no copy.
         tried_at: when each caller has last tried a write.
         progress_at: when a copy has last got a write that was new to it.
         lag_end: when no cache lags any more.
@@ -92,7 +92,7 @@ class Writes(WriteRule):
             self._mentions[place] = mentions
             self._all_mentions[place] |= mentions
         if not subjects and is_a_change and not self._copies.is_of_an_original(attempt.name):
-            self.anonymous.add(f"{request.verb} {request.resource}")
+            self.anonymous.add(f"{request.verb} {request.resource} {attempt.name}")
         for copy in subjects:
             write, made = self._write(copy, attempt), copy.made[copy.stage]
             # How often a program repeats a write that changes nothing depends on timing.

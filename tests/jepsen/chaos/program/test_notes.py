@@ -14,7 +14,7 @@ FORBIDDEN = write(1, method="create", code="403 Forbidden")
 
 
 def said(*copies, processes=(), allowed=()):
-    plan = SimpleNamespace(strict=False, allowed=allowed, faults=(), steps=None)
+    plan = SimpleNamespace(strict=False, allowed=allowed, faults=(), steps=None, sweeps=False)
     outcome = Outcome({}, recording(*copies), list(processes))
     return "\n".join(notes.of(plan, outcome, judge(outcome.recording)))
 

@@ -1,5 +1,8 @@
 """Each fault hits one write of one copy, and only a copy that it has hurt differs."""
 
+import base64
+import json
+
 import pytest
 
 from jepsen.chaos.compare.expected import How
@@ -72,3 +75,38 @@ def test_no_verdict_comes_until_the_references_are_as_old_as_a_copy_was_at_its_l
     for copy in cohort.references:
         copy.acted_at = copy.changed_at = 50
     assert [cohort.has_equal_ages(now) for now in (149, 150)] == [False, True]
+
+
+def test_the_removal_of_an_entry_belongs_to_its_copy_even_if_that_one_had_the_object_first():
+    for seed in SEEDS:
+        operator = Operator(seed)
+        operator.steps = [("key", "shared")]
+        copies = [operator.create() for _ in range(3)]
+        for copy in operator.random.sample(copies, 3):
+            copy.stage, shared = 1, json.loads(json.dumps(operator.objects["shared"]))
+            del shared["data"][operator.sample.name(copy.number)]
+            operator.send("PUT", shared)
+            operator.read()
+        assert [len(copy.made[1]) for copy in copies] == [1, 1, 1], seed
+
+
+def test_a_random_password_must_be_wherever_the_references_have_it():
+    def with_password(copy, is_drawn_again=False):
+        name, random = operator.sample.name(copy.number), operator.random
+        first, second = ("".join(random.choices('abcdefgh"\\', k=9)) for _ in range(2))
+        data = {"password": base64.b64encode(first.encode()).decode()}
+        operator.store(operator.new("Secret", name) | {"data": data})
+        url = f"db://app:{second if is_drawn_again else first}@host"
+        operator.store(operator.new("Job", name) | {"url": url})
+        operator.read()
+        return copy
+
+    for seed in SEEDS:
+        operator = Operator(seed)
+        cohort = operator.cohort(with_password(operator.create(), each) for each in (False, True))
+        for copy in cohort.references:
+            with_password(copy)
+        [(copy, differences)] = cohort.compare().wrong.items()
+        assert copy is cohort.faulted[1]
+        words = results.words(copy, differences, shows_values=True)
+        assert "lacks the value of .data.password" in words and "db:" not in words
