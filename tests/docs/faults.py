@@ -60,7 +60,8 @@ it tests a [program](../chaos.md), with which options, and when it tests a
 ## Faults with `--kubernetes`
 
 These [test a controller](../kubernetes.md#test-a-controller). All but `etcd-cut-watch` come by
-default; `pause-holder` needs `--copies`. `--copies` and `--restartable` also add their faults from
+default, except in a [sweep](kubernetes.md#the-sweep); `pause-holder` needs `--copies`.
+`--copies` and `--restartable` also add their faults from
 the table above, whose other faults can be named too. `rollback` stops kube-apiserver, and
 [restores](../kubernetes.md#restore) with a bumped revision.
 

@@ -24,7 +24,7 @@ _SET_UP: Final = (
 
 
 class Action(Enum):
-    """What happens to a copy of a sample."""
+    """A request on a copy of a sample."""
 
     CREATE = "created"
     UPDATE = "updated"

@@ -91,7 +91,7 @@ class Baseline:
 
 
 class Remainder:
-    """What follows the copies although it names none, such as a count of them.
+    """The state that changes with the copies although it names none, such as a count of them.
 
     It must be the same whenever all copies are deleted.
     """
