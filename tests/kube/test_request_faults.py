@@ -318,31 +318,25 @@ def test_the_silence_of_chaos_lets_each_resource_lag_in_turn_in_all_copies(plane
     assert (fault.detail, fault.proof) == ("on configmaps, then secrets", "4 watches")
 
 
-def test_fail_write_fails_one_kind_of_write_at_a_time(plane, maps):
-    api, paths = (
-        client(plane),
-        {"configmaps": maps, "secrets": maps.replace("configmaps", "secrets")},
-    )
-    plane._proxy._shared.written.clear()  # of earlier tests
-    for path in paths.values():
-        create(api, path, "written")
-    body, script = (
-        {"metadata": {"generateName": "a-"}},
-        script_of(kubernetes_kinds.fail_write, plane),
-    )
+def test_fail_write_fails_one_write_at_a_time(plane, maps):
+    api, secrets = client(plane), maps.replace("configmaps", "secrets")
+    writes = [(maps, "a-"), (maps, "b-"), (secrets, "a-")]
+    writes = [("POST", path, {"metadata": {"generateName": name}}) for path, name in writes]
+    create(api, maps, "written")
+    scene = Scene(plane.etcd, Random(0), Random(0), plane=plane, usual_s=1000)
+    script = kubernetes_kinds.fail_write.script(scene)
     with next(script) as fault:
-        turns = fault.detail.removeprefix("on create ").split(", then create ")
-        assert sorted(turns) == list(paths)
-        for failing, other in (turns, turns[::-1]):
-            has_hit = next(script).until
-            assert not has_hit()
-            assert status_of(api.request, "POST", paths[failing], body) == 500
-            assert has_hit()
-            next(script)
-            api.request("PATCH", f"{paths[failing]}/written", {}, MERGE)
-            api.request("POST", paths[other], body)
-    assert fault.hits == 2
-    api.request("POST", paths[turns[-1]], body)
+        [rule], is_over = plane._proxy._shared.write_rules, next(script).until
+        for failing in writes:
+            assert status_of(api.request, *failing) == 500
+            assert not is_over()
+            api.request("PATCH", f"{maps}/written", {}, MERGE)
+            for other in (each for each in writes if each is not failing):
+                api.request(*other)
+            rule.turn_end -= 10_000
+        assert (is_over(), list(script)) == (True, [])
+    assert (fault.hits, fault.detail) == (3, "on create configmaps, then create secrets")
+    api.request("PATCH", f"{maps}/written", {}, MERGE)
 
 
 def test_a_program_has_settled_once_its_new_leader_has_the_watches_of_the_old(plane, maps):

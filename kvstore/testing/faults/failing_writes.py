@@ -23,11 +23,17 @@ class FailingWrites(WriteRule):
 
     def __init__(self, usual_s: float) -> None:
         self.hits, self.turn_end, self._linger_s = 0, time.monotonic(), LINGER * usual_s
-        self._turns: list[tuple[object, bytes]] = []
+        self._turns: list[tuple[str, bytes]] = []
+
+    @property
+    def kinds(self) -> list[str]:
+        """The verbs and resources that it has hit, such as "create secrets"."""
+        return list(dict.fromkeys(kind for kind, _ in self._turns))
 
     def refuses(self, attempt: Attempt) -> str:
         request, now = attempt.request, time.monotonic()
-        write = kind, _ = (request.verb, request.targets), key_shape(request.shape(attempt.name))
+        kind = f"{request.verb} {request.full_resource}/{request.subresource}".rstrip("/")
+        write = kind, key_shape(request.shape(attempt.name))
         is_due = write not in self._turns and sum(k == kind for k, _ in self._turns) < MAX_NAMES
         if is_due and now >= self.turn_end:
             self._turns.append(write)

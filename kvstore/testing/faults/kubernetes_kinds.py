@@ -159,11 +159,13 @@ def fail_write(scene: Scene) -> Script:
     """Answer each distinct write with 500 for a second, one at a time."""
     plane, rule = _plane(scene), failing_writes.FailingWrites(scene.usual_s)
     undo = faults.proxy(plane).add_write_rule(rule)
-    yield plane.etcd._injections.add(
+    injection = plane.etcd._injections.add(
         failing_writes.NAME, [], unit="request", hits=lambda: rule.hits, undo=undo
     )
+    yield injection
     await_s = AWAIT_WRITE * scene.usual_s
     yield Wait(MAX_FAILING * scene.usual_s, lambda: time.monotonic() > rule.turn_end + await_s)
+    injection.detail = f"on {', then '.join(rule.kinds)}" * bool(rule.hits)
 
 
 @_on_requests(needs=Need.CALL)
