@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
@@ -28,7 +29,7 @@ class Patience:
         self._work, self._run = work, work.run
         self.retired: set[SampleCopy] = set()
         self._shown: set[object] = set()
-        self._relieved_at = 0.0
+        self._relieved_at = -math.inf
 
     async def wait(
         self, this: Round, cohorts: Sequence[Cohort], rest_s: float
@@ -58,7 +59,11 @@ class Patience:
                 )
             is_overloaded = min(rested_s, work.writes.busy_s()) >= work.quiet_s
             if suspects and is_overloaded and self._relieved_at < began:
+                await work.delete(copy for own in more.values() for copy in own)
+                more.clear()
                 await self._relieve(compared)
+            # More references would take the capacity again that has just been freed.
+            if suspects and work.read_at < self._relieved_at + plan.patience_s:
                 continue
             due = [
                 c for c in suspects if c not in more and work.rested_s(c.references) >= work.quiet_s
