@@ -94,6 +94,8 @@ class Job(Generic[T]):
     def _run(self) -> None:
         self._begun = True
         try:
+            if self.cancelled:  # its caller may have gone on, as it waits only for a begun job
+                raise Cancelled
             self._results.append(self._context.run(self._function))
         except Cancelled:
             self._errors.append(Cancelled())  # its traceback would keep a connection open
