@@ -281,6 +281,11 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         finally:
             await self._connection.close()
 
+    def _abandon(self) -> None:
+        connection = self._connection
+        if connection.runtime.interruptible() and not connection.closed:
+            connection.runtime.spawn(self.close())
+
 
 class AsyncClientJson(AsyncJson):
     """The methods of a client whose values are JSON."""

@@ -126,6 +126,31 @@ def test_no_lease_is_renewed_after_an_interrupt_at_any_point_of_its_block(acquir
     assert len(run(script)) > 50
 
 
+def test_a_client_is_closed_after_an_interrupt_at_any_point_of_the_end_of_its_block():
+    script = """
+        def use(point):
+            passed = {}
+            def note(frame, event, _):
+                is_catchable = frame.f_code.co_qualname not in ("use", "_Resource.__exit__")
+                if event in ("call", "c_return") and is_catchable:
+                    passed[here := (frame.f_code, frame.f_lasti)] = None
+                    if here == point:
+                        raise KeyboardInterrupt
+            try:
+                with Client(timeout_s=None, dial_timeout_s=60) as client:
+                    lease = client.lease(600)
+                    sys.setprofile(note)
+                sys.setprofile(None)
+            except KeyboardInterrupt:
+                print("interrupted")
+            eventually(lambda: lease.lost and client._async._connection.closed)
+            return passed
+        for point in use(None):
+            use(point)
+    """
+    assert len(run(script)) > 20
+
+
 INTERCEPTED = """
 import grpc
 class Tracer(grpc.UnaryUnaryClientInterceptor):
