@@ -14,6 +14,7 @@ from jepsen.chaos.compare.state import TIME, Entry, Fields, Path, State
 _WORD: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}|[^\W_]{5,}")
 """The parts of a name that can be random. Shorter ones would often agree by chance."""
 _NUMBER: Final = re.compile(r"\d+")
+_CONDITIONS: Final = (".status", ".conditions")
 
 
 class How(StrEnum):
@@ -105,12 +106,16 @@ class Expected:
         """Learn from other references, but not of fields that only some of them have."""
         self.random |= other.random - other._optional
 
-    def differences(self, state: State) -> list[Difference]:
-        """Return one for each name whose entries are not as expected."""
+    def differences(self, state: State, *, with_unknown: bool = False) -> list[Difference]:
+        """Return one for each name whose entries are not as expected.
+
+        A condition that is Unknown in the references need only exist. The program is still waiting,
+        as for a pod, and may show its last error until then. `with_unknown` compares those too.
+        """
         groups, found = self.grouped(state), []
         agreeing = set()
         for name in sorted(self._groups.keys() | groups.keys()):
-            if difference := self._compare(name, self._groups.get(name, ()), groups.get(name, ())):
+            if difference := self._compare(name, groups.get(name, ()), with_unknown=with_unknown):
                 found.append(difference)
             else:
                 agreeing.add(_shape(name))
@@ -147,8 +152,9 @@ class Expected:
         self._rotated.update((kind, path) for entry in (*one, *two) for path in entry.replaced)
 
     def _compare(
-        self, name: Name, expected: Sequence[Entry], actual: Sequence[Entry]
+        self, name: Name, actual: Sequence[Entry], *, with_unknown: bool
     ) -> Difference | None:
+        expected = self._groups.get(name, ())
         if len(expected) != len(actual):
             return _in_number(name, expected, actual)
         replaced = (path for entry in actual for path in entry.replaced)
@@ -157,7 +163,12 @@ class Expected:
             for p in replaced
             if (name.kind, p) in self.random and (name.kind, p) not in self._rotated
         ]
-        if not (paths := [*self._different_paths(name.kind, expected, actual), *sorted(lost)]):
+        different = (
+            path
+            for path in self._different_paths(name.kind, expected, actual)
+            if with_unknown or not _is_in_unknown_condition(path, expected, actual)
+        )
+        if not (paths := [*different, *sorted(lost)]):
             return None
         return Difference(
             how=How.DIFFERENT,
@@ -188,6 +199,15 @@ class Expected:
 def values_at(entries: Sequence[Entry], path: Path) -> Sequence[str]:
     """Return the values of one field in the entries of one name."""
     return _values(entries).get(path, ())
+
+
+def _is_in_unknown_condition(
+    path: Path, expected: Sequence[Entry], actual: Sequence[Entry]
+) -> bool:
+    if path[:2] != _CONDITIONS:
+        return False
+    wanted, got = (values_at(each, (*path[:3], ".status")) for each in (expected, actual))
+    return set(wanted) == {'"Unknown"'} and len(got) == len(wanted)
 
 
 def _values(entries: Sequence[Entry]) -> Fields:

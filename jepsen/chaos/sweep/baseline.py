@@ -47,7 +47,7 @@ class Baseline:
         """Whether the references have reached a state in which they were at rest before."""
         first = self._in_first_life(stage := len(self.expected))
         return first < stage and all(
-            not self.expected[first].differences(copy.part)
+            not self.expected[first].differences(copy.part, with_unknown=True)
             and self._required[first].issubset(copy.writes(stage, self.fixed))
             for copy in self.references
         )
@@ -82,7 +82,7 @@ class Baseline:
 
     def differences(self, copy: SampleCopy) -> list[Difference]:
         """Return how a copy differs from the last state of its stage."""
-        return self.expected[copy.stage].differences(copy.part)
+        return self.expected[copy.stage].differences(copy.part, with_unknown=True)
 
     def is_done(self, copy: SampleCopy) -> bool:
         """Return whether the program has done the work of a copy's stage."""
@@ -142,9 +142,8 @@ async def learn(
             f"A copy of {sample.manifest} kept a finalizer after its deletion, even without faults,"
             " so no name was used again."
         )
-    return baselines, Remainder(
-        full, [empty, work.remainder], since
-    ) if deleted == baselines else None
+    remainder = Remainder(full, [empty, work.remainder], since) if deleted == baselines else None
+    return baselines, remainder
 
 
 def disagreement(copy: SampleCopy, difference: Difference, *, shows_values: bool) -> str:

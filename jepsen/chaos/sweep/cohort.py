@@ -104,10 +104,8 @@ class Cohort:
         return result
 
     def _expected(self, references: Sequence[SampleCopy]) -> Expected:
-        parts, earlier = (
-            [each.part for each in references],
-            self.baseline.expected[references[0].stage],
-        )
+        parts = [each.part for each in references]
+        earlier = self.baseline.expected[references[0].stage]
         if not any(each.has_matched for each in references):
             # They have never had the baseline's values, so those depend on the process or the time.
             earlier = Expected([*earlier.references, *parts], WORD)

@@ -86,10 +86,8 @@ class Round:
 
     async def lag(self) -> None:
         """Inject the stale caches, in the time in which the errors could still do late damage."""
-        work, lagging = (
-            self._work,
-            [c for cell, c in self.cells.items() if cell.fault == STALE_CACHE],
-        )
+        work = self._work
+        lagging = [copy for cell, copy in self.cells.items() if cell.fault == STALE_CACHE]
         self._begin(STALE_CACHE)
         for copy in lagging:  # one at a time, since all copies share a cache
             await work.advance(copy)

@@ -162,10 +162,8 @@ class _Sweep:
         end = time.monotonic() + run.plan.patience_s
         while True:
             await work.next_state()
-            differences, rested_s = (
-                remainder.differences(work.remainder),
-                work.rested_s(work.copies.by_number.values()),
-            )
+            differences = remainder.differences(work.remainder)
+            rested_s = work.rested_s(work.copies.by_number.values())
             if not differences and (rested_s >= work.rest_s or work.read_at > end):
                 return
             if differences and work.read_at > end:

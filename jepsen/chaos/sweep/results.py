@@ -105,7 +105,10 @@ def notes(plan: Plan, wrong: Mapping[SampleCopy, Sequence[Difference]]) -> Itera
     in_status = (c for c, own in wrong.items() if all(d.path[:1] == (".status",) for d in own))
     has_pods = any(entry.kind in _WITH_PODS for copy in in_status for entry in copy.part.entries)
     if has_pods and not plan.nodes:
-        yield "No pod became ready. If the program repairs a status only then, pass --nodes 1."
+        yield (
+            "No pod became ready. If the program repairs a status only then, name the field with"
+            " --ignore, or for pods without volume claims pass --nodes 1."
+        )
     shown = map(_gravest, wrong.values())
     has_text = any(findings.words(d) != findings.words(d, shows_values=True) for d in shown)
     if has_text and not plan.shows_values:

@@ -153,10 +153,8 @@ class Workload:
             raise Over
 
     def _note_change(self, copy: SampleCopy) -> None:
-        copy.changed_at, copy.lists = (
-            time.monotonic(),
-            self._proxy.lists(self._resource[copy.sample]),
-        )
+        copy.changed_at = time.monotonic()
+        copy.lists = self._proxy.lists(self._resource[copy.sample])
 
     async def _read(self) -> None:
         began = time.monotonic()

@@ -290,3 +290,20 @@ def test_keys_are_compared_like_objects_and_leased_ones_not_at_all():
 def test_references_in_which_all_is_random_leave_nothing_to_compare(values, has_fixed_part):
     stores = [[KeyValue(key=b"a", value=value)] for value in values] or [[], []]
     assert Expected([Reader().state(each) for each in stores]).has_fixed_part == has_fixed_part
+
+
+@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("usual", ["True", "False", "Unknown"])
+def test_only_a_condition_that_is_unknown_without_faults_may_keep_an_error(seed, usual):
+    def state(luck, *conditions):
+        run = Run(seed, luck)
+        run.add("Widget", "waiting", status={"conditions": list(conditions)})
+        return run.state()
+
+    done, valid = {"type": "Done", "status": usual}, {"type": "Valid", "status": "True"}
+    error = {"status": "False", "message": "a write has failed"}
+    references = Expected([state(luck, done, valid) for luck in (1, 2)])
+    assert bool(references.differences(state(3, done | error, valid))) == (usual != "Unknown")
+    assert references.differences(state(3, done | error, valid), with_unknown=True)
+    assert references.differences(state(3, done | error, valid | error))
+    assert references.differences(state(3, valid))
