@@ -34,7 +34,7 @@ from kvstore.testing.kube.programs import ControlPlaneError
 from kvstore.testing.recording import file
 from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.report import coverage, program
-from kvstore.testing.report.program_run import ProgramRun, Shrunk
+from kvstore.testing.report.program_run import ProgramRun, Shrunk, by_anchor
 from kvstore.text.words import printable
 
 LAST_LINES: Final = 10
@@ -257,10 +257,10 @@ def _summary(run: ProgramRun, outcome: Outcome, report: Path) -> str:
         lines += [*(f"  {printable(line, 300)}" for line in last), ""]
     if run.coverage:
         lines += [*coverage.lines(run.coverage), ""]
-    for found in run.found:
+    for anchor, found in by_anchor(run.found).items():
         lines += [
             printable(str(found)),
-            f"  calls: {report}#{found.check}",
+            f"  calls: {report}#{anchor}",
             f"  fix: {found.advice}",
         ]
     lines += [

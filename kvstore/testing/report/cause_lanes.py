@@ -12,6 +12,7 @@ from kvstore.testing.recording.records import NS_PER_S
 from kvstore.testing.recording.unanswered import UnansweredWrite
 from kvstore.testing.report import svg
 from kvstore.testing.report.page import text
+from kvstore.testing.report.program_run import by_anchor
 from kvstore.testing.report.sentences import describe, late
 from kvstore.testing.report.tenures import Tenure
 from kvstore.testing.report.timeline import Timeline, caption, lane
@@ -29,9 +30,9 @@ def findings(found: Sequence[Found], axis: Timeline) -> Iterator[str]:
     """Yield a lane for each finding, with a mark that leads to its section."""
     if found:
         yield caption("Findings", {STYLES[each.first.level]: each.first.level for each in found})
-    for each in found:
-        mark = axis.mark(STYLES[each.first.level], each.first.time, str(each), each.check)
-        yield lane(f'<a href="#{text(each.check)}">{text(each.check)}</a>', mark)
+    for anchor, each in by_anchor(found).items():
+        mark = axis.mark(STYLES[each.first.level], each.first.time, str(each), anchor)
+        yield lane(f'<a href="#{text(anchor)}">{text(each.check)}</a>', mark)
 
 
 def locks(tenures: Mapping[bytes, Sequence[Tenure]], axis: Timeline) -> Iterator[str]:

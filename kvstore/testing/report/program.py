@@ -24,7 +24,7 @@ from kvstore.testing.report import (
 )
 from kvstore.testing.report.page import text
 from kvstore.testing.report.program_log import Log, stays_open, style_of
-from kvstore.testing.report.program_run import ProgramRun, Shrunk
+from kvstore.testing.report.program_run import ProgramRun, Shrunk, by_anchor
 from kvstore.testing.report.timeline import Timeline, caption, lane
 from kvstore.text.words import count
 
@@ -54,7 +54,7 @@ def render(run: ProgramRun) -> str:
     writes, others = unanswered_writes.choose(history.unanswered, keys, MAX_WRITES)
     log = Log(recording, history, run.found, writes)
     sections = {
-        "Findings": "".join(_found(each, log) for each in run.found),
+        "Findings": "".join(_found(*each, log) for each in by_anchor(run.found).items()),
         "Coverage": coverage.render(run.coverage) if run.coverage else "",
         "Timeline": _timeline(run, history, log, keys, writes),
         "Writes without an answer": _unanswered(writes, others, log),
@@ -94,13 +94,13 @@ def _unanswered(
     return meaning + log.links({write.call for write in writes}) + rest
 
 
-def _found(found: Found, log: Log) -> str:
+def _found(anchor: str, found: Found, log: Log) -> str:
     level = found.first.level
     style = "invalid" if level is Level.ERROR else "unknown"
     sentences = str(found).partition(": ")[2]
     advice = re.sub(r"`(.*?)`", r"<code>\1</code>", text(found.advice))
     return (
-        f'<div class="finding" id="{found.check}"><p><span class="badge {style}">{level}</span>'
+        f'<div class="finding" id="{anchor}"><p><span class="badge {style}">{level}</span>'
         f" <b>{found.check}</b> {text(sentences)}</p>{log.links(found.first.calls)}"
         f'<p class="dim">{advice}</p></div>'
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
@@ -51,3 +52,12 @@ class ProgramRun:
     facts: Mapping[str, str] = field(default_factory=dict)
     left_out: Mapping[str, str] = field(default_factory=dict)
     explain: Explain = lambda _: ""
+
+
+def by_anchor(found: Sequence[Found]) -> dict[str, Found]:
+    """Give each finding its id in the report. A sweep can have several of one check."""
+    seen, anchored = Counter[str](), {}
+    for each in found:
+        seen[each.check] += 1
+        anchored[each.check + f"-{seen[each.check]}" * (seen[each.check] > 1)] = each
+    return anchored

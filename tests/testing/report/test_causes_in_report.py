@@ -140,3 +140,10 @@ def test_the_calls_and_output_of_a_load_are_shown_like_those_of_a_check():
     check, load = (Recording(processes=[replace(process, role=r)]) for r in (Role.CHECK, Role.LOAD))
     assert render(load) == render(check)
     assert "<b>other</b> calls" in render(load)
+
+
+def test_several_findings_of_one_check_have_their_own_links():
+    page = render(taking_turns(2), *(found(check=c) for c in ("missing", "different", "missing")))
+    anchors = re.findall(r'class="finding" id="(.*?)"', page)
+    assert anchors == ["missing", "different", "missing-2"]
+    assert all(f'<a href="#{anchor}">' in page for anchor in anchors)
