@@ -8,6 +8,7 @@ from __future__ import annotations
 import argparse
 import json
 import re
+import signal
 import statistics
 import subprocess
 import sys
@@ -27,6 +28,7 @@ from jepsen.options import whole
 LIMITS_S: Final = {"sim": 4 * SIM_BUDGET_S, "chaos": 480.0, "power": 300.0}
 """Time after which a hunt is killed."""
 HANGS: Final = "the simulation hangs"
+_INTERRUPTED: Final = (128 + signal.SIGINT, -signal.SIGINT, -signal.SIGTERM)
 RESULTS: Final = Path("jepsen/results/mutants.json")
 SHARES: Final = 12
 """CI looks for one share of the simulated mutants, which the number of the commit selects."""
@@ -137,6 +139,8 @@ def _in_a_process(mutant: Mutant, how: Sequence[str]) -> Outcome:
     except subprocess.TimeoutExpired:
         by = HANGS if half == "sim" else ""
         return Outcome(mutant.name, half, by, 1, LIMITS_S[half], "", by in mutant.told_by)
+    if done.returncode in _INTERRUPTED:  # it says nothing of the mutant, so its last result stays
+        raise KeyboardInterrupt
     if done.returncode:
         text = (done.stderr.splitlines() or ["no message"])[-1]
         return Outcome(mutant.name, half, "", 0, 0.0, f"the hunt failed: {text}", False)

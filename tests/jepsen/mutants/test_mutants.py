@@ -159,6 +159,18 @@ def test_a_share_says_how_to_repeat_it_and_what_it_missed(capsys, monkeypatch) -
     assert (ROOT / RESULTS).read_text() == kept
 
 
+@pytest.mark.parametrize("end", ["exit 130", "kill -TERM $$"])
+def test_an_interrupted_hunt_is_not_recorded_as_a_miss(end, tmp_path, monkeypatch) -> None:
+    records, worker = tmp_path / "mutants.json", tmp_path / "worker"
+    worker.write_text(f"#!/bin/sh\n{end}\n")
+    worker.chmod(0o755)
+    monkeypatch.setattr("jepsen.mutants.cli.RESULTS", records)
+    monkeypatch.setattr(sys, "executable", str(worker))
+    with pytest.raises(KeyboardInterrupt):
+        main(["--half=sim"])
+    assert not records.exists()
+
+
 def test_the_error_names_the_option_that_excludes_a_named_mutant(capsys) -> None:
     name = share(ALL, 1)[0].name
     with pytest.raises(SystemExit, match="2"):
