@@ -134,14 +134,22 @@ def after_a_pause(widget, name, uid, path):
 
 threading.Thread(target=follow_secrets, daemon=True).start()
 write("POST", MAPS, {"metadata": {"name": "shared"}, "data": {"total": "0"}}, done=409)
+# It never comes to the deletions that a crash has left half done.
+half_done = {
+    each["metadata"]["uid"]
+    for each in (request("GET", WIDGETS)["items"] if "skips-half-done" in ON else ())
+    if "deletionTimestamp" in each["metadata"]
+}
 for _ in range(ROUNDS):
     with contextlib.suppress(ApiError):
         widgets = request("GET", WIDGETS)["items"]
         # With many Widgets, periodic work leaves it no time for retries.
         is_overloaded = "starves" in ON and len(widgets) > CAPACITY
-        if is_overloaded:
+        if is_overloaded or "never-idle" in ON:
             write("PATCH", f"{WIDGETS}/w", {"metadata": {}})
         for each in widgets:
+            if each["metadata"]["uid"] in half_done:
+                continue
             try:
                 if not (is_overloaded and each["metadata"]["uid"] in failed):
                     reconcile(each)

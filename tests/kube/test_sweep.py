@@ -109,3 +109,14 @@ def test_a_controller_is_not_blamed_for_exiting_at_the_errors_that_stand_for_a_c
 def test_a_controller_is_not_blamed_if_the_other_copies_have_starved_one(tmp_path):
     code, output = run(tmp_path, "starves", "--faults=fail-write,lose-answer")
     assert (code, "differs so far" in output) == (0, True), output
+
+
+@pytest.mark.parametrize(
+    ("habit", "exit_code", "result"), [("", 1, "FAILED"), ("never-idle", 0, "not reached")]
+)
+def test_work_that_is_not_resumed_after_a_crash_fails_only_if_there_was_time_for_it(
+    tmp_path, habit, exit_code, result
+):
+    code, output = run(tmp_path, f"skips-half-done {habit}", "--faults=kill-copy")
+    assert code == exit_code, output
+    assert {stage for stage, _, _ in cells(output, result)} == {"deleted"}, output
