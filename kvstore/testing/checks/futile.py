@@ -26,6 +26,7 @@ _ADVICE: Final = {
     "422": _INVALID,
     "500": "if --apply has a webhook that nobody serves, leave its configuration out",
 }
+_IN_CONTAINERS: Final = ("pods/exec", "pods/attach", "pods/log", "pods/portforward", "pods/proxy")
 _OWN_MISTAKES: Final = ("400", "401", "403", "404", "405", "413", "415", "422")
 """No fault leads to these."""
 _RACES: Final = ("404", "409")
@@ -104,6 +105,8 @@ def _has_proved_itself(recording: Recording) -> bool:
 def _commonest(failures: Sequence[Call]) -> str:
     [((kind, code), times)] = Counter((_kind(c), c.code) for c in failures).most_common(1)
     advice = _ADVICE.get(code[:3], "its own output may have kube-apiserver's reason")
+    if kind.strip('"').endswith(_IN_CONTAINERS):
+        advice = "no container runs here, so the work that needs one is not tested"
     return f"{kind} failed {count(times, 'time')} with {code}; {advice}"
 
 

@@ -125,3 +125,9 @@ def test_a_kind_of_request_that_never_works_is_named_beside_those_that_do():
 )
 def test_a_fault_a_missing_object_or_a_lost_race_is_not_worth_a_note(calls):
     assert list(failing_kinds(run(*calls))) == []
+
+
+def test_a_request_into_a_container_is_not_taken_for_a_mistake_in_the_manifests():
+    tries = [write(at_s, "pods/web-0/exec", "create", code=MISSING) for at_s in (1, 2, 30)]
+    [note] = failing_kinds(run(*tries))
+    assert f'"create pods/exec" failed 3 times with {MISSING}; no container runs here' in note
