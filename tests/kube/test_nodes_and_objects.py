@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.testing import Cluster, ControlPlane, wait_until
+from kvstore.testing.kube import nodes
 from kvstore.testing.kube.programs import CONTROLLER_MANAGER, SCHEDULER, ControlPlaneError, find
 from tests.kube.control_plane import missing
 
@@ -52,6 +53,24 @@ def test_a_rollout_ends_and_its_service_has_endpoints_until_it_is_deleted(plane)
     wait_until(lambda: len(addresses()) == 3, 110, "three pods serve", 0.5)
     plane.kubectl("delete", "deployment", "web", "--cascade=foreground", WAIT)
     assert get(plane, "pods", "-l", "app=web")["items"] == []
+
+
+def test_only_parts_of_kubernetes_have_written_the_pod_of_a_job(plane):
+    """By that, --compare tells it from an object of the program."""
+    plane.kubectl("create", "job", "once", "--image=a")
+    plane.kubectl("wait", "job/once", "--for=condition=Complete", WAIT)
+    [pod] = get(plane, "pods", "-l", "job-name=once", "--show-managed-fields")["items"]
+    managers = {each["manager"] for each in pod["metadata"]["managedFields"]}
+    assert managers - {SCHEDULER} == {CONTROLLER_MANAGER, "kubelet"}
+
+
+def test_an_enlarged_node_takes_a_pod_that_did_not_fit(plane, tmp_path):
+    large = POD["containers"][0] | {"resources": {"requests": {"cpu": "500"}}}
+    apply(plane, tmp_path, "v1", "Pod", "large", spec={"containers": [large]})
+    plane.kubectl("wait", "pod/large", "--for=condition=PodScheduled=false", WAIT)
+    nodes.enlarge(plane._api, 2)
+    plane.kubectl("wait", "pod/large", "--for=condition=Ready", WAIT)
+    plane.kubectl("delete", "pod/large", WAIT)
 
 
 def test_jobs_complete_and_daemons_run_on_every_node(plane, tmp_path):

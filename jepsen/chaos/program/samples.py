@@ -66,6 +66,10 @@ class Sample:
             Stage(Action.DELETE, "deleted again"),
         ]
 
+    @property
+    def title(self) -> str:
+        return f"{self.manifest.kind} {self.manifest.name}"
+
     def name(self, number: int) -> str:
         """Return that of a copy."""
         return f"{self.manifest.name}-{number:03}"

@@ -24,6 +24,8 @@ from jepsen.chaos.sweep.faults import Round
 from jepsen.chaos.sweep.patience import Patience
 from jepsen.chaos.sweep.workload import Over, Workload
 from kvstore.testing.checks import futile
+from kvstore.testing.kube import nodes
+from kvstore.testing.kube.api import ApiError
 from kvstore.testing.kube.programs import CONTROLLER_MANAGER, ControlPlaneError, find
 from kvstore.testing.report.coverage import Result
 
@@ -33,7 +35,8 @@ async def sweep(run: Run) -> None:
     assert run.plane is not None
     try:  # it blocks, so the program has not started yet
         found, notes = samples.read(run.plane._api, run.plan.manifests, run.plan.updates)
-    except Refused as refused:
+        nodes.enlarge(run.plane._api, run.plan.nodes)  # or the copies' pods would compete for room
+    except (Refused, ApiError) as refused:
         raise ControlPlaneError(str(refused)) from None
     if not found:
         advice = "the samples cannot be copied into a load, so pass your own with --load"
@@ -134,7 +137,7 @@ class _Sweep:
             updates = each.writes[1 : len(each.sample.versions)]
             if each not in busy or not all(updates):
                 what = "an update" if each in busy else "the copies"
-                notes.append(f"The program wrote nothing for {what} of {each.sample.manifest}.")
+                notes.append(f"The program wrote nothing for {what} of the {each.sample.title}.")
         self._samples = [each.sample for each in busy]
         return busy
 

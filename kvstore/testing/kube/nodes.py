@@ -28,11 +28,14 @@ LABEL: Final = "kvstore-simulated"
 HEARTBEAT_S: Final = 10.0
 LEASE_S: Final = 40
 RESOURCES: Final = {"cpu": "64", "memory": "256Gi", "ephemeral-storage": "1Ti", "pods": "110"}
+_AMPLE: Final = {"cpu": "64k", "memory": "256Ti", "ephemeral-storage": "1Pi", "pods": "50k"}
 _RETRY_S: Final = 0.5
 _WATCH_S: Final = 10
 _NODES: Final = "/api/v1/nodes"
 _LEASES: Final = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
-_APPLYING: Final = "?fieldManager=kubelet&force=true"
+_AS_KUBELET: Final = "?fieldManager=kubelet"
+"""By this name, a comparison knows that a write is not the program's."""
+_APPLYING: Final = f"{_AS_KUBELET}&force=true"
 _NOT_READY: Final = "node.kubernetes.io/not-ready"
 _POD_NETWORK: Final = ipaddress.IPv4Network("198.18.0.0/16")
 """It is reserved for tests (RFC 2544). A Service's endpoints cannot be loopback addresses."""
@@ -64,6 +67,13 @@ def register(api: Api, count: int) -> None:
         _heartbeat(api, name)
 
 
+def enlarge(api: Api, count: int) -> None:
+    """Give the nodes room for as many pods as a test can make. Raises ApiError."""
+    patch = {"status": {"capacity": _AMPLE, "allocatable": _AMPLE}}
+    for name in names(count):
+        api.request("PATCH", f"{_NODES}/{name}/status{_AS_KUBELET}", patch, STRATEGIC)
+
+
 def _heartbeat(api: Api, name: str) -> None:
     node, now = api.request("GET", f"{_NODES}/{name}"), _now()
     spec = {"holderIdentity": name, "leaseDurationSeconds": LEASE_S, "renewTime": _now(micro=True)}
@@ -75,20 +85,21 @@ def _heartbeat(api: Api, name: str) -> None:
         pressures = ("MemoryPressure", "DiskPressure", "PIDPressure")
         conditions = [_condition("Ready", True), *(_condition(each, False) for each in pressures)]
         status = {
-            "capacity": RESOURCES,
-            "allocatable": RESOURCES,
+            "capacity": node["status"].get("capacity", RESOURCES),
+            "allocatable": node["status"].get("allocatable", RESOURCES),
             "addresses": [{"type": "InternalIP", "address": _address(name)}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": _NO_PORT}},
             "conditions": [each | {"lastHeartbeatTime": now} for each in conditions],
         }
-        node = api.request("PATCH", f"{_NODES}/{name}/status", {"status": status}, STRATEGIC)
+        path = f"{_NODES}/{name}/status{_AS_KUBELET}"
+        node = api.request("PATCH", path, {"status": status}, STRATEGIC)
     # The controller manager would remove this taint, but later, and it may not be installed.
     taints = node["spec"].get("taints", [])
     if (others := [taint for taint in taints if taint["key"] != _NOT_READY]) != taints:
         version = {"resourceVersion": node["metadata"]["resourceVersion"]}
         patch = {"metadata": version, "spec": {"taints": others}}
         with _unless_outdated():
-            api.request("PATCH", f"{_NODES}/{name}", patch, MERGE)
+            api.request("PATCH", f"{_NODES}/{name}{_AS_KUBELET}", patch, MERGE)
 
 
 class Kubelets:
@@ -150,7 +161,7 @@ class Kubelets:
         if status is not None:
             patch = {"metadata": {"resourceVersion": metadata["resourceVersion"]}, "status": status}
             with _unless_outdated():
-                self._api.request("PATCH", f"{_path(pod)}/status", patch, STRATEGIC)
+                self._api.request("PATCH", f"{_path(pod)}/status{_AS_KUBELET}", patch, STRATEGIC)
 
     def _address_of(self, pod: Object) -> str:
         if pod["spec"].get("hostNetwork"):
