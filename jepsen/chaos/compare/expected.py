@@ -184,8 +184,12 @@ class Expected:
     ) -> Iterator[Path]:
         wanted, got = _values(expected), _values(actual)
         paths = (p for p in wanted.keys() | got.keys() if wanted.get(p) != got.get(p))
-        # If a whole condition is absent, its status says more than its time.
-        for path in sorted(paths, key=lambda p: (TIME in str(wanted.get(p)), p)):
+
+        def rank(path: Path) -> tuple[bool, Path, bool, Path]:
+            """A condition's status says more than its reason, and a time says least."""
+            return TIME in str(wanted.get(path)), path[:3], path[3:] != (".status",), path
+
+        for path in sorted(paths, key=rank):
             old, new = wanted.get(path, ()), got.get(path, ())
             if (kind, path) in self._optional:
                 continue

@@ -307,3 +307,10 @@ def test_only_a_condition_that_is_unknown_without_faults_may_keep_an_error(seed,
     assert references.differences(state(3, done | error, valid), with_unknown=True)
     assert references.differences(state(3, done | error, valid | error))
     assert references.differences(state(3, valid))
+
+
+def test_a_condition_that_differs_is_shown_by_its_status():
+    for condition in (run := Run(0, 3)).any("Widget")["status"]["conditions"]:
+        condition |= {"status": "False", "reason": "Waiting"}
+    [difference] = expected(0).differences(run.state())
+    assert "".join(difference.path) == ".status.conditions[Ready].status"
