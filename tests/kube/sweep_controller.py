@@ -1,4 +1,4 @@
-"""A controller for `test_sweep.py`. Each argument turns on a bug or a habit.
+"""A controller for `sweeps.py`. Each argument turns on a bug or a habit.
 
 A Widget gets two ConfigMaps, a Secret with a generated name, and an entry in a shared ConfigMap.
 """
@@ -22,7 +22,7 @@ SECRETS = "/api/v1/namespaces/default/secrets"
 ON = set(sys.argv[1:])
 PAUSE_S = 3
 CAPACITY = 15
-failed = set()
+failed, lives = set(), {}
 cached, provisioned, suspected, ready_at = set(), set(), {}, {}
 client.ASK_S = 600
 link = http.client.HTTPSConnection(HOST, api._port, context=api._context)
@@ -46,6 +46,9 @@ def write(method, path, body=None, *, done=None, ignored_by=""):
     except ApiError as error:
         if error.status != done and "exits-at-errors" in ON:
             sys.exit("a write has failed")
+        child_exists = error.status == done == 409 and body["metadata"]["name"] != "shared"
+        if child_exists and "exits-at-conflicts" in ON:
+            sys.exit("the object exists")
         if error.status != done and ignored_by not in ON:
             raise
 
@@ -106,6 +109,10 @@ def reconcile(widget):
     elif "finalizers" not in metadata:
         write("PATCH", path, {"metadata": {"finalizers": ["example.test/cleanup"]}})
     elif not status:
+        began = lives.setdefault(name, {}).setdefault(uid, time.monotonic())
+        is_reused = len(lives[name]) > 1
+        if "reuses-slowly" in ON and is_reused and time.monotonic() < began + PAUSE_S:
+            return
         if name not in provisioned or "remembers-names" not in ON:
             provision(widget, name, uid)
             provisioned.add(name)
@@ -132,6 +139,8 @@ def after_a_pause(widget, name, uid, path):
         write("PATCH", path, {"status": {"late": True}})
 
 
+if "starts-slowly" in ON:
+    time.sleep(2 * PAUSE_S)  # longer than the patience
 threading.Thread(target=follow_secrets, daemon=True).start()
 write("POST", MAPS, {"metadata": {"name": "shared"}, "data": {"total": "0"}}, done=409)
 # It never comes to the deletions that a crash has left half done.

@@ -1,44 +1,16 @@
 """``kvstore chaos --kubernetes --compare`` hits each write, and blames only the careless ones."""
 
 import re
-import sys
-from pathlib import Path
 
 import pytest
 
-from tests.jepsen.programs import ENVIRONMENT, chaos
-from tests.kube.control_plane import missing, without_controllers
+from tests.kube.control_plane import missing
+from tests.kube.sweeps import cells, run
 
 if WHY_NOT := missing():
     pytest.skip(WHY_NOT, allow_module_level=True)
 
 pytestmark = pytest.mark.long
-ROOT = Path(__file__).parents[2]
-WIDGETS = ROOT / "tests" / "bench" / "operators" / "widgets.yaml"
-SAMPLE = "{apiVersion: example.test/v1, kind: Widget, metadata: {name: %s}, spec: {size: %s}}"
-
-
-def run(tmp_path, habits, *options):
-    for file, values in {"w": ("w", "small"), "v": ("v", "small"), "big": ("w", "big")}.items():
-        (tmp_path / f"{file}.yaml").write_text(SAMPLE % values)
-    variables = ENVIRONMENT | without_controllers(tmp_path / "assets") | {"PYTHONPATH": str(ROOT)}
-    options += ("--kubernetes", "--compare", "--size=1", "--seed=1", "--patience=5")
-    options += ("--timeout=120", f"--apply={WIDGETS}", "--apply=w.yaml")
-    program = (sys.executable, "-m", "tests.kube.sweep_controller", *habits.split())
-    return chaos(tmp_path / "out", *options, "--", *program, env=variables, cwd=tmp_path)
-
-
-def cells(output, result):
-    """Return the stage, the write and the fault of each cell with a result."""
-    [table] = re.findall(r"\n\n {9,}(.*?)\n\n", output, re.DOTALL)
-    faults, *rows = (re.split(r" {2,}", line.strip()) for line in table.splitlines())
-    found = set()
-    for first, *results in rows:
-        if not results:
-            stage = first.partition(" is ")[2]
-        pairs = zip(faults, results, strict=bool(results))
-        found |= {(stage, first, fault) for fault, each in pairs if each == result}
-    return found
 
 
 def test_a_correct_controller_passes_every_cell_of_several_samples_and_its_check(tmp_path):
@@ -79,7 +51,7 @@ def test_each_bug_fails_only_its_own_cell_and_is_shown_before_the_verdict(tmp_pa
 
 
 def test_damage_that_shows_only_when_a_name_is_used_again_is_found(tmp_path):
-    code, output = run(tmp_path, "remembers-names", "--faults=lose-answer")
+    code, output = run(tmp_path, "remembers-names reuses-slowly", "--faults=lose-answer")
     assert code == 1, output
     assert cells(output, "FAILED") == {("deleted", "patch widgets default/w-NNN", "lose-answer")}
     assert "It was then created again." in output
@@ -109,14 +81,3 @@ def test_a_controller_is_not_blamed_for_exiting_at_the_errors_that_stand_for_a_c
 def test_a_controller_is_not_blamed_if_the_other_copies_have_starved_one(tmp_path):
     code, output = run(tmp_path, "starves", "--faults=fail-write,lose-answer")
     assert (code, "differs so far" in output) == (0, True), output
-
-
-@pytest.mark.parametrize(
-    ("habit", "exit_code", "result"), [("", 1, "FAILED"), ("never-idle", 0, "not reached")]
-)
-def test_work_that_is_not_resumed_after_a_crash_fails_only_if_there_was_time_for_it(
-    tmp_path, habit, exit_code, result
-):
-    code, output = run(tmp_path, f"skips-half-done {habit}", "--faults=kill-copy")
-    assert code == exit_code, output
-    assert {stage for stage, _, _ in cells(output, result)} == {"deleted"}, output

@@ -61,6 +61,11 @@ class Deployment:
         self._starting = 0
         self._tasks: set[asyncio.Task[None]] = set()
 
+    @property
+    def is_starting(self) -> bool:
+        """Whether a copy is not at work yet."""
+        return self._starting > 0
+
     def has_lost_lease(self, copy: Copy, healing: int | None) -> bool:
         """Return whether that explains the exit that a copy has just made."""
         if Need.LEASE not in self._activity.shown:

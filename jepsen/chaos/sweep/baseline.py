@@ -43,14 +43,22 @@ class Baseline:
         return any(e.is_foreign for each in self.expected for e in each.references[0].entries)
 
     @property
+    def differs_from_first_life(self) -> bool:
+        """Whether the references had another state when they last were in this stage."""
+        first = self._in_first_life(stage := len(self.expected))
+        return first < stage and any(
+            self.expected[first].differences(copy.part, with_unknown=True)
+            for copy in self.references
+        )
+
+    @property
     def repeats_first_life(self) -> bool:
         """Whether the references have reached a state in which they were at rest before."""
         first = self._in_first_life(stage := len(self.expected))
-        return first < stage and all(
-            not self.expected[first].differences(copy.part, with_unknown=True)
-            and self._required[first].issubset(copy.writes(stage, self.fixed))
-            for copy in self.references
-        )
+        if first == stage or self.differs_from_first_life:
+            return False
+        made = (copy.writes(stage, self.fixed) for copy in self.references)
+        return all(map(self._required[first].issubset, made))
 
     def end_stage(self) -> None:
         """Keep what the references have done in their present stage."""
@@ -139,8 +147,8 @@ async def learn(
     await _live_stage(work, deleted)
     for sample in (each.sample for each in baselines if each not in deleted):
         work.run.outcome.notes.append(
-            f"A copy of {sample.manifest} kept a finalizer after its deletion, even without faults,"
-            " so no name was used again."
+            f"A copy of the {sample.title} kept a finalizer after its deletion, even without"
+            " faults, so no name was used again."
         )
     remainder = Remainder(full, [empty, work.remainder], since) if deleted == baselines else None
     return baselines, remainder
@@ -149,7 +157,7 @@ async def learn(
 def disagreement(copy: SampleCopy, difference: Difference, *, shows_values: bool) -> str:
     """Say that references differ from each other, as a clause."""
     return (
-        f"copies of {copy.sample.manifest} end differently without any fault: in one that was"
+        f"copies of the {copy.sample.title} end differently without any fault: in one that was"
         f" {copy.sample.stages[copy.stage].words},"
         f" {findings.words(difference, shows_values=shows_values)}. Name what may differ with"
         " --ignore, or if the copies compete with each other, pass --load"
@@ -192,6 +200,8 @@ def _rest_s(work: Workload, baseline: Baseline) -> float:
     disagree = any(each.name.kind != SHARED for each in expected.disagreements)
     if disagree or _is_terminating(baseline.references):
         return work.run.plan.patience_s
+    if baseline.differs_from_first_life:  # Kubernetes may still be cleaning up after that one
+        return work.quiet_s
     # A remainder has no rest of its own, and needs that of the copies.
     if baseline.repeats_first_life and not work.writes.anonymous:
         return MATCHED_S

@@ -49,7 +49,10 @@ class Patience:
             suspects = {
                 cohort: each for cohort, each in compared.items() if each.wrong or each.doubts
             }
-            if not suspects and rested_s >= work.rest_s and self._has_lasted(copies, rest_s):
+            # A reference that is not like the baseline yet may be waiting for Kubernetes.
+            are_finished = all(each.has_matched for c in cohorts for each in c.references)
+            has_lasted = self._has_lasted(copies, rest_s if are_finished else work.quiet_s)
+            if not suspects and rested_s >= work.rest_s and has_lasted:
                 return compared
             self.show(suspects.values())
             if suspects and not is_announced:
@@ -102,7 +105,7 @@ class Patience:
         """The references have come after all faults on the whole program."""
         copies = [c for cohort, each in suspects.items() for c in (*cohort.references, *each.wrong)]
         times = (max(copy.acted_at, copy.aim.hit_at if copy.aim else 0.0) for copy in copies)
-        return max([self._relieved_at, *times]) + self._run.plan.patience_s
+        return max(self._relieved_at, self._work.restarted_at, *times) + self._run.plan.patience_s
 
     async def _relieve(self, compared: Mapping[Cohort, Comparison]) -> None:
         """So many copies can starve others: a priority queue serves those of a restart last."""

@@ -19,6 +19,7 @@ from jepsen.chaos.program.samples import Action, Refused, Sample
 from jepsen.chaos.sweep.copies import Copies, SampleCopy
 from jepsen.chaos.sweep.parts import Parts
 from jepsen.chaos.sweep.writes import Writes
+from kvstore.testing.faults.kubernetes_kinds import past_lease_s
 from kvstore.testing.kube import faults, manifests
 from kvstore.testing.kube.api import ApiError, Object
 from kvstore.testing.recording import requests
@@ -48,6 +49,7 @@ class Workload:
         watched: the resources that the program watched then.
         rest_s: `REST_S`, or more for a slow program.
         quiet_s: the rest after which no late damage is expected.
+        restarted_at: when the program was last starting again after a fault on a write.
         on_change: called for each copy whose part has changed.
     """
 
@@ -62,6 +64,7 @@ class Workload:
         self.state = self.remainder = State([])
         self.watched: set[str] = set()
         self.read_at = self._judged_at = time.monotonic()
+        self.restarted_at = 0.0
         self.rest_s, self.quiet_s = REST_S, max(REST_S, self._convergence.quiet_s)
         self.on_change: Callable[[SampleCopy], None] = lambda _: None
         self._resource = {s: requests.parse("GET", s.collection).full_resource for s in all_samples}
@@ -125,7 +128,7 @@ class Workload:
 
         def of(copy: SampleCopy) -> float:
             # While the program works on others, this one may only be waiting in its queue.
-            seconds = self.read_at - max(copy.changed_at, self.writes.progress_at)
+            seconds = self.read_at - max(copy.changed_at, self._busy_at)
             resource = self._resource[copy.sample]
             # The first list shows a program that polls the change, and the second ends that work.
             polls = resource not in self.watched and copy.lists
@@ -137,7 +140,7 @@ class Workload:
     def is_overdue(self, since: float) -> bool:
         """Return whether to stop waiting for rest. Many copies can keep a program busy for long."""
         plan = self.run.plan
-        return self.read_at > max(since, self.writes.progress_at) + plan.patience_s + plan.timeout_s
+        return self.read_at > max(since, self._busy_at) + plan.patience_s + plan.timeout_s
 
     def restless(self, copies: Iterable[SampleCopy]) -> Untested:
         """Return the error for references that never come to rest."""
@@ -147,6 +150,24 @@ class Workload:
         return Untested(
             copy.numbered(last_change(*self._previous[copy], self.read_at - copy.acted_at))
         )
+
+    @property
+    def _busy_at(self) -> float:
+        return max(self.writes.progress_at, self.restarted_at)
+
+    def _allow_for_restart(self) -> None:
+        """A supervised program may exit at each fault, and meets the next only after its start."""
+        run, now = self.run, time.monotonic()
+        aims = (copy.aim for copy in self.copies.by_number.values() if copy.aim)
+        last = max(aims, key=lambda aim: aim.hit_at, default=None)
+        if not (run.plan.supervised and run.deployment and last and last.call):
+            return
+        if run.restarts.healing is not None:
+            run.restarts.healing = max(run.restarts.healing, last.call.start)
+        # Without a limit, the run would wait for a crash loop to end.
+        start_s = run.plan.timeout_s + past_lease_s(run.activity.ttl_s)
+        if run.deployment.is_starting and now < last.hit_at + start_s:
+            self.restarted_at = now
 
     def _require_program(self) -> None:
         if self.run.over.is_set():
@@ -163,6 +184,7 @@ class Workload:
         # Garbage that was there at the last read has had its chance with a real collector.
         garbage = {*state.garbage} & {*self.state.garbage} - self._undeletable
         self.state, self.read_at = state, began
+        self._allow_for_restart()
         self.watched = {watch.request.full_resource for watch in self._proxy.watches()}
         parts = self.parts.split(state)
         self.remainder = parts[None]
