@@ -102,6 +102,16 @@ class Expected:
             for name, group in self._groups.items()
         )
 
+    @property
+    def unknown_conditions(self) -> set[str]:
+        """Those that need only exist, such as "Database .status.conditions[Ready]"."""
+        return {
+            f"{name.kind} {''.join(path[:3])}"
+            for name, group in self._groups.items()
+            for path in _values(group)
+            if _is_in_unknown_condition(path, group, group)
+        }
+
     def add_random_values(self, other: Expected) -> None:
         """Learn from other references, but not of fields that only some of them have."""
         self.random |= other.random - other._optional

@@ -111,8 +111,10 @@ def sentence(clause: str) -> str:
     return f"T{clause[1:]}." if clause.startswith("the ") else f"The field {clause}."
 
 
-def left_out(fields: Iterable[tuple[str, Path]], unused: Iterable[str]) -> Iterator[str]:
-    """Yield sentences on the random fields, and on the unused patterns of --ignore."""
+def left_out(
+    fields: Iterable[tuple[str, Path]], unused: Iterable[str], conditions: Iterable[str] = ()
+) -> Iterator[str]:
+    """Yield sentences on random fields, Unknown conditions, and unused patterns of --ignore."""
     random = sorted(
         f"{kind} {''.join(path)}".strip()
         for kind, path in fields
@@ -120,6 +122,8 @@ def left_out(fields: Iterable[tuple[str, Path]], unused: Iterable[str]) -> Itera
     )
     if random:
         yield f"Not compared, since it is random: {first_few(random)}."
+    if unknown := sorted(conditions):
+        yield f"Not compared, since it stays Unknown without faults: {first_few(unknown)}."
     for pattern in sorted(unused):
         yield (
             f"--ignore {shlex.quote(pattern)} has matched nothing; write a whole name, with * for"

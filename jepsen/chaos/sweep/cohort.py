@@ -30,6 +30,7 @@ class Comparison:
     wrong: dict[SampleCopy, list[Difference]] = field(default_factory=dict)
     doubts: list[Difference] = field(default_factory=list)
     random: set[tuple[str, Path]] = field(default_factory=set)
+    unknown_conditions: set[str] = field(default_factory=set)
     judged: Sequence[SampleCopy] = ()
 
 
@@ -97,6 +98,7 @@ class Cohort:
             judged, expected = self.copies, self._expected(more)
         unsure, passwords = {each.name for each in expected.disagreements}, Passwords(expected)
         result = Comparison(doubts=expected.disagreements, random=expected.random, judged=judged)
+        result.unknown_conditions = expected.unknown_conditions
         for copy in (each for each in judged if each.stage >= self.stage):
             found = (*expected.differences(copy.part), *passwords.differences(copy.part))
             if differences := [d for d in found if d.name not in unsure]:

@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from jepsen.chaos.compare.findings import first_few
 from jepsen.chaos.sweep import results
 from jepsen.chaos.sweep.cohort import Cohort, Comparison
 from jepsen.chaos.sweep.copies import CRASH, STALE_CACHE, SampleCopy
@@ -83,7 +84,7 @@ class Patience:
                 if work.rested_s(references) < min(plan.patience_s, plan.timeout_s):
                     raise work.restless(references)
             if is_overloaded:
-                _drop_starved(suspects)
+                self._drop_starved(suspects)
             return {cohort: cohort.compare(more.get(cohort, ())) for cohort in cohorts}
 
     def show(self, compared: Iterable[Comparison]) -> None:
@@ -119,9 +120,15 @@ class Patience:
         await self._work.delete(self.retired)
         self._relieved_at = time.monotonic()
 
-
-def _drop_starved(suspects: Mapping[Cohort, Comparison]) -> None:
-    """Leave the copies unjudged to which a busy program has not come since its restart."""
-    for cohort, each in suspects.items():
-        starved = [c for c in each.wrong if c.aim and c.aim.fault == CRASH and not c.aim.is_resumed]
-        cohort.faulted = [copy for copy in cohort.faulted if copy not in starved]
+    def _drop_starved(self, suspects: Mapping[Cohort, Comparison]) -> None:
+        """Leave the copies unjudged to which a busy program has not come since its restart."""
+        wrong = (copy for each in suspects.values() for copy in each.wrong)
+        starved = [c for c in wrong if c.aim and c.aim.fault == CRASH and not c.aim.is_resumed]
+        for cohort in suspects:
+            cohort.faulted = [copy for copy in cohort.faulted if copy not in starved]
+        if starved:
+            self._run.outcome.notes.append(
+                f"These copies still differed after {CRASH}, but were not judged:"
+                f" {first_few([copy.title for copy in starved])}. The program was never idle, so"
+                " it may have had no time for them, or it may have lost that work."
+            )

@@ -61,6 +61,7 @@ class _Sweep:
         self._work, self._run, self._samples = work, work.run, found
         self._cells: dict[Cell, Result] = {}
         self._random: set[tuple[str, Path]] = set()
+        self._unknown: set[str] = set()
         self._patience = Patience(work)
         self._has_late_writes = False
 
@@ -73,7 +74,7 @@ class _Sweep:
             )
             work.rest_s = work.quiet_s
             await self._round(is_first=False)
-        outcome.notes += findings.left_out(self._random, work.state.unused)
+        outcome.notes += findings.left_out(self._random, work.state.unused, self._unknown)
         outcome.coverage = table = results.coverage(self._cells) if self._cells else None
         outcome.still_ran = True
         if outcome.found:
@@ -151,6 +152,7 @@ class _Sweep:
         run.outcome.found = results.found(run, wrong)
         run.outcome.notes += results.notes(run.plan, wrong)
         self._random.update(*(each.random for each in compared.values()))
+        self._unknown.update(*(each.unknown_conditions for each in compared.values()))
         self._has_late_writes |= any(cohort.has_late_writes for cohort in cohorts)
         judged = self._patience.retired.union(*(each.judged for each in compared.values()))
         for cell, copy in this.cells.items():

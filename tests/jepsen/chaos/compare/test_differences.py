@@ -307,6 +307,9 @@ def test_only_a_condition_that_is_unknown_without_faults_may_keep_an_error(seed,
     assert references.differences(state(3, done | error, valid), with_unknown=True)
     assert references.differences(state(3, done | error, valid | error))
     assert references.differences(state(3, valid))
+    note = "Not compared, since it stays Unknown without faults: Widget .status.conditions[Done]."
+    notes = list(findings.left_out((), (), references.unknown_conditions))
+    assert notes == [note] * (usual == "Unknown")
 
 
 def test_a_condition_that_differs_is_shown_by_its_status():

@@ -18,6 +18,7 @@ def test_work_that_is_not_resumed_after_a_crash_fails_only_if_there_was_time_for
     code, output = run(tmp_path, f"skips-half-done {habit}", "--faults=kill-copy")
     assert code == exit_code, output
     assert {stage for stage, _, _ in cells(output, result)} == {"deleted"}, output
+    assert ("but were not judged: Widget w-" in output) == (result == "not reached"), output
 
 
 def test_a_supervised_controller_may_exit_at_each_fault_however_long_that_takes(tmp_path):
