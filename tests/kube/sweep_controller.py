@@ -77,8 +77,17 @@ def count(change):
     write("PATCH", f"{MAPS}/shared", {"data": {"total": str(total)}}, ignored_by="counts")
 
 
+def size_pool(used):
+    """The pool never shrinks, so what is free at the end depends on the number of copies."""
+    pool = request("GET", f"{MAPS}/shared")["data"]
+    size = max(int(pool.get("size", 0)), used)
+    wanted = {"size": str(size), "free": str(size - used), "total": str(used)}
+    if not wanted.items() <= pool.items():
+        write("PATCH", f"{MAPS}/shared", {"data": wanted})
+
+
 def provision(widget, name, uid):
-    if "counts" in ON:
+    if ON & {"counts", "counts-attempts"}:
         count(1)
     try:
         write("POST", MAPS, {"metadata": {"name": f"{name}-a"}, "data": widget["spec"]}, done=409)
@@ -142,6 +151,11 @@ def after_a_pause(widget, name, uid, path):
 if "starts-slowly" in ON:
     time.sleep(2 * PAUSE_S)  # longer than the patience
 threading.Thread(target=follow_secrets, daemon=True).start()
+for _ in range(ROUNDS if "sets-up-late" in ON else 0):
+    with contextlib.suppress(ApiError):
+        if len(request("GET", WIDGETS)["items"]) > 1:
+            break
+    time.sleep(0.2)
 write("POST", MAPS, {"metadata": {"name": "shared"}, "data": {"total": "0"}}, done=409)
 # It never comes to the deletions that a crash has left half done.
 half_done = {
@@ -152,6 +166,8 @@ half_done = {
 for _ in range(ROUNDS):
     with contextlib.suppress(ApiError):
         widgets = request("GET", WIDGETS)["items"]
+        if "pools" in ON:
+            size_pool(len(widgets))
         # With many Widgets, periodic work leaves it no time for retries.
         is_overloaded = "starves" in ON and len(widgets) > CAPACITY
         if is_overloaded or "never-idle" in ON:

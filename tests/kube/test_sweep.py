@@ -65,7 +65,7 @@ def test_a_write_that_comes_after_a_pause_is_hit_too(tmp_path):
 
 
 def test_a_shared_count_must_be_back_once_all_copies_are_deleted(tmp_path):
-    code, output = run(tmp_path, "counts", "--faults=fail-write", "--show-values")
+    code, output = run(tmp_path, "counts sets-up-late", "--faults=fail-write", "--show-values")
     assert code == 1, output
     assert re.search(
         r'\.data\.total of the ConfigMap default/shared is "\d+" instead of "1"', output

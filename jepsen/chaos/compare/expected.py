@@ -40,7 +40,7 @@ class Difference:
     """The entries of one name, in a reference and in a run.
 
     Attributes:
-        path: the first field that is different.
+        path: the first field that is different. `other_paths` has the rest.
         is_replaced: that field is random, but has not kept its first value as in the references.
         source: that field is random, but lacks the value of this other one.
         is_isolated: similar entries are as expected. Otherwise time alone may explain it.
@@ -51,6 +51,7 @@ class Difference:
     expected: Sequence[Entry]
     actual: Sequence[Entry]
     path: Path = ()
+    other_paths: Sequence[Path] = ()
     is_replaced: bool = False
     source: str = ""
     is_isolated: bool = False
@@ -111,6 +112,10 @@ class Expected:
             for path in _values(group)
             if _is_in_unknown_condition(path, group, group)
         }
+
+    def maps_with_random_keys(self, kind: str, path: Path) -> list[Path]:
+        """Return those above a field, in which each reference has keys of its own."""
+        return [path[:n] for n in range(len(path)) if (kind, path[:n]) in self._with_random_keys]
 
     def add_random_values(self, other: Expected) -> None:
         """Learn from other references, but not of fields that only some of them have."""
@@ -186,6 +191,7 @@ class Expected:
             expected=expected,
             actual=actual,
             path=paths[0],
+            other_paths=paths[1:],
             is_replaced=paths[0] in lost,
         )
 
@@ -204,8 +210,7 @@ class Expected:
             if (kind, path) in self._optional:
                 continue
             is_random_value = (kind, path) in self.random and len(old) == len(new)
-            parents = ((kind, path[:depth]) for depth in range(len(path)))
-            is_random_key = not old and not self._with_random_keys.isdisjoint(parents)
+            is_random_key = not old and self.maps_with_random_keys(kind, path)
             if not is_random_value and not is_random_key:
                 yield path
 

@@ -12,6 +12,7 @@ In this package a *copy* is one of a sample, and a *reference* is a copy without
     faults     injects those at each write
     cohort     compares copies with their references
     passwords  compares the random values of Secrets within one copy
+    remainder  compares what names no copy, once all copies are deleted
     patience   waits until they agree, or a difference is certain
     results    makes the findings and the table
 """

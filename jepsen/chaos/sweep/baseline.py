@@ -10,11 +10,11 @@ from typing import Final
 
 from jepsen.chaos.compare import findings
 from jepsen.chaos.compare.expected import Difference, Expected
-from jepsen.chaos.compare.state import State
 from jepsen.chaos.program.outcome import Untested
 from jepsen.chaos.program.samples import Action, Sample
 from jepsen.chaos.sweep.copies import WORD, SampleCopy, Write
 from jepsen.chaos.sweep.parts import SHARED
+from jepsen.chaos.sweep.remainder import Remainder
 from jepsen.chaos.sweep.workload import MATCHED_S, Workload
 
 REFERENCES: Final = 3
@@ -98,60 +98,35 @@ class Baseline:
         return copy.has_matched or required.issubset(copy.writes(copy.stage, self.fixed))
 
 
-class Remainder:
-    """The state that changes with the copies although it names none, such as a count of them.
-
-    It must be the same whenever all copies are deleted.
-    """
-
-    def __init__(self, full: State, empty: Sequence[State], since: int) -> None:
-        """Args:
-        full, empty: the remainder while the first references existed, and after each deletion.
-        since: the revision at which the first of them was created.
-        """
-        kinds = Counter(each.kind for each in empty[-1].entries if each.created > since)
-        kept_on_purpose = {kind for kind, number in kinds.items() if number >= REFERENCES}
-        self._expected = expected = Expected(empty)
-        unsure = {each.name for each in expected.disagreements}
-        self.tracked = {
-            (each.name, each.path)
-            for each in expected.differences(full)
-            if each.name not in unsure and each.name.kind not in kept_on_purpose
-        }
-
-    def differences(self, state: State) -> list[Difference]:
-        """Return those of a remainder without copies."""
-        return [d for d in self._expected.differences(state) if (d.name, d.path) in self.tracked]
-
-
 async def learn(
     work: Workload, samples: Sequence[Sample]
 ) -> tuple[list[Baseline], Remainder | None]:
     """Raises Over, Untested. There is no remainder if a reference cannot be deleted."""
     baselines = [Baseline([work.copies.add(s) for _ in range(REFERENCES)]) for s in samples]
-    everyone = [copy for each in baselines for copy in each.references]
-    await work.advance(*everyone)
-    await work.until(lambda: any(copy.made[0] for copy in everyone), work.run.plan.timeout_s)
-    await _end_stage(work, baselines)
+    await _create(work, baselines, work.run.plan.timeout_s)
     work.writes.anonymous.clear()  # those of the program's start
-    since = min((entry.created for copy in everyone for entry in copy.part.entries), default=0)
-    while updated := [
-        b for b in baselines if b.sample.stages[len(b.expected)].action is Action.UPDATE
-    ]:
-        await _live_stage(work, updated)
-    await _live_stage(work, baselines)
-    empty = work.remainder
+    await _update_and_delete(work, baselines)
+    empty = [work.remainder]
     deleted = [each for each in baselines if not _is_terminating(each.references)]
     await _live_stage(work, deleted)
-    full = work.remainder
+    full = [work.remainder]
     await _live_stage(work, deleted)
+    empty.append(work.remainder)
     for sample in (each.sample for each in baselines if each not in deleted):
         work.run.outcome.notes.append(
             f"A copy of the {sample.title} kept a finalizer after its deletion, even without"
             " faults, so no name was used again."
         )
-    remainder = Remainder(full, [empty, work.remainder], since) if deleted == baselines else None
-    return baselines, remainder
+    if deleted != baselines:
+        return baselines, None
+    if Remainder(full, empty).tracked:
+        # Only new names, and more of them, show what the program keeps on purpose, such as a pool.
+        others = [Baseline([work.copies.add(s) for _ in range(REFERENCES + 1)]) for s in samples]
+        await _create(work, others, work.quiet_s)
+        full.append(work.remainder)
+        await _update_and_delete(work, others)
+        empty.append(work.remainder)
+    return baselines, Remainder(full, empty)
 
 
 def disagreement(copy: SampleCopy, difference: Difference, *, shows_values: bool) -> str:
@@ -162,6 +137,21 @@ def disagreement(copy: SampleCopy, difference: Difference, *, shows_values: bool
         f" {findings.words(difference, shows_values=shows_values)}. Name what may differ with"
         " --ignore, or if the copies compete with each other, pass --load"
     )
+
+
+async def _create(work: Workload, baselines: Sequence[Baseline], first_write_s: float) -> None:
+    copies = [copy for each in baselines for copy in each.references]
+    await work.advance(*copies)
+    await work.until(lambda: any(copy.made[0] for copy in copies), first_write_s)
+    await _end_stage(work, baselines)
+
+
+async def _update_and_delete(work: Workload, baselines: Sequence[Baseline]) -> None:
+    while updated := [
+        b for b in baselines if b.sample.stages[len(b.expected)].action is Action.UPDATE
+    ]:
+        await _live_stage(work, updated)
+    await _live_stage(work, baselines)
 
 
 async def _live_stage(work: Workload, baselines: Sequence[Baseline]) -> None:

@@ -17,11 +17,12 @@ from jepsen.chaos.program.outcome import Untested
 from jepsen.chaos.program.run import Run
 from jepsen.chaos.program.samples import Refused, Sample
 from jepsen.chaos.sweep import baseline, results, timed
-from jepsen.chaos.sweep.baseline import Baseline, Remainder
+from jepsen.chaos.sweep.baseline import Baseline
 from jepsen.chaos.sweep.cohort import Cohort
 from jepsen.chaos.sweep.copies import Cell
 from jepsen.chaos.sweep.faults import Round
 from jepsen.chaos.sweep.patience import Patience
+from jepsen.chaos.sweep.remainder import Remainder
 from jepsen.chaos.sweep.workload import Over, Workload
 from kvstore.testing.checks import futile
 from kvstore.testing.kube import nodes
@@ -118,15 +119,17 @@ class _Sweep:
         self, learned: Sequence[Baseline], remainder: Remainder | None
     ) -> Sequence[Baseline]:
         """Return the baselines that are worth faults, and note what no fault can be aimed at."""
-        notes = self._run.outcome.notes
+        notes, is_tracked = self._run.outcome.notes, remainder and remainder.tracked
         if anonymous := findings.first_few(sorted(self._work.writes.anonymous.copy())):
             notes.append(
                 f"These writes name no copy, so faults hit them only by the clock: {anonymous}."
             )
+            if not is_tracked:
+                notes.append("What they write is not compared, as deleting copies did not undo it.")
         kinds = {entry.kind for each in learned for entry in each.expected[0].references[0].entries}
         if "StatefulSet" in kinds and not find(CONTROLLER_MANAGER):
             notes.append(f"Without {CONTROLLER_MANAGER}, no StatefulSet got pods or volume claims.")
-        if anonymous and remainder and remainder.tracked:
+        if anonymous and is_tracked:
             return learned
         if not (busy := [each for each in learned if any(each.writes)]):
             why = futile.never_wrote(self._run.recording()) or (
