@@ -62,7 +62,7 @@ class Comparison:
 
     def _learn(self, progress: Progress) -> Expected:
         _, first = self._reference(progress, Goal(is_patient=self._is_patient))
-        outcome, second = self._reference(progress, Goal(first=first, is_patient=self._is_patient))
+        outcome, second = self._reference(progress, Goal(is_patient=self._is_patient))
         self._expected = expected = Expected([first, second])
         if disagreements := expected.disagreements:
             example = findings.words(disagreements[0], shows_values=self._plan.shows_values)

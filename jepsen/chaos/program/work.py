@@ -20,8 +20,6 @@ from jepsen.chaos.program.run import Run
 from kvstore.testing.checks import futile
 from kvstore.testing.recording.records import NS_PER_S
 
-_SHORT_QUIET_S: Final = 2.0
-"""Enough where little depends on it."""
 _POLL_S: Final = 0.05
 
 
@@ -31,13 +29,11 @@ class Goal(NamedTuple):
     Attributes:
         expected: None in a reference.
         work_s: the time that the work has taken in the references.
-        first: the state of the first reference, in the second.
         is_patient: a reference that waits as long as a run with faults would.
     """
 
     expected: Expected | None = None
     work_s: float = 0.0
-    first: State | None = None
     is_patient: bool = False
 
 
@@ -86,7 +82,7 @@ class Work:
 
     async def _last_state(self) -> State:
         """Wait until the state is as expected, or has had its time."""
-        run, plan, (expected, work_s, first, is_patient) = self._run, self._run.plan, self._goal
+        run, plan, (expected, work_s, is_patient) = self._run, self._run.plan, self._goal
 
         async def is_over() -> bool:
             await run.incidents.await_answers(run.progress)
@@ -98,9 +94,7 @@ class Work:
                 return math.inf if expected.differences(state) else quiet_s
             if is_patient or any(each.is_terminating for each in state.entries):
                 return math.inf
-            # The first reference has shown that nothing follows. Many objects make that certain.
-            is_known = plan.kubernetes and first and Expected([first, state]).differ_only_by_chance
-            return _SHORT_QUIET_S if is_known else quiet_s
+            return quiet_s
 
         if expected is None:
             run.progress.phase("waiting until nothing changes")
