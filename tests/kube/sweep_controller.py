@@ -166,7 +166,7 @@ half_done = {
 for _ in range(ROUNDS):
     with contextlib.suppress(ApiError):
         widgets = request("GET", WIDGETS)["items"]
-        if "pools" in ON:
+        if "pools" in ON or ("pools-late" in ON and len(widgets) > CAPACITY / 2):
             size_pool(len(widgets))
         # With many Widgets, periodic work leaves it no time for retries.
         is_overloaded = "starves" in ON and len(widgets) > CAPACITY

@@ -71,6 +71,7 @@ def test_a_shared_count_must_be_back_once_all_copies_are_deleted(tmp_path):
         r'\.data\.total of the ConfigMap default/shared is "\d+" instead of "1"', output
     )
     assert "any fault may be the cause" in output
+    assert "compared only once all copies are deleted" in output
 
 
 def test_a_controller_is_not_blamed_for_exiting_at_the_errors_that_stand_for_a_crash(tmp_path):

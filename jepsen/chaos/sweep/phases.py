@@ -65,16 +65,20 @@ class _Sweep:
         self._unknown: set[str] = set()
         self._patience = Patience(work)
         self._has_late_writes = False
+        self._learned_anonymous: set[str] = set()
 
     async def run(self) -> None:
         run, work, outcome = self._run, self._work, self._run.outcome
         await self._round(is_first=True)
+        anonymous = work.writes.anonymous.copy()  # the next round forgets them
         if self._has_late_writes and not outcome.found:
             run.progress.say(
                 "The program makes more writes after a pause, so a slower round follows."
             )
             work.rest_s = work.quiet_s
             await self._round(is_first=False)
+        if untested := anonymous.union(work.writes.anonymous) - self._learned_anonymous:
+            outcome.notes.append(results.untested_note(untested))
         outcome.notes += findings.left_out(self._random, work.state.unused, self._unknown)
         outcome.coverage = table = results.coverage(self._cells) if self._cells else None
         outcome.still_ran = True
@@ -119,13 +123,10 @@ class _Sweep:
         self, learned: Sequence[Baseline], remainder: Remainder | None
     ) -> Sequence[Baseline]:
         """Return the baselines that are worth faults, and note what no fault can be aimed at."""
-        notes, is_tracked = self._run.outcome.notes, remainder and remainder.tracked
-        if anonymous := findings.first_few(sorted(self._work.writes.anonymous.copy())):
-            notes.append(
-                f"These writes name no copy, so faults hit them only by the clock: {anonymous}."
-            )
-            if not is_tracked:
-                notes.append("What they write is not compared, as deleting copies did not undo it.")
+        notes, is_tracked = self._run.outcome.notes, bool(remainder and remainder.tracked)
+        anonymous = self._learned_anonymous = self._work.writes.anonymous.copy()
+        if anonymous:
+            notes.append(results.anonymous_note(anonymous, is_tracked=is_tracked))
         kinds = {entry.kind for each in learned for entry in each.expected[0].references[0].entries}
         if "StatefulSet" in kinds and not find(CONTROLLER_MANAGER):
             notes.append(f"Without {CONTROLLER_MANAGER}, no StatefulSet got pods or volume claims.")
@@ -176,4 +177,5 @@ class _Sweep:
                 return
             if differences and work.read_at > end:
                 run.outcome.found = [results.in_remainder(run, differences)]
+                run.outcome.notes += results.hidden_values(run.plan, [differences])
                 return

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from jepsen.chaos.compare import findings
@@ -109,10 +109,34 @@ def notes(plan: Plan, wrong: Mapping[SampleCopy, Sequence[Difference]]) -> Itera
             "No pod became ready. If the program repairs a status only then, name the field with"
             " --ignore, or for pods without volume claims pass --nodes 1."
         )
-    shown = map(_gravest, wrong.values())
+    yield from hidden_values(plan, wrong.values())
+
+
+def hidden_values(plan: Plan, differences: Iterable[Sequence[Difference]]) -> Iterator[str]:
+    """Yield a note if a finding has left out a value."""
+    shown = map(_gravest, differences)
     has_text = any(findings.words(d) != findings.words(d, shows_values=True) for d in shown)
     if has_text and not plan.shows_values:
         yield "To see the values that differ, pass --show-values."
+
+
+def anonymous_note(writes: Iterable[str], *, is_tracked: bool) -> str:
+    """Say how far the writes are tested that the baseline has seen, and that name no copy."""
+    compared = "compared only once all copies are deleted" if is_tracked else "not compared"
+    return (
+        "These writes name no copy, so faults hit them only by the clock:"
+        f" {findings.first_few(sorted(writes))}. What they write is {compared}. While the"
+        " copies exist, only --check can judge it."
+    )
+
+
+def untested_note(writes: Iterable[str]) -> str:
+    """Name the writes that the baseline has not seen, and that name no copy."""
+    return (
+        "Not compared, since these writes name no copy and came late:"
+        f" {findings.first_few(sorted(writes))}. A test of them needs --seconds 120 --faults"
+        f" {ERROR},{LOST_ANSWER}, and a --check of their result."
+    )
 
 
 def in_remainder(run: Run, differences: Sequence[Difference]) -> Found:
@@ -124,7 +148,7 @@ def in_remainder(run: Run, differences: Sequence[Difference]) -> Found:
         who=run.copies[0].name,
         time=run.now(),
         certain_at=run.now(),
-        text=f"{what} All copies are deleted. It names none, so any fault may be the cause.",
+        text=f"{what} That remains after all copies were deleted, and any fault may be the cause.",
         keys=[entry.key for entry in gravest.actual],
     )
     return Found(gravest.how, findings.ADVICE[gravest.how], finding, len(differences))
