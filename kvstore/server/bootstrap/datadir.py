@@ -32,6 +32,7 @@ from kvstore.server.bootstrap.first_start import (
     join_again,
     remove_leftovers,
 )
+from kvstore.server.bootstrap.found_files import sync_found
 from kvstore.server.bootstrap.reader import Reader, reading
 from kvstore.server.bootstrap.state import State as State
 from kvstore.server.bootstrap.state import closed_on_error, identify, read_header
@@ -52,7 +53,7 @@ from kvstore.server.storage.backend.contract import (
 )
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.backend.pages import check_pages, is_lmdb
-from kvstore.server.storage.durable import make_directory, sync_path
+from kvstore.server.storage.durable import make_directory
 from kvstore.server.storage.errors import CorruptBackend, WalCorrupt, WrongFormat
 from kvstore.server.storage.wal.log import Recovered, Wal
 from kvstore.server.storage.wal.replay import Retention
@@ -142,6 +143,7 @@ def open_state(config: Config) -> tuple[State, Wal]:
             f" {UNFINISHED} out of it to start without data"
         )
     try:
+        sync_found(config, wal_dir)
         _adopt_or_refuse(config, wal_dir, snap_dir)
         make_directory(str(snap_dir))
         begin = _reopen if Wal.exists(str(wal_dir)) else first_start
@@ -278,11 +280,6 @@ def _check_and_open(
         raise LogMismatch(f"{path} is at log index {applied.index}, {problem}")
     _check_owner(config, cluster, member_id)
     remove_leftovers(snap_dir)
-    if not config.unsafe_no_fsync:
-        # A run with that flag, or a copy, may have left them in the kernel's cache. Every write
-        # that is acknowledged from now on depends on them.
-        sync_path(str(path))
-        wal.sync_segments()
     contents = reader.contents(backend) if reader else None
     return State(member_id, cluster, backend, snap_dir, recovered, applied, False, contents), wal
 

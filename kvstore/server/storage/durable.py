@@ -10,7 +10,7 @@ import errno
 import os
 from contextlib import suppress
 
-from kvstore.system.files import preallocate, sync_data, sync_directory
+from kvstore.system.files import preallocate, sync_data, sync_directory, sync_file
 
 __all__ = [
     "make_directory",
@@ -49,6 +49,6 @@ def replace_durably(source: str, target: str) -> None:
 
 
 def sync_path(path: str) -> None:
-    """Make the data of an existing file durable."""
+    """Make an existing file durable, with its owner and mode."""
     with open(path, "rb") as file:
-        sync_data(file.fileno())
+        sync_file(file.fileno())

@@ -20,7 +20,6 @@ from kvstore.server.members.cluster import Cluster, MemberInfo
 from kvstore.server.mvcc.store import Store
 from kvstore.server.node.bootstrap import first_position
 from kvstore.server.node.member import load_applied, store_applied
-from kvstore.server.storage import durable
 from kvstore.server.storage.backend.contract import META, REVISIONS
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.backend.readonly import LmdbFile
@@ -227,23 +226,6 @@ def test_a_member_starts_only_if_its_log_has_the_entry_that_it_applied_last(tmp_
     state.backend.close()
     with nullcontext() if index == term else pytest.raises(datadir.LogMismatch):
         opened(config).backend.close()
-
-
-def test_a_start_syncs_every_file_that_a_run_without_syncs_has_written(tmp_path, monkeypatch):
-    config = config_for(tmp_path)
-    state, wal = datadir.open_state(config)
-    wal.stop_syncing()
-    for index in (2, 3):
-        wal.append([Batch(None, index, [(1, 0, b"")])])
-        wal._rotate(wal._tail, 0)
-    wal.close()
-    state.backend.close()
-    synced = set()
-    monkeypatch.setattr(durable, "sync_data", lambda fd: synced.add(os.fstat(fd).st_ino))
-    opened(config).backend.close()
-    files = [state.snap_dir / "db", *Path(config.data_dir).rglob("*.wal")]
-    assert len(files) == 4
-    assert synced >= {file.stat().st_ino for file in files}
 
 
 @pytest.mark.parametrize(

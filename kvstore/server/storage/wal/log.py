@@ -27,7 +27,6 @@ from kvstore.server.storage.durable import (
     replace_durably,
     sync_data,
     sync_directory,
-    sync_path,
     write_all,
 )
 from kvstore.server.storage.errors import (
@@ -231,11 +230,6 @@ class Wal:
         After a power cut, `open` then finds the log as it was at some earlier time, or refuses it.
         """
         self._syncs = False
-
-    def sync_segments(self) -> None:
-        """Make every segment durable, whoever has written it. Raises OSError."""
-        for path, _ in self._segments:
-            sync_path(path)
 
     def append(self, batches: Sequence[Batch]) -> Appended:
         """Make batches durable together: one frame, one write, one fdatasync.
