@@ -12,6 +12,7 @@ other systems do not have them. Then `open_ring` returns None, and a thread has 
 from __future__ import annotations
 
 import ctypes
+import errno
 import mmap
 import os
 import select
@@ -46,6 +47,13 @@ def _call(number: int, *arguments: int) -> int:
         error = ctypes.get_errno()
         raise OSError(error, os.strerror(error))
     return result
+
+
+class NoWorker(Exception):
+    """The kernel has cancelled a write, because it could not start a worker for it.
+
+    Workers count against the limit of tasks. Not an `OSError`, which means that the disk failed.
+    """
 
 
 class Ring:
@@ -130,12 +138,19 @@ class Ring:
             poll.poll()
 
     def result(self) -> int:
-        """Return how many bytes the finished write has written. Raises OSError if it failed."""
+        """Return how many bytes the finished write has written.
+
+        Raises:
+            NoWorker: the write has not run.
+            OSError: it has failed.
+        """
         head = self._counters[self._cq_head]
         at = self._results + 16 * (head & self._result_mask)
         (result,) = _RESULT.unpack_from(self._rings, at + 8)
         self._counters[self._cq_head] = head + 1 & 0xFFFFFFFF
         self._busy = False
+        if result == -errno.ECANCELED:
+            raise NoWorker
         if result < 0:
             raise OSError(-result, os.strerror(-result))
         return int(result)

@@ -11,6 +11,8 @@ import pytest
 
 from kvstore.server.storage.backend.pages import check_pages
 from kvstore.server.storage.errors import CorruptBackend
+from kvstore.server.storage.ring import open_ring
+from kvstore.server.storage.wal.log import Wal
 
 pytestmark = [
     pytest.mark.medium,
@@ -46,6 +48,23 @@ assert prctl(SECCOMP, 2, struct.pack("HP", len(rules), ctypes.addressof(code)), 
 print(open_ring(4096))
 """
 
+AT_THE_TASK_LIMIT = """
+import asyncio, os, resource, sys
+from kvstore.server.storage.ring import Ring
+from kvstore.server.storage.wal.log import Batch, Wal
+from kvstore.server.storage.wal.ring_writer import CAPACITY, RingWriter
+async def main():
+    wal = Wal.create(sys.argv[1], b"", segment_bytes=4096)
+    writer = RingWriter(wal, Ring(CAPACITY), print, print)
+    if os.getuid() == 0:  # root has no limit
+        os.setuid(65534)
+    resource.setrlimit(resource.RLIMIT_NPROC, (1, 1))
+    for index in (1, 2, 3):
+        writer.submit(index, Batch(None, index, [(1, 0, b"x")]))
+    await writer.close()
+asyncio.run(main())
+"""
+
 
 def output_of(program: str, *arguments: Path) -> str:
     command = [sys.executable, "-c", program, *arguments]
@@ -72,3 +91,11 @@ def test_the_environment_cannot_switch_off_the_page_check(
 
 def test_a_seccomp_filter_that_kills_is_not_provoked() -> None:
     assert output_of(KILLED_FOR_IO_URING) == "None\n"
+
+
+@pytest.mark.skipif(open_ring(1) is None, reason="this system gives us no io_uring")
+def test_the_log_is_written_at_the_limit_of_tasks(tmp_path: Path) -> None:
+    assert output_of(AT_THE_TASK_LIMIT, tmp_path) == "1\n3\n"
+    wal, recovered = Wal.open(tmp_path)
+    wal.close()
+    assert recovered.entries == [(1, 0, b"x")] * 3

@@ -27,6 +27,7 @@ from kvstore.server.storage.durable import (
     replace_durably,
     sync_data,
     sync_directory,
+    sync_path,
     write_all,
 )
 from kvstore.server.storage.errors import (
@@ -231,6 +232,11 @@ class Wal:
         """
         self._syncs = False
 
+    def sync_segments(self) -> None:
+        """Make every segment durable, whoever has written it. Raises OSError."""
+        for path, _ in self._segments:
+            sync_path(path)
+
     def append(self, batches: Sequence[Batch]) -> Appended:
         """Make batches durable together: one frame, one write, one fdatasync.
 
@@ -270,7 +276,8 @@ class Wal:
         """Continue after the write of `begin`. Raises `WalFailed`, as `append` does.
 
         Args:
-            result: returns the number of bytes that are durable, or raises OSError.
+            result: returns the number of bytes that are durable, or raises OSError. Any other
+                exception leaves the log as it was before `begin`.
         """
         try:
             written = result()

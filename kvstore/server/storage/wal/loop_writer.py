@@ -15,6 +15,10 @@ from typing import Any
 from kvstore.server.storage.wal.log import Appended, Batch, Wal
 from kvstore.server.storage.wal.writer import GROUP_BYTES
 
+GROUP_BATCHES = 2048
+"""Maximum batches in a group; the rest wait for the next. `Batch.size` counts only entries, so it
+alone would let a group of hard states grow without limit while the disk stalls."""
+
 _Release = int
 
 
@@ -92,7 +96,8 @@ class LoopWriter:
         batches: list[Batch] = []
         token = size = 0
         for work in self._waiting:
-            if isinstance(work, _Release) or size >= self._group_bytes:
+            is_full = size >= self._group_bytes or len(batches) >= GROUP_BATCHES
+            if is_full or isinstance(work, _Release):
                 break
             token, batch = work
             batches.append(batch)

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from time import perf_counter
 
-from kvstore.server.storage.ring import Ring
+from kvstore.server.storage.ring import NoWorker, Ring
 from kvstore.server.storage.wal.log import ZERO_AHEAD_BYTES, Appended, Batch, Wal, Write
 from kvstore.server.storage.wal.loop_writer import LoopWriter
 from kvstore.server.storage.wal.writer import GROUP_BYTES
@@ -20,8 +21,10 @@ log = logging.getLogger("server")
 
 LOOP_BYTES = 256 << 10
 """Maximum bytes of entries that the event loop prepares. It takes about 0.1 ms for them."""
-CAPACITY = 2 * LOOP_BYTES + ZERO_AHEAD_BYTES
-"""Capacity of the ring: such a group's frame fits, with the zeros that follow it."""
+FRAME_BYTES = 2 * LOOP_BYTES
+"""Maximum size of a frame in the ring. Only a mass of tiny entries makes such a group larger."""
+CAPACITY = FRAME_BYTES + ZERO_AHEAD_BYTES
+"""Capacity of the ring: a frame fits, with the zeros that follow it."""
 
 
 class RingWriter(LoopWriter):
@@ -44,8 +47,10 @@ class RingWriter(LoopWriter):
         self._ring = ring
         self._refused = False
         """Whether the kernel has ever refused a write; only the first time is logged."""
-        self._writing: tuple[int, Write, float, float] | None = None
-        """The write under way: last token, frame, start of its preparation, start of the write."""
+        self._has_workers = True
+        """False from the first `NoWorker` on, because the kernel takes 45 ms to give up."""
+        self._writing: tuple[int, list[Batch], Write, float, float] | None = None
+        """The write under way: last token, batches, frame, starts of its preparation and of it."""
         self._loop.add_reader(ring, self._written)
 
     async def close(self) -> None:
@@ -54,9 +59,11 @@ class RingWriter(LoopWriter):
         self._ring.close()
 
     def _on_loop(self, token: int, batches: list[Batch], size: int) -> bool:
+        if size > LOOP_BYTES or not self._has_workers:
+            return False
         began = perf_counter()
-        write = self._wal.begin(batches) if size <= LOOP_BYTES else None
-        if write is None:
+        write = self._wal.begin(batches)
+        if write is None or write.size > FRAME_BYTES:
             return False
         try:
             self._ring.start(write.fd, write.parts, write.offset)
@@ -65,7 +72,7 @@ class RingWriter(LoopWriter):
                 log.warning("a thread writes the log whenever io_uring refuses to: %s", error)
             self._refused = True
             return False
-        self._writing = token, write, began, perf_counter()
+        self._writing = token, batches, write, began, perf_counter()
         return True
 
     def _written(self) -> None:
@@ -73,11 +80,18 @@ class RingWriter(LoopWriter):
         if not self._ring.finished:
             return
         assert self._writing is not None
-        token, write, began, started = self._writing
+        token, batches, write, began, started = self._writing
         self._writing = None
         try:
             self._wal.finish(write, self._ring.result)
+        except NoWorker:
+            log.warning(
+                "io_uring cannot start a worker, so a thread writes the log from now on: check the"
+                " limit of processes (ulimit -u, pids.max)"
+            )
+            self._has_workers = False
+            self._on_thread(partial(self._wal.append, batches), token)
         except Exception as error:
             self._fail(error)
-            return
-        self._ended(token, Appended(write.size, started - began, perf_counter() - started))
+        else:
+            self._ended(token, Appended(write.size, started - began, perf_counter() - started))

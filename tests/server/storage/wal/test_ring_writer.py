@@ -3,22 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import tempfile
 import threading
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import product
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvstore.server.storage import ring
 from kvstore.server.storage.errors import WalFailed
 from kvstore.server.storage.ring import Ring, open_ring
 from kvstore.server.storage.wal import ring_writer
 from kvstore.server.storage.wal.log import Batch, Wal
+from kvstore.server.storage.wal.loop_writer import GROUP_BATCHES
 from kvstore.server.storage.wal.ring_writer import CAPACITY, LOOP_BYTES, RingWriter
+from raft import HardState
 from tests.server.storage.wal.files import (
     METADATA,
     WORK,
@@ -348,5 +353,68 @@ def test_a_closed_writer_leaves_no_thread_reader_or_ring():
         assert not asyncio.get_running_loop().remove_reader(log.ring)
         with pytest.raises(OSError, match="Bad file descriptor"):
             os.fstat(log.ring.fileno())
+
+    run(story)
+
+
+def test_batches_that_would_overflow_the_ring_wait_for_later_groups():
+    """Hard states have no entries, so the bytes of entries do not limit their group."""
+
+    async def story(folder):
+        log, last = Log(folder, segment_bytes=4 << 20), CAPACITY // 20
+        for token in range(1, last + 1):
+            log.writer.submit(token, Batch(HardState(token, 0, 0)))
+        await log.close()
+        assert (log.errors, log.jobs) == ([], [])
+        assert log.done == [*range(1, last, GROUP_BATCHES), last]
+        assert log.recover().hard_state.term == last
+
+    run(story)
+
+
+def test_the_thread_writes_a_batch_whose_frame_exceeds_the_ring():
+    async def story(folder):
+        log, entries = Log(folder, segment_bytes=4 << 20), [(1, 0, b"")] * (CAPACITY // 4)
+        log.writer.submit(1, Batch(None, 1, entries))
+        await log.close()
+        assert (log.errors, log.done, len(log.jobs)) == ([], [1], 1)
+        assert log.recover().entries == entries
+
+    run(story)
+
+
+@contextmanager
+def cancelled_write(log, token, monkeypatch):
+    """Start a write that reaches no file, and whose result is that of a missing worker."""
+    with replaced_descriptor(segments(log.folder)[-1].name, "/dev/null"):
+        log.writer.submit(token, batch(token))
+        log.ring.wait()
+    with monkeypatch.context() as patch:
+        patch.setattr(ring, "_RESULT", SimpleNamespace(unpack_from=lambda *_: (-errno.ECANCELED,)))
+        yield
+
+
+def test_the_thread_takes_over_in_order_once_no_worker_can_start(monkeypatch, caplog):
+    async def story(folder):
+        log = Log(folder)
+        await log.write(1)
+        with cancelled_write(log, 2, monkeypatch):
+            log.writer.submit(3, batch(3))
+            await log.close()
+        assert (log.errors, log.done, len(log.jobs)) == ([], [1, 2, 3], 2)
+        assert caplog.text.count("cannot start a worker") == 1
+        assert log.recover().entries == [entry(1), entry(2), entry(3)]
+
+    run(story)
+
+
+def test_a_disk_error_after_a_cancelled_write_is_reported(monkeypatch):
+    async def story(folder):
+        log, name = Log(folder), segments(folder)[-1].name
+        with cancelled_write(log, 1, monkeypatch), replaced_descriptor(name, "/dev/full"):
+            await log.until(lambda: log.errors)
+        await log.close()
+        assert "No space left on device" in str(*log.errors)
+        assert log.done == []
 
     run(story)
