@@ -18,12 +18,14 @@ import pytest
 from kvstore.server.storage.backend import failures, pack
 from kvstore.server.storage.backend.contract import LEASES
 from kvstore.server.storage.backend.lmdb import LmdbBackend
-from kvstore.server.storage.errors import BackendFailed, CopyFailed, WalFailed
+from kvstore.server.storage.backend.readonly import LmdbFile
+from kvstore.server.storage.errors import BackendFailed, CopyFailed, CorruptBackend, WalFailed
 from kvstore.server.storage.wal.log import Wal
 from tests.server.storage.disks import leave_free, mounted_tmpfs
 from tests.server.storage.wal.files import METADATA, batch
 
 MIB = 1 << 20
+VERSION_OFFSET = 20
 SHORT_WRITE = lmdb.Error(f"mdb_txn_commit: {os.strerror(errno.EIO)}")
 
 
@@ -116,3 +118,14 @@ def test_the_log_asks_for_room_once_and_leaves_no_part_of_a_segment(disk: Path) 
             wal.append([batch(2, size=MIB)])
     assert asked == [MIB // 2]
     assert [path.suffix for path in (disk / "wal").iterdir()] == [".wal", ".wal"]
+
+
+@pytest.mark.parametrize("version", [0, 2, 3, 5, 255])
+@pytest.mark.parametrize("opener", [LmdbBackend, LmdbFile])
+def test_an_unknown_format_version_is_damage(tmp_path: Path, opener: type, version: int) -> None:
+    LmdbBackend(path := tmp_path / "db").close()
+    with path.open("r+b") as file:
+        file.seek(VERSION_OFFSET)
+        file.write(bytes([version]))
+    with pytest.raises(CorruptBackend, match=str(path)):
+        opener(str(path))

@@ -25,6 +25,9 @@ DAMAGED: Final = (
 )
 """Errors that LMDB raises for a damaged file."""
 
+_UNKNOWN_FORMAT: Final = "LMDB data format"
+"""py-lmdb reads a file's format version itself, and has only this text for one that it lacks."""
+
 _DAMAGED_TREE: Final = (lmdb.CursorFullError, lmdb.IncompatibleError, lmdb.BadTxnError)
 """A tree is endless, a table is not a tree, or an earlier read of the transaction met damage."""
 
@@ -32,6 +35,12 @@ PROBE_BYTES: Final = 4 << 20
 """Size of a trial write. After a short write, a file system may still accept a small one."""
 
 _LIMITS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+
+
+def is_damage(error: Exception) -> bool:
+    """Return whether an error of opening a file means that the file is damaged."""
+    unknown_format = type(error) is lmdb.Error and _UNKNOWN_FORMAT in str(error)
+    return unknown_format or isinstance(error, DAMAGED)
 
 
 def read_failure(table: str, key: bytes, error: Exception) -> BackendError:

@@ -19,7 +19,7 @@ from __future__ import annotations
 import os
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from itertools import islice, repeat
 from typing import Any
 from zlib import crc32
@@ -38,7 +38,7 @@ from kvstore.server.storage.backend.contract import (
     merge,
     never,
 )
-from kvstore.server.storage.backend.failures import DAMAGED, read_failure, write_cause
+from kvstore.server.storage.backend.failures import is_damage, read_failure, write_cause
 from kvstore.server.storage.backend.pack import PackedFile, write_packed
 from kvstore.server.storage.backend.pages import check_pages
 from kvstore.server.storage.backend.readonly import (
@@ -52,6 +52,7 @@ from kvstore.server.storage.backend.readonly import (
     check_sums,
     scan_pairs,
 )
+from kvstore.server.storage.backend.reads import ReadTransaction, begin_read
 from kvstore.server.storage.durable import preallocate, replace_durably, sync_directory
 from kvstore.server.storage.errors import BackendFailed, CopyFailed, CorruptBackend
 from kvstore.server.storage.room import fitting_map, free_bytes
@@ -73,8 +74,11 @@ _META_PAGES = 2
 _OVERHEAD_PAGES = 16
 """Each table has a page of its own, and each commit copies those that it changes."""
 
+MAX_READS = 126
+"""Reads that may be open at once, LMDB's default. One more raises `BackendFailed`."""
+
 _LOCK_BYTES = 8192
-"""Size of LMDB's lock file for its default number of readers."""
+"""Size of LMDB's lock file for `MAX_READS`."""
 
 PACKED_SUFFIX = ".packed"
 """Suffix of the file that `pack` writes next to the backend's."""
@@ -121,12 +125,22 @@ class LmdbBackend:
                 sync_directory(os.path.dirname(self._path) or ".")
             if not self._syncs:
                 self._complete_sums()
-            self._snapshot = self._env.begin()
-        except DAMAGED as error:
-            raise CorruptBackend("", b"", f"{self._path}: {error}") from error
+            self._take_snapshot(self._env.begin())
         except (lmdb.Error, OSError) as error:
+            if is_damage(error):
+                raise CorruptBackend("", b"", f"{self._path}: {error}") from error
             raise BackendFailed("open", self._path, write_cause(self._path, error)) from error
+
+    def _take_snapshot(self, txn: lmdb.Transaction[bytes]) -> None:
+        self._snapshot = ReadTransaction(txn)
+        self._read: Callable[..., bytes | None] = txn.get  # saves two calls for each `get`
+
+    def _end_snapshot(self) -> None:
+        self._snapshot.close()
         self._read = self._snapshot.get
+
+    def _begin_read(self) -> ReadTransaction:
+        return ReadTransaction(begin_read(self._env, self._path))
 
     def _complete_sums(self) -> None:
         """Durably give every table a sum, before the first commit without a sync."""
@@ -145,7 +159,7 @@ class LmdbBackend:
         such a file, unless it holds exactly one of those commits.
         """
         map_size = int(self._env.info()["map_size"])
-        self._snapshot.abort()
+        self._end_snapshot()
         self._env.close()  # the binding takes this option only when it opens a file
         self._syncs = False
         self._open(map_size, min(map_size, MIN_MAP_BYTES))
@@ -223,7 +237,7 @@ class LmdbBackend:
         overlay = self._buffer.overlay(table, start, end, limit)
         db, _ = self._tables[table]
         sums, _ = self._tables[SUMS]
-        stored = _scan_and_end(self._env.begin(), db, table, start, end, sums)
+        stored = _scan_and_end(self._begin_read(), db, table, start, end, sums)
         pairs = merge(stored, overlay) if overlay else stored
         return pairs if limit is None else islice(pairs, limit)
 
@@ -244,9 +258,8 @@ class LmdbBackend:
             raise RuntimeError("the frozen writes are not committed yet")
         self._committed = False
         self._buffer.thaw()
-        self._snapshot.abort()
-        self._snapshot = self._env.begin()
-        self._read = self._snapshot.get
+        self._end_snapshot()  # first, so that its slot is free for the next one
+        self._take_snapshot(begin_read(self._env, self._path))
 
     def open_reads(self) -> int:
         """Return the number of open read transactions: one for single reads, and one per scan."""
@@ -256,9 +269,10 @@ class LmdbBackend:
         return (self._env.info()["last_pgno"] + 1) * self._page_bytes()
 
     def size_in_use(self) -> int:
-        with self._env.begin() as txn:
-            stats = [self._env.stat(), *(txn.stat(db) for db, _ in self._tables.values())]
-        pages = sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
+        with closing(self._begin_read()) as txn:
+            main = self._env.stat()
+            pages = main["branch_pages"] + main["leaf_pages"] + main["overflow_pages"]
+            pages += sum(txn.pages(db) for db, _ in self._tables.values())
         return (_META_PAGES + pages) * self._page_bytes()
 
     @property
@@ -276,7 +290,7 @@ class LmdbBackend:
     def last_commit(self) -> LmdbCommit:
         tables = {table: db for table, (db, _) in self._tables.items()}
         sums = tables.pop(SUMS)
-        return LmdbCommit(self._env.begin(), tables, sums, self._page_bytes())
+        return LmdbCommit(begin_read(self._env, self._path), tables, sums, self._page_bytes())
 
     def new_file(self, path: str, size: int) -> PackedFile:
         return PackedFile(path, size, int(self._env.info()["map_size"]))
@@ -325,13 +339,12 @@ class LmdbBackend:
         reusing free pages. `replace` and `close` are harmless: the old file stays intact for any
         process that has it open.
         """
-        descriptor = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
-        pin = self._env.begin()
-        try:
-            yield descriptor
-        finally:
-            os.close(descriptor)  # before the pin ends, so that this never frees an old file
-            pin.abort()
+        with closing(self._begin_read()):
+            descriptor = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
+            try:
+                yield descriptor
+            finally:
+                os.close(descriptor)  # before the pin ends, so that this never frees an old file
 
     def replace(self, path: str | os.PathLike[str]) -> OldLmdbFile:
         """Replace this backend's file by another one, durably, and continue with its content.
@@ -347,7 +360,7 @@ class LmdbBackend:
     def _reopen(self) -> OldLmdbFile:
         """Open the file that now has the name."""
         map_size = int(self._env.info()["map_size"])
-        self._snapshot.abort()
+        self._end_snapshot()
         # The old file keeps its lock file, but without a name, because the two files must not share
         # a lock.
         with suppress(FileNotFoundError):
@@ -358,7 +371,7 @@ class LmdbBackend:
 
     def close(self) -> None:
         self._failure = BackendFailed("commit", self._path, "it is closed")
-        self._snapshot.abort()
+        self._end_snapshot()
         self._env.close()
 
     def _page_bytes(self) -> int:
@@ -416,6 +429,7 @@ def _open(path: str, map_size: int, least: int, *, syncs: bool) -> lmdb.Environm
         subdir=False,
         map_size=fitting_map(map_size, max(least, used + used // 4)),
         max_dbs=len(SEEDS) + 1,  # and `ALL_SUMS`
+        max_readers=MAX_READS,
         mode=0o600,
         sync=syncs,
         metasync=syncs,
@@ -430,7 +444,7 @@ def _open_reads(env: lmdb.Environment) -> int:
 
 
 def _scan_and_end(
-    txn: lmdb.Transaction[bytes],
+    txn: ReadTransaction,
     db: lmdb._Database,
     table: str,
     start: bytes,
@@ -441,4 +455,4 @@ def _scan_and_end(
     try:
         yield from scan_pairs(txn, db, table, start, end, sums)
     finally:
-        txn.abort()
+        txn.close()

@@ -32,6 +32,7 @@ from kvstore.server.storage.backend.readonly import (
     SUMS,
     LmdbFile,
 )
+from kvstore.server.storage.backend.reads import ReadTransaction
 from kvstore.server.storage.durable import sync_directory
 from kvstore.server.storage.errors import CopyFailed, CorruptBackend
 from kvstore.server.storage.room import MARGIN_BYTES, fits, free_bytes, require_room
@@ -164,7 +165,7 @@ def write_packed(
 
     def chunks() -> Generator[tuple[str, Pairs]]:
         try:
-            with source.begin() as reader:
+            with closing(ReadTransaction(source.begin())) as reader:
                 for name, (db, seed) in tables.items():
                     for chunk in _chunks(reader, name, db, seed):
                         if stop():
@@ -201,9 +202,7 @@ def _packed_bytes(pairs: Pairs) -> int:
     return sum(map(len, chain.from_iterable(pairs))) + _NODE_BYTES * len(pairs) + padding
 
 
-def _chunks(
-    reader: lmdb.Transaction[bytes], table: str, db: lmdb._Database, seed: int
-) -> Iterator[Pairs]:
+def _chunks(reader: ReadTransaction, table: str, db: lmdb._Database, seed: int) -> Iterator[Pairs]:
     """Yield all pairs of a table in stored form, checked and ascending."""
     chunk: list[tuple[bytes, bytes]] = []
     size, key = 0, b""

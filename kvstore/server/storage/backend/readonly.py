@@ -17,13 +17,14 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Final, TypeAlias
 from zlib import crc32
 
 import lmdb
 
 from kvstore.server.storage.backend.contract import TABLES
-from kvstore.server.storage.backend.failures import DAMAGED, read_failure
+from kvstore.server.storage.backend.failures import is_damage, read_failure
+from kvstore.server.storage.backend.reads import ReadTransaction
 from kvstore.server.storage.errors import BackendError, BackendFailed, CorruptBackend
 
 CRC: Final = struct.Struct(">I")
@@ -40,6 +41,7 @@ this table, because LMDB's meta page counts the tables."""
 LIB_VERSION: Final = 0
 """New files get the format of LMDB 0.9, which `pages` can check, whatever the environment says."""
 _MISMATCH: Final = "the value does not match its checksum"
+_Transaction: TypeAlias = "lmdb.Transaction[bytes] | ReadTransaction"
 
 
 class LmdbCommit:
@@ -53,7 +55,7 @@ class LmdbCommit:
         page_bytes: int,
     ) -> None:
         """Read through a transaction. `close` ends it."""
-        self._txn = txn
+        self._txn = ReadTransaction(txn)
         self._tables = tables
         self._sums = sums
         self._page_bytes = page_bytes
@@ -77,13 +79,11 @@ class LmdbCommit:
         return scan_pairs(self._txn, self._tables[table], table, start, end, self._sums)
 
     def size(self) -> int:
-        stats = [self._txn.stat(db) for db in self._tables.values()]
-        pages = sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
-        return pages * self._page_bytes
+        return sum(map(self._txn.pages, self._tables.values())) * self._page_bytes
 
     def close(self) -> None:
         """Release the commit and end its scans."""
-        self._txn.abort()
+        self._txn.close()
 
 
 class LmdbFile(LmdbCommit):
@@ -99,9 +99,9 @@ class LmdbFile(LmdbCommit):
                 lock=False,
                 max_dbs=len(SEEDS),
             )
-        except DAMAGED as error:
-            raise CorruptBackend("", b"", f"{path}: {error}") from error
         except lmdb.Error as error:
+            if is_damage(error):
+                raise CorruptBackend("", b"", f"{path}: {error}") from error
             raise BackendFailed("open", path, error) from error
         txn = self._env.begin()
         try:
@@ -130,7 +130,7 @@ class LmdbFile(LmdbCommit):
 
 
 def scan_pairs(
-    txn: lmdb.Transaction[bytes],
+    txn: _Transaction,
     db: lmdb._Database,
     table: str,
     start: bytes,
@@ -169,14 +169,14 @@ def scan_pairs(
         raise read_failure(table, key, error) from error
 
 
-def check_sums(txn: lmdb.Transaction[bytes], sums: lmdb._Database) -> None:
+def check_sums(txn: _Transaction, sums: lmdb._Database) -> None:
     """Raise `CorruptBackend` unless the table of sums is intact, and has all that it promises."""
     found = {key.decode() for key, _ in scan_pairs(txn, sums, SUMS, b"", None, None)}
     if txn.get(ALL_SUMS) and not found.issuperset(TABLES):
         raise CorruptBackend(SUMS, b"", "sums are missing: a write was lost")
 
 
-def read_sum(txn: lmdb.Transaction[bytes], sums: lmdb._Database, table: str) -> int | None:
+def read_sum(txn: _Transaction, sums: lmdb._Database, table: str) -> int | None:
     """Return the sum of a table's CRCs as of the last commit, None if none was ever stored."""
     key = table.encode()
     raw = txn.get(key, db=sums)
