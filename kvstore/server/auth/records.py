@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.pb.auth_pb2 import Permission, UserAddOptions
+from kvstore.pb.rpc_pb2 import AuthRoleGetResponse
 from kvstore.server.storage.backend.contract import MAX_KEY_BYTES
 
 ENABLED_KEY: Final = b"auth\0authEnabled"
@@ -82,8 +83,9 @@ def decode_user(value: bytes) -> User:
 
 def encode_role(role: Role) -> bytes:
     """Return the value of a role."""
-    permissions = (_field(_PERMISSION, p.SerializeToString()) for p in role.permissions)
-    return _field(_NAME, role.name.encode()) + b"".join(permissions)
+    # This message has its permissions in the same field, and encodes thousands in one call.
+    permissions = AuthRoleGetResponse(perm=role.permissions).SerializeToString()
+    return _field(_NAME, role.name.encode()) + permissions
 
 
 def decode_role(value: bytes) -> Role:

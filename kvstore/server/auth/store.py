@@ -10,7 +10,9 @@ needs them.
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from dataclasses import replace
+from operator import attrgetter
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -32,6 +34,8 @@ INITIAL_REVISION: Final = 1
 
 ROOT_PERMISSION: Final = Permission(permType=Permission.READWRITE, key=b"", range_end=FROM_KEY)
 """What RoleGet shows for role root, whatever is granted to it (AUT-02)."""
+
+_KEY: Final = attrgetter("key")
 
 
 class AuthStore:
@@ -275,14 +279,15 @@ class AuthStore:
             raise EtcdError(errors.INVALID_AUTH_MGMT)
         role = self._role(request.name)
         permissions = list(role.permissions)
-        same = [at for at, old in enumerate(permissions) if _same_interval(old, new)]
+        first = bisect_left(permissions, new.key, key=_KEY)
+        end = bisect_right(permissions, new.key, key=_KEY)
+        same = [at for at in range(first, end) if _same_interval(permissions[at], new)]
         if same:
             permissions[same[0]] = new
             for at in reversed(same[1:]):  # a snapshot of etcd may bring more than one
                 del permissions[at]
         else:
-            permissions.append(new)
-            permissions.sort(key=lambda permission: permission.key)
+            permissions.insert(end, new)
         self._put_role(replace(role, permissions=tuple(permissions)))
         self._raise_revision()
 
