@@ -33,7 +33,7 @@ def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
     parser = FlagParser(
         prog="kvstore status",
         description="Say whether an etcd cluster is healthy, and what helps if it is not.",
-        epilog="Exit code: 0 healthy, 1 something needs attention, 2 bad arguments.",
+        epilog="Exit code: 0 healthy, 1 something needs attention or is unknown, 2 bad arguments.",
         allow_abbrev=False,
     )
     add_flags(parser, environment, channel=False)

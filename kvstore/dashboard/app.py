@@ -24,6 +24,7 @@ from kvstore.dashboard.leases import Leases
 from kvstore.dashboard.monitor.cluster import ClusterMonitor
 from kvstore.dashboard.monitor.commands import exports, on_key
 from kvstore.dashboard.monitor.diagnosis import FREE_SPACE
+from kvstore.dashboard.monitor.remedies import LOOK_AGAIN, WAIT_LONGER
 from kvstore.dashboard.monitor.silence import reason_of
 from kvstore.dashboard.monitor.state import Problem
 from kvstore.dashboard.monitor.usage import measure
@@ -126,8 +127,9 @@ class Dashboard:
         return asdict(usage) | {"command": command, "free_command": FREE_SPACE}
 
     def _advise(self, problem: Problem) -> Problem:
-        if problem.kind == "login":
-            return replace(problem, command="kvstore ui --user root")
+        """Flags that would help ``kvstore status`` must be given to this program instead."""
+        if problem.kind == "login" or problem.command == WAIT_LONGER:
+            return replace(problem, command=problem.command.replace(LOOK_AGAIN, "kvstore ui"))
         return problem
 
     async def _page(self, request: web.Request) -> web.Response:

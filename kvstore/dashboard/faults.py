@@ -19,7 +19,7 @@ from kvstore.dashboard.probe import INTERVAL_S, PREFIX, Probe
 
 OFFERED: Final = ("kill", "pause", "partition", "heal")
 TIMELINE: Final = 50
-_HEALABLE: Final = ("quorum", "down", "not-serving", "link")
+_HEALABLE: Final = ("quorum", "unknown", "down", "not-serving", "link")
 
 
 @dataclass(frozen=True, slots=True)

@@ -89,7 +89,7 @@ class ClusterMonitor:
 
     def _survey(self) -> Survey:
         given, discovered = (
-            [Answer(monitor.state, monitor.members) for monitor in monitors if monitor.state]
+            [Answer(m.state, m.members, m.members_are_fresh) for m in monitors if m.state]
             for monitors in (self._given, self._discovered.values())
         )
         return Survey(given, discovered, secure=self._given[0].url.startswith(("https:", "unixs:")))

@@ -56,7 +56,9 @@ async def compare(replicas: Sequence[Replica]) -> Comparison:
         return Comparison(reason="it takes two members that answer")
     try:
         return await _Run(replicas).result()
-    except (PermissionDenied, AuthenticationFailed):
+    except AuthenticationFailed:
+        return Comparison(reason="the login failed")
+    except PermissionDenied:
         return Comparison(reason="the user may not read all keys")
     except _TooFew:
         return Comparison(reason="fewer than two members answered its reads")

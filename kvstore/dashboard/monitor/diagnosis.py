@@ -6,15 +6,18 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from kvstore.api.errors import USER_EMPTY
 from kvstore.dashboard.monitor.commands import shell_word
+from kvstore.dashboard.monitor.evidence import Quorum, answering, may_serve_unseen, quorum_of
 from kvstore.dashboard.monitor.histories import OTHER_HISTORY, have_different_data, history_problems
-from kvstore.dashboard.monitor.remedies import REPLACE, with_quorum
-from kvstore.dashboard.monitor.silence import REFUSED
+from kvstore.dashboard.monitor.quorum import quorum_problem
+from kvstore.dashboard.monitor.remedies import REPLACE, WAIT_LONGER, with_quorum
+from kvstore.dashboard.monitor.silence import REFUSED, TIMED_OUT, is_about_tls
 from kvstore.dashboard.monitor.state import ClusterState, MemberState, Problem
 from kvstore.dashboard.monitor.waiting import (
     of_sides,
     reasons,
-    serves_elsewhere,
+    refuses_branch,
     serving_sides,
     waiting_problems,
 )
@@ -41,25 +44,27 @@ def summary_of(
     return f"{_service(state)}; {listing(foreign)} {verb} another history."
 
 
-def _answering(state: ClusterState) -> list[MemberState]:
-    return [m for m in state.members if m.answers and m.error != OTHER_HISTORY]
-
-
 def _service(state: ClusterState) -> str:
-    total = len(state.members)
-    if state.quorum:
+    quorum, heard = quorum_of(state), len(answering(state))
+    if quorum is Quorum.CONFIRMED:
         leader = next((m.name for m in state.members if m.id and m.id == state.leader), "")
-        serving = _some(sum(member.serves for member in state.members), total, "serve")
+        serving = _some(sum(member.serves for member in state.members), state, "serve")
         return f"{serving}; {leader} leads" if leader else serving
-    if serves_elsewhere(state):
+    if quorum is Quorum.ELSEWHERE:
         return "No member that answers serves, but others have a quorum"
-    if answering := len(_answering(state)):
-        return f"No quorum: {_some(answering, total, 'answer')}, and none has a leader"
-    return "No member answers"
+    if not heard:
+        return "No member answers, so the state of the cluster is unknown"
+    some = _some(heard, state, "answer")
+    if quorum is Quorum.ELECTING:
+        return f"No leader: {some}, and a majority is connected"
+    if quorum is Quorum.LOST:
+        return f"No quorum{' in reach' * may_serve_unseen(state)}: {some}, and none has a leader"
+    return f"The quorum is unknown: {some}, but no read confirms it"
 
 
-def _some(count: int, total: int, verb: str) -> str:
-    return f"{count} of {total} member{'s' * (total != 1)} {verb}{'s' * (count == 1)}"
+def _some(count: int, state: ClusterState, verb: str) -> str:
+    total, noun = len(state.members), "endpoint" if state.member_list == "unknown" else "member"
+    return f"{count} of {total} {noun}{'s' * (total != 1)} {verb}{'s' * (count == 1)}"
 
 
 def comparison_of(state: ClusterState) -> str:
@@ -106,7 +111,8 @@ def problems_of(
         problems += _of_member(member, state)
     problems += [*_of_peer_urls(state), *_of_links(state)]
     for stray in strays:
-        why = "is not a member of this cluster" if stray.answers else _silence(stray)
+        why = "is not a member of this cluster" if stray.id else "has not said which member it is"
+        why = why if stray.answers else _silence(stray)
         text = f"The endpoint {stray.endpoint} {why}. Compare it with the member list."
         problems.append(Problem("endpoint", text, _member_list(state)))
     return problems
@@ -126,7 +132,14 @@ def _of_data(state: ClusterState) -> Iterator[Problem]:
         return
     largest, *others = found.groups
     at = f"at revision {found.revision:,}"
-    if 2 * len(largest) > len(found.members):
+    command = f"kvstore endpoint hashkv --cluster --rev={found.revision} -w table"
+    if found.method == "revision":
+        command = _STATUS
+    if doubt := _doubt_about_data(state):
+        text = f"The data of {_names(found.members, state)} differs {at}. Which is right is unknown"
+        yield with_quorum(state.quorum, "data", f"{text}: {doubt}.", "Solve that first.", command)
+        return
+    if _is_majority(largest, state):
         odd = [id_ for group in others for id_ in group]
         cause = (
             f"The data of {_names(odd, state)} differs from that of {_names(largest, state)} {at},"
@@ -139,28 +152,74 @@ def _of_data(state: ClusterState) -> Iterator[Problem]:
             " Save a snapshot of each, and decide which is right."
         )
         stop = "Then stop each wrong member"
-    command = f"kvstore endpoint hashkv --cluster --rev={found.revision} -w table"
-    if found.method == "revision":
-        command = _STATUS
     yield with_quorum(state.quorum, "data", cause, f"{stop}, {REPLACE}.", command)
 
 
+def _started_voters(state: ClusterState) -> set[str]:
+    return {member.id for member in state.members if member.endpoint and not member.learner}
+
+
+def _is_majority(ids: Sequence[str], state: ClusterState) -> bool:
+    """Count all voters: those that were not compared may agree with the other side."""
+    voters = _started_voters(state)
+    return 2 * len(voters.intersection(ids)) > len(voters)
+
+
+def _doubt_about_data(state: ClusterState) -> str:
+    """Return why no member may be called wrong for data that differs, or ""."""
+    found = state.comparison
+    if state.member_list == "unknown":
+        return "no member list tells which members were left out"
+    if any(map(refuses_branch, state.members)):
+        return "members are on different branches"
+    left_out = sorted(_started_voters(state) - set(found.members))
+    if left_out and not _is_majority(found.groups[0], state):
+        return f"{_names(left_out, state)} could not be compared"
+    return ""
+
+
 def _of_cluster(state: ClusterState, endpoints: Sequence[MemberState]) -> Iterator[Problem]:
-    answering = _answering(state)
-    yield from waiting_problems(state, answering, comparable=not have_different_data(endpoints))
-    if error := next((member.login_error for member in answering if member.login_error), ""):
-        text = f"The cluster refuses the login ({error}). Pass a user and the right password."
-        yield Problem("login", text, "kvstore status --user root")
+    yield from waiting_problems(state)
+    if problem := quorum_problem(state, comparable=not have_different_data(endpoints)):
+        yield problem
+    yield from _of_missing_answers(state)
     for id_ in sorted(_alarms(state, "CORRUPT")):
         yield _corrupt(id_, state)
+
+
+def _of_missing_answers(state: ClusterState) -> Iterator[Problem]:
+    """Yield why members that serve have not told all that a verdict of health needs."""
+    login_errors = {m.name: m.login_error for m in answering(state) if m.login_error}
+    known = {
+        "the member list": state.member_list == "current",
+        "the alarms": any(member.alarms_known for member in _serving_voters(state)),
+    }
+    missing = [what for what, is_known in known.items() if not is_known]
+    unchecked = f" So {listing(missing)} could not be checked." if missing else ""
+    if refusal := next((error for error in login_errors.values() if error != TIMED_OUT), ""):
+        if refusal == USER_EMPTY.message:
+            text = f"The cluster needs a login ({refusal}).{unchecked} Pass a user."
+        else:
+            text = f"The cluster refuses the login ({refusal}).{unchecked}"
+            text += " Pass a user and the right password."
+        yield Problem("login", text, "kvstore status --user root")
+    elif login_errors:
+        text = f"The login at {listing(list(login_errors))} took longer than --dial-timeout."
+        yield Problem("login", f"{text}{unchecked} Allow more time.", WAIT_LONGER)
+    elif missing and state.quorum:
+        text = f"The cluster serves, but requests failed or timed out.{unchecked} Allow more time."
+        yield Problem("unknown", text, WAIT_LONGER)
+
+
+def _serving_voters(state: ClusterState) -> list[MemberState]:
+    """Return the members whose knowledge is current. A learner serves even if it is cut off."""
+    return [member for member in state.members if member.serves and not member.learner]
 
 
 def _corrupt(id_: str, state: ClusterState) -> Problem:
     """`id_` is 0 if the cluster cannot tell which member differs."""
     names = {member.id: member.name for member in state.members}
-    # Without the member list, only the given endpoints are known, and they stand in for names.
-    listed = all(member.name != member.endpoint for member in state.members)
-    if listed and id_ not in names and id_ != "0":
+    if state.member_list == "current" and id_ not in names and id_ != "0":
         cause = f"Alarm CORRUPT is left from the removed member {id_}: the cluster refuses writes."
         return with_quorum(state.quorum, "corrupt", cause, "Disarm it.", "kvstore alarm disarm")
     cause = f"Alarm CORRUPT from {names.get(id_, 'a member')}: the cluster refuses writes."
@@ -171,7 +230,7 @@ def _corrupt(id_: str, state: ClusterState) -> Problem:
 
 def _alarms(state: ClusterState, kind: str) -> set[str]:
     """Return the ids of the members with an alarm. A member that is cut off knows old ones."""
-    current = [member for member in _answering(state) if member.serves or not state.quorum]
+    current = _serving_voters(state) or answering(state)
     return {id_ for member in current for name, id_ in member.alarms if name == kind}
 
 
@@ -201,14 +260,18 @@ def _of_silent(state: ClusterState) -> Iterator[Problem]:
     for member in state.members:
         if member.endpoint and not member.answers and member.id not in waiting:
             connected = any(other.peers.get(member.id) for other in state.members)
-            groups[member.error, connected and member.error != REFUSED].append(member)
+            groups[member.error, connected].append(member)
     for (error, connected), members in groups.items():
         verb, each, its = ("do", "each", "their") if len(members) > 1 else ("does", "it", "its")
         who = f"{listing([member.name for member in members])} {verb}"
-        if error == REFUSED:
-            advice = f"Start {each} (in kvstore local: kvstore fault heal), or check {its} address."
+        if is_about_tls(error):
+            advice = f"So {its} state is unknown. Check the TLS flags of this command."
         elif connected:
-            advice = f"Peers are still connected to {each}: it may be frozen, or cut off from here."
+            how = "" if error == REFUSED else "frozen, or "
+            advice = f"Peers are still connected to {each}: it may be {how}cut off from here."
+            advice += f" Check {its} client URL."
+        elif error == REFUSED:
+            advice = f"Start {each} (in kvstore local: kvstore fault heal), or check {its} address."
         else:
             advice = f"Check {its} address, load and log."
         endpoints = shell_word(",".join(member.endpoint for member in members))
@@ -223,12 +286,7 @@ def _of_member(member: MemberState, state: ClusterState) -> Iterator[Problem]:
     if any(member.id == id_ for other in state.members for id_, _ in other.refused_peers):
         return  # that is the cause, and it may be the member with the right data
     if not member.endpoint:
-        cause = f"Member {name} was added but has not started."
-        command = f"kvstore member remove {member.id}"
-        if state.quorum:
-            yield Problem("unstarted", f"{cause} Start it, or remove it.", command)
-        else:
-            yield Problem("unstarted", f"{cause} Start it.", _member_list(state))
+        yield _unstarted(member, state)
     elif member.answers and not member.serves and state.quorum:
         text = f"{name} answers but does not serve ({member.error}). Check its load, links and log."
         yield Problem("not-serving", text, _STATUS)
@@ -239,10 +297,21 @@ def _of_member(member: MemberState, state: ClusterState) -> Iterator[Problem]:
         )
 
 
+def _unstarted(member: MemberState, state: ClusterState) -> Problem:
+    """Advise a removal only if the quorum says that the member has never served, nor runs now."""
+    witnesses = [voter for voter in _serving_voters(state) if voter.has_metrics]
+    connected = any(other.peers.get(member.id) for other in state.members)
+    if state.member_list == "current" and witnesses and not connected:
+        text = f"Member {member.name} was added but has not started. Start it, or remove it."
+        return Problem("unstarted", text, f"kvstore member remove {member.id}")
+    text = f"Member {member.name} is listed as unstarted, but may be running. If not, start it."
+    return Problem("unstarted", text, _member_list(state))
+
+
 def _unreachable(state: ClusterState) -> dict[str, list[str]]:
     """Return, by id, the names of the members that a peer does not answer at its peer URL."""
     found = defaultdict[str, list[str]](list)
-    for member in _answering(state):
+    for member in answering(state):
         for id_ in member.unreachable_peers:
             found[id_].append(member.name)
     return found

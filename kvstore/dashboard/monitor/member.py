@@ -1,7 +1,8 @@
-"""Asks one endpoint how it is doing, without writing to the Raft log.
+"""Asks one endpoint how it is doing, without changing any data.
 
 Three sources are combined, because each can be missing. Status may need root or a login, which
-needs a leader. ``/metrics`` may be on another port. Only a read proves that the member serves.
+needs a leader. ``/metrics`` may be on another port. Only a read proves that the member serves,
+and it needs no login for that: a member checks the user after the leader has confirmed the read.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
+from functools import partial
 from time import monotonic
 from typing import Any, Final
 
@@ -35,6 +37,7 @@ SCRAPE_S: Final = 3.0
 SLOW: Final = 0.1
 """Share of the timeout after which a member that has not answered is scraped meanwhile."""
 _ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
+_NOT_ON_LEARNER: Final = NOT_SUPPORTED_FOR_LEARNER.message.removeprefix("etcdserver: ")
 _FSYNC: Final = "etcd_disk_wal_fsync_duration_seconds"
 
 
@@ -52,27 +55,32 @@ class MemberMonitor:
     Attributes:
         state: None before the first answer or timeout.
         members: the member list as this endpoint last gave it.
+        members_are_fresh: it gave that list together with `state`.
     """
 
     def __init__(self, endpoint: Endpoint, settings: Settings, timeout_s: float) -> None:
         self.url = url_of(endpoint, tls=settings.tls is not None)
-        self._client = AsyncClient(
+        connect = partial(
+            AsyncClient,
             self.url,
             tls=settings.tls,
-            user=settings.user,
-            password=settings.password,
             timeout_s=timeout_s,
             dial_timeout_s=0,  # a refused connection is an answer
         )
+        self._client = connect(user=settings.user, password=settings.password)
+        self._anonymous = connect(user="", password="") if settings.user else None
         self._scraper = Scraper(endpoint, settings.tls, timeout_s)
         self._task: asyncio.Task[None] | None = None
-        self._logs_in, self._timeout_s = bool(settings.user), timeout_s
+        self._timeout_s = timeout_s
         self._metrics = Metrics()
         self._scraped_at = self._scrape_at = 0.0
         self._own_reads = self._term = 0
         self._rates: tuple[float | None, float | None] = (None, None)
+        self._alarms: rpc_pb2.AlarmResponse | None = None
+        self._alarms_at = 0.0
         self.state: MemberState | None = None
         self.members: list[rpc_pb2.Member] = []
+        self.members_are_fresh = False
 
     def refresh(self) -> asyncio.Task[None]:
         """Ask the endpoint, unless an earlier question is still open."""
@@ -84,6 +92,8 @@ class MemberMonitor:
         if self._task is not None:
             self._task.cancel()
         await self._client.close()
+        if self._anonymous is not None:
+            await self._anonymous.close()
         await self._scraper.close()
 
     async def call(self, name: str, request: Any) -> Any:
@@ -115,7 +125,7 @@ class MemberMonitor:
     async def _ask(self) -> None:
         state = MemberState(endpoint=self.url)
         calls = asyncio.gather(
-            self._read(state),
+            self._read(state, self._client),
             self._try("Maintenance/Status", rpc_pb2.StatusRequest()),
             self._try("Cluster/MemberList", rpc_pb2.MemberListRequest()),
         )
@@ -126,21 +136,37 @@ class MemberMonitor:
             # The read has waited for an election.
             status = await self._try("Maintenance/Status", rpc_pb2.StatusRequest())
         self._own_reads += 1
-        if state.error == TIMED_OUT and status is None and not self._logs_in:
+        login_may_be_the_cause = state.error in (TIMED_OUT, _NOT_ON_LEARNER)
+        if login_may_be_the_cause and self._anonymous is not None:
+            await asyncio.gather(self._read_without_login(state, self._anonymous), self._scrape())
+        elif state.error == TIMED_OUT and status is None:
             self._metrics = early_metrics  # another scrape might only time out as well
         elif not state.serves or state.term != self._term or monotonic() >= self._scrape_at:
             self._term = state.term
             await self._scrape()
         take_metrics(state, self._metrics)
         state.reads_per_s, state.fsync_ms = self._rates if state.answers else (None, None)
+        self.members_are_fresh = members is not None
         if members is not None:
             self.members = list(members.members)
             _take_header(state, members.header)
         if status is not None:
             _take_status(state, status)
+        elif state.serves and not (state.alarms_known or state.login_error or state.learner):
+            await self._list_alarms(state)
         if self.state is not None and not state.id:
             state.id, state.cluster_id = self.state.id, self.state.cluster_id
         self.state = state
+
+    async def _list_alarms(self, state: MemberState) -> None:
+        """etcd gives its Status only to root. This call adds a log entry, so it is kept rare."""
+        if self._alarms is None or monotonic() >= self._alarms_at + SCRAPE_S:
+            self._alarms = await self._try("Maintenance/Alarm", rpc_pb2.AlarmRequest())
+            self._alarms_at = monotonic()
+        if self._alarms is not None:
+            name, listed = rpc_pb2.AlarmType.Name, self._alarms.alarms
+            state.alarms = [(name(each.alarm), f"{each.memberID:x}") for each in listed]
+            state.alarms_known = True
 
     async def _scrape_if_slow(self, calls: asyncio.Future[Any]) -> Metrics:
         """A member that waits for its cluster answers nothing but a scrape."""
@@ -153,10 +179,19 @@ class MemberMonitor:
         except ClientError:
             return None
 
-    async def _read(self, state: MemberState, *, serializable: bool = False) -> None:
+    async def _read_without_login(self, state: MemberState, anonymous: AsyncClient) -> None:
+        """Tell a member that does not serve from a login that is slow, or that a learner lacks."""
+        error, state.error = state.error, ""
+        await self._read(state, anonymous)
+        needs_login = bool(state.login_error)
+        state.login_error = TIMED_OUT if needs_login and error == TIMED_OUT else ""
+
+    async def _read(
+        self, state: MemberState, client: AsyncClient, *, serializable: bool = False
+    ) -> None:
         began = monotonic()
         try:
-            answer = await self._client.get(HEALTH_KEY, count_only=True, serializable=serializable)
+            answer = await client.get(HEALTH_KEY, count_only=True, serializable=serializable)
             _take_header(state, answer.header)
         except PermissionDenied:
             pass  # permissions are checked after the leader has confirmed the read
@@ -164,7 +199,7 @@ class MemberMonitor:
             state.login_error = error.details()
         except ClientError as error:
             if error.details() == NOT_SUPPORTED_FOR_LEARNER.message and not serializable:
-                return await self._read(state, serializable=True)
+                return await self._read(state, client, serializable=True)
             state.error = reason_of(error)
             return None
         state.answers = state.serves = True
@@ -203,11 +238,13 @@ def _take_status(state: MemberState, status: rpc_pb2.StatusResponse) -> None:
     state.version, state.term, state.learner = status.version, status.raftTerm, status.isLearner
     state.claims_to_lead = status.leader == status.header.member_id
     state.leader = f"{status.leader:x}" if status.leader else ""
+    state.has_leader = state.has_leader or bool(status.leader)
     state.commit_index, state.applied_index = status.raftIndex, status.raftAppliedIndex
     state.db_bytes, state.db_in_use_bytes = status.dbSize, status.dbSizeInUse
     state.quota_bytes = max(status.dbSizeQuota, 0) or state.quota_bytes
     alarms = _ALARM.findall(" ".join(status.errors))
     state.alarms = [(kind, f"{int(member or 0):x}") for member, kind in alarms]
+    state.alarms_known = True
 
 
 def take_metrics(state: MemberState, metrics: Metrics) -> None:
@@ -222,9 +259,12 @@ def take_metrics(state: MemberState, metrics: Metrics) -> None:
 
     for labels, _ in metrics.series("etcd_server_id"):
         state.answers, state.id = True, labels.get("server_id", "")
+        state.has_metrics = True
         if started_at := metrics.value("process_start_time_seconds"):
             state.uptime_s = max(metrics.taken_at - started_at, 0)
     state.claims_to_lead = bool(whole("etcd_server_is_leader"))
+    if (has_leader := whole("etcd_server_has_leader")) is not None:
+        state.has_leader = bool(has_leader)
     state.learner = bool(whole("etcd_server_is_learner"))
     state.commit_index = whole("etcd_server_proposals_committed_total")
     state.applied_index = whole("etcd_server_proposals_applied_total")
@@ -236,10 +276,13 @@ def take_metrics(state: MemberState, metrics: Metrics) -> None:
     state.is_kvstore = whole("kvstore_reads_refused_total") is not None
     state.db_bytes = whole("etcd_mvcc_db_total_size_in_bytes")
     state.quota_bytes = max(whole("etcd_server_quota_backend_bytes") or 0, 0) or None
+    state.alarms_known = state.is_kvstore  # etcd 3.5 has no such metric
     for labels in present("etcd_debugging_server_alarms"):
         state.alarms.append((labels.get("alarm_type", ""), labels.get("server_id", "")))
     for labels, value in metrics.series("etcd_network_active_peers"):
         state.peers[labels.get("Remote", "")] = value > 0
+    for labels in present("etcd_network_known_peers"):
+        state.known_peers.append(labels.get("Remote", ""))
     for labels in present("kvstore_server_history"):
         state.history = labels.get("history", "")
     for labels in present("kvstore_server_member_waiting"):

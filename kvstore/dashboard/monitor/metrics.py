@@ -17,11 +17,11 @@ import aiohttp
 from kvstore.client import Endpoint, Tls
 
 _SAMPLE: Final = re.compile(
-    r"^(etcd_(?:server_(?:id|is_leader|is_learner|quota_backend_bytes"
+    r"^(etcd_(?:server_(?:id|has_leader|is_leader|is_learner|quota_backend_bytes"
     r"|proposals_(?:applied|committed)_total)|mvcc_(?:range_total|db_total_size_in_bytes)"
-    r"|debugging_mvcc_(?:watcher|keys)_total|debugging_server_alarms|network_active_peers"
-    r"|disk_wal_fsync_duration_seconds_(?:sum|count))|process_start_time_seconds"
-    r"|kvstore_(?:reads_refused_total|network_peer_(?:unreachable|refused)"
+    r"|debugging_mvcc_(?:watcher|keys)_total|debugging_server_alarms"
+    r"|network_(?:active|known)_peers|disk_wal_fsync_duration_seconds_(?:sum|count))"
+    r"|process_start_time_seconds|kvstore_(?:reads_refused_total|network_peer_(?:unreachable|refused)"
     r"|server_(?:history|last_log_(?:term|index)|member_waiting|others_serve)))"
     r"(?:\{(.*)\})? (\d[\d.e+-]*)$",
     re.MULTILINE,

@@ -1,4 +1,4 @@
-"""Words the remedies that need a quorum, and withholds them while there is none."""
+"""Words the remedies that need a quorum, and withholds them until one is confirmed."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ REPLACE: Final = (
     "move its data directory and any --wal-dir aside, and start it with --join and --join-replace"
 )
 LOOK_AGAIN: Final = "kvstore status"
+WAIT_LONGER: Final = "kvstore status --dial-timeout=30s"
 
 
 def with_quorum(quorum: bool, kind: str, cause: str, remedy: str, command: str) -> Problem:
     """Return a problem whose remedy or command works only in a cluster that serves."""
     if quorum:
         return Problem(kind, f"{cause} {remedy}", command)
-    return Problem(kind, f"{cause} Regain the quorum first.", LOOK_AGAIN)
+    return Problem(kind, f"{cause} The remedy needs a member that serves.", LOOK_AGAIN)

@@ -29,6 +29,11 @@ def explain_silence(error: grpc.RpcError) -> str:
     return (cause if "[" in cause else cause.rstrip("]")) + hint
 
 
+def is_about_tls(reason: str) -> bool:
+    """Return whether a result of `reason_of` ends in advice on TLS."""
+    return reason.endswith(tuple(_HINTS.values()))
+
+
 def reason_of(error: grpc.RpcError) -> str:
     """Return why a call failed, without gRPC's internals."""
     details = str(error.details())

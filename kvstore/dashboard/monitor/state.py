@@ -6,6 +6,7 @@ Ids are hexadecimal, as etcdctl prints them. None means that the member did not 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import Literal
 
 
 @dataclass(slots=True)
@@ -48,6 +49,7 @@ class MemberState:
     peers: dict[str, bool] = field(default_factory=dict)
     """Whether it is connected to each peer."""
     login_error: str = ""
+    """Why the login failed at a member that serves."""
     peer_urls: list[str] = field(default_factory=list)
     uptime_s: float | None = None
     """The age of its process when it gave its metrics."""
@@ -63,6 +65,13 @@ class MemberState:
     """It waits beside members that have a quorum."""
     last_log_term: int | None = None
     last_log_index: int | None = None
+    has_leader: bool | None = None
+    has_metrics: bool = False
+    """It gave its metrics. Without them, empty `peers`, `waiting` and refusals prove nothing."""
+    known_peers: list[str] = field(default_factory=list)
+    """Ids of all members that its metrics name. Empty on etcd 3.5."""
+    alarms_known: bool = False
+    """It has listed its alarms, even if there are none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +123,7 @@ class ClusterState:
     summary: str = ""
     problems: list[Problem] = field(default_factory=list)
     quorum: bool = False
+    """A read has confirmed it. False does not mean that it is lost."""
     leader: str = ""
     """The leader's id."""
     term: int = 0
@@ -121,3 +131,8 @@ class ClusterState:
     writes_per_s: float | None = None
     """New revisions: a transaction counts once."""
     comparison: Comparison = field(default_factory=Comparison)
+    quorum_lost: bool = False
+    """The members in reach say that they have no leader, and are too few to elect one."""
+    member_list: Literal["current", "stale", "unknown"] = "unknown"
+    """``current``: a voter that serves has just given it. ``unknown``: `members` has only the
+    given endpoints."""

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from kvstore.client import Endpoint, InvalidSetting
 from kvstore.client.endpoints import parse_endpoint
 from kvstore.dashboard.monitor.diagnosis import comparison_of, problems_of, summary_of
+from kvstore.dashboard.monitor.evidence import Quorum, quorum_of
 from kvstore.dashboard.monitor.histories import OTHER_HISTORY, is_foreign, main_history
 from kvstore.dashboard.monitor.member import url_of
 from kvstore.dashboard.monitor.state import ClusterState, Comparison, Link, MemberState
@@ -26,6 +27,13 @@ class Answer(NamedTuple):
 
     state: MemberState
     members: Sequence[rpc_pb2.Member]
+    fresh: bool = True
+    """The list is from the same round as the state."""
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the list is that of the quorum. A member that is cut off knows an old one."""
+        return self.fresh and self.state.serves and not self.state.learner
 
 
 class Survey:
@@ -39,16 +47,17 @@ class Survey:
         self._secure = secure
         self._given = [answer.state for answer in given]
         self._states = [answer.state for answer in answers]
-        cluster_id = next((state.cluster_id for state, members in given if members), "")
+        cluster_id = next((state.cluster_id for state, members, _ in given if members), "")
         if cluster_id:
             answers = [answer for answer in answers if answer.state.cluster_id == cluster_id]
-        self._history = main_history([(state, len(members)) for state, members in answers])
+        self._history = main_history([(state, len(members)) for state, members, _ in answers])
         newest = max(
             (answer for answer in answers if answer.members and not self._foreign(answer.state)),
-            key=lambda answer: (answer.state.serves, answer.state.applied_index or 0),
+            key=lambda each: (each.is_current, each.state.serves, each.state.applied_index or 0),
             default=None,
         )
         self._member_list = newest.members if newest else []
+        self._list_is_current = newest is not None and newest.is_current
 
     def uncovered(self) -> dict[str, Endpoint]:
         """Return the client URLs of the members that no given endpoint covers."""
@@ -73,6 +82,9 @@ class Survey:
         state = ClusterState(members, [_link(*pair) for pair in combinations(members, 2)])
         own = [member for member in members if not self._foreign(member)]
         state.quorum = any(member.serves and not member.learner for member in own)
+        if self._member_list:
+            state.member_list = "current" if self._list_is_current else "stale"
+        state.quorum_lost = quorum_of(state) is Quorum.LOST
         state.term = max((member.term for member in own), default=0)
         state.revision = max((member.revision for member in own), default=0)
         leaders = [member for member in own if member.claims_to_lead and member.serves]
@@ -97,6 +109,10 @@ class Survey:
     def _foreign(self, state: MemberState) -> bool:
         return is_foreign(state, self._history)
 
+    def _shows_its_id(self, state: MemberState) -> bool:
+        """Return whether an endpoint has said which member of this history it is."""
+        return state.answers and bool(state.id) and not self._foreign(state)
+
     def _advertised(self, member: rpc_pb2.Member) -> dict[str, Endpoint]:
         """Return those of a member's client URLs that may be used."""
         found = {}
@@ -115,7 +131,7 @@ class Survey:
             own = [
                 s
                 for s in self._states
-                if s.id == id_ or (s.endpoint in urls and (not s.answers or self._foreign(s)))
+                if s.id == id_ or (s.endpoint in urls and not self._shows_its_id(s))
             ]
             strays = [s for s in strays if s not in own]
             if own:

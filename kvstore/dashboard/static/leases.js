@@ -44,7 +44,7 @@ function askToRevoke(lease) {
 }
 
 function countdown(lease) {
-  if (lease?.ttl == null) return h("span.dim", page.stale ? "unknown without a leader" : "");
+  if (lease?.ttl == null) return h("span.dim", page.stale ? "unknown" : "");
   const left = `${duration(lease.ttl)} of ${duration(lease.granted)}`;
   return h("span.countdown", h("progress", {max: lease.granted, value: lease.ttl, "aria-label": "Time left"}), left);
 }
@@ -98,7 +98,7 @@ export function view() {
     page && [
       h("h2", paged || text ? "Locks and elections of the leases below" : "Locks and elections"),
       page.locks.length ? h("ul.locks", {"aria-label": "Locks"}, page.locks.map(lockView))
-        : h("p.card.dim", page.stale ? "Unknown without a leader." : "None is held. Try: kvstore lock NAME"),
+        : h("p.card.dim", page.stale ? "Unknown until a member serves." : "None is held. Try: kvstore lock NAME"),
       h("div.row.spread", h("h2", counted(page.total, "lease"), " ", page.stale && h("span.badge.warn", "may be stale")), paged && pager()),
       page.total > 0 && h("div.card", h("table.stacked", {"aria-label": "Leases"},
         h("thead", h("tr", ["Lease", "Time left", "Keys"].map((label) => h("th", label)), h("td"))),

@@ -67,7 +67,8 @@ function onKey(event) {
 function banner() {
   if (app.disconnected) return `${app.disconnected} Everything here may be outdated.`;
   if (!app.cluster || app.cluster.quorum || shown === "cluster") return "";
-  return `${app.cluster.summary} Nothing can be written, and what is shown may be stale.`;
+  const lost = app.cluster.quorum_lost;
+  return `${app.cluster.summary} ${lost ? "Nothing can be written here, and what" : "What"} is shown may be stale.`;
 }
 
 function view() {

@@ -19,11 +19,13 @@ from kvstore.server.main.identities import METRIC_LABELS
 
 def cluster(links=(), **last):
     well = {"answers": True, "serves": True, "lag": 0, "db_bytes": 1, "quota_bytes": 100}
+    well |= {"has_metrics": True, "alarms_known": True}
     members = [
         MemberState(**{"id": id_, "name": id_, "endpoint": f"http://{id_}:1", **well, **changes})
         for id_, changes in (("a", {}), ("b", {}), ("c", last))
     ]
-    return ClusterState(members, list(links), quorum=True, leader="a", revision=7)
+    facts = {"quorum": True, "leader": "a", "revision": 7, "member_list": "current"}
+    return ClusterState(members, list(links), **facts)
 
 
 @pytest.mark.parametrize(
@@ -63,7 +65,8 @@ def test_the_alarm_of_a_removed_member_only_needs_disarming(member, command):
 def test_without_the_member_list_no_member_is_taken_for_removed():
     state = cluster(name="http://c:1", alarms=[("CORRUPT", "dead")])
     del state.members[:2]
-    (problem,) = problems_of(state)
+    state.member_list = "unknown"
+    _, problem = problems_of(state)
     assert "hashkv" in problem.command and "removed" not in problem.text
 
 
@@ -102,6 +105,7 @@ def test_members_that_are_silent_in_the_same_way_share_one_remedy():
     state = cluster(serves=False, answers=False, error="timed out")
     for member in state.members[:2]:
         member.serves, member.answers, member.error = False, False, "connection refused"
+    state.quorum = False
     refused, timed_out = problems_of(state)
     assert refused.text.startswith("a and b do not answer (connection refused). Start each")
     assert refused.command == "ETCDCTL_ENDPOINTS=http://a:1,http://b:1 kvstore endpoint health"
@@ -111,6 +115,7 @@ def test_members_that_are_silent_in_the_same_way_share_one_remedy():
 @pytest.mark.parametrize("groups", [[["a"], ["b"]], [["a"], ["b"], ["c"]]])
 def test_without_a_majority_no_member_is_blamed_for_data_that_differs(groups):
     state = cluster()
+    del state.members[len(groups) :]
     state.comparison = Comparison("hash", 7, [id_ for (id_,) in groups], groups)
     (problem,) = problems_of(state)
     assert problem.kind == "data" and "at revision 7, and no majority agrees" in problem.text

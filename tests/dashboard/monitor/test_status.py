@@ -44,12 +44,12 @@ def test_members_are_found_from_one_endpoint_and_lost_one_by_one(program, tmp_pa
 
         cluster.pause(1)
         state = settled(first, ["quorum", "down", "down"], run=status)
-        assert state["summary"].startswith("No quorum: 1 of 3 members answers")
+        assert state["summary"].startswith("No quorum in reach: 1 of 3 members answers")
         follow(state["problems"][0], first, tmp_path)
         assert (tmp_path / "backup.db").stat().st_size > 0
 
         cluster.kill(0)
-        assert settled(first, ["down"])["summary"] == "No member answers."
+        assert settled(first, ["down"])["summary"].startswith("No member answers, so")
 
 
 def test_the_command_for_a_full_store_makes_it_writable(program, tmp_path):

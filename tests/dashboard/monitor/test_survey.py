@@ -18,6 +18,7 @@ def answer(id_, *series, history=REAL, listed="abc", peers="abc", uptime_s=60, *
     """Return the answer of a member that serves. Member a leads."""
     lines = [
         f'etcd_server_id{{server_id="{id_}"}} 1',
+        "kvstore_reads_refused_total 0",
         f"etcd_server_is_leader {int(id_ == 'a')}",
         f"process_start_time_seconds {NOW - uptime_s:e}",
         *(f'etcd_network_active_peers{{Local="{id_}",Remote="{p}"}} 1' for p in peers if p != id_),

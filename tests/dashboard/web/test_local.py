@@ -70,7 +70,7 @@ def test_the_only_member_is_killed_and_healed_and_links_to_the_dashboard(visit, 
         expect(page.get_by_text("Partitions need proxies")).to_be_visible()
         expect(page.get_by_label("Partition infra1")).to_be_disabled()
         page.get_by_label("Kill infra1").click()
-        expect(page.locator(".banner")).to_contain_text("No member answers.")
+        expect(page.locator(".banner")).to_contain_text("No member answers, so")
         expect(page.locator("footer code")).to_contain_text("kill infra1")
         assert ui.call("cluster")["problems"][0]["command"].endswith(" heal")
         page.get_by_text("Heal everything").click()

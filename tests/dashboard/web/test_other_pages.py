@@ -96,7 +96,7 @@ def test_the_dashboard_outlives_its_members_and_marks_stale_data(program, visit,
             expect(page.get_by_label("Quota used")).to_contain_text("of 2 GiB")
 
             cluster.kill(0, 1)
-            expect(headline).to_contain_text("No quorum: 1 of 3 members answers")
+            expect(headline).to_contain_text("No quorum in reach: 1 of 3 members answers")
             expect(page.locator("g.member.bad")).to_have_count(2)
             page.get_by_label("Problems").get_by_label("Copy the command").first.click()
             expect(page.get_by_role("status")).to_contain_text("Copied")

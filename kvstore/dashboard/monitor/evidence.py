@@ -1,0 +1,113 @@
+"""Decides what the members' own statements prove about the quorum.
+
+An answer that this client did not get proves nothing: a login may be slow, a certificate wrong, or
+a firewall in the way. Even a refused connection may come from a firewall. So the quorum counts as
+lost only if members say that they have no leader, and every peer that they reach says so too.
+
+One case remains that no client can decide. Members that are cut off from this client and from all
+members that answer look like dead ones. `may_serve_unseen` tells when they could have a quorum.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from kvstore.dashboard.monitor.histories import OTHER_HISTORY
+from kvstore.dashboard.monitor.silence import REFUSED, is_about_tls
+from kvstore.dashboard.monitor.state import ClusterState, MemberState
+from kvstore.dashboard.monitor.waiting import reasons, serves_elsewhere
+
+
+class Quorum(Enum):
+    """What is known about the quorum."""
+
+    CONFIRMED = auto()
+    """A voter has answered a linearizable read."""
+    ELSEWHERE = auto()
+    """A member says that it waits beside others that have one."""
+    CLAIMED = auto()
+    """A voter says that it has a leader, but no read was answered."""
+    UNKNOWN = auto()
+    """A statement is missing that might show a leader, or newer data."""
+    ELECTING = auto()
+    """No member has a leader, but a majority is connected."""
+    LOST = auto()
+    """No member in reach has a leader, and they are too few to elect one."""
+
+
+def quorum_of(state: ClusterState) -> Quorum:
+    """Return what the answers prove. Only LOST justifies forcing a new cluster."""
+    if state.quorum:
+        return Quorum.CONFIRMED
+    if serves_elsewhere(state):
+        return Quorum.ELSEWHERE
+    if claiming_a_leader(state):
+        return Quorum.CLAIMED
+    if not answering(state) or without_metrics(state) or connected_but_unheard(state):
+        return Quorum.UNKNOWN
+    return Quorum.ELECTING if _can_elect(state) else Quorum.LOST
+
+
+def answering(state: ClusterState) -> list[MemberState]:
+    """Return the members of this history that gave any answer."""
+    return [m for m in state.members if m.answers and m.error != OTHER_HISTORY]
+
+
+def claiming_a_leader(state: ClusterState) -> list[MemberState]:
+    """Learners are left out: they never campaign, so they do not forget a dead leader."""
+    return [member for member in answering(state) if member.has_leader and not member.learner]
+
+
+def without_metrics(state: ClusterState) -> list[MemberState]:
+    """Return the members that answer, but have not said which peers they are connected to."""
+    return [member for member in answering(state) if not member.has_metrics]
+
+
+def connected_but_unheard(state: ClusterState) -> set[str]:
+    """Return the ids of the members that are known to run, but did not answer this client."""
+    heard = answering(state)
+    connected = {id_ for member in heard for id_ in _connected(member)} & _unheard(state)
+    if any(member.is_kvstore for member in heard) or all(member.learner for member in heard):
+        return connected
+    # etcd 3.5 goes on listing a frozen or powered-off peer as connected, so a voter's "no leader"
+    # outweighs that. But a host that rejects this client is up, and closes a dead member's sockets.
+    rejecting = {m.id for m in state.members if m.error == REFUSED or is_about_tls(m.error)}
+    return connected & rejecting
+
+
+def may_serve_unseen(state: ClusterState) -> bool:
+    """Return whether the voters that did not answer are enough for a quorum of their own."""
+    return 2 * len(_unheard(state) & _voters(state)) > len(_voters(state))
+
+
+def _connected(member: MemberState) -> set[str]:
+    return {id_ for id_, is_connected in member.peers.items() if is_connected}
+
+
+def _ids(state: ClusterState) -> set[str]:
+    """The member list may need a login, which needs a quorum. Then the metrics name the peers."""
+    ids = {member.id for member in state.members if member.id}
+    if state.member_list == "unknown":
+        ids |= {id_ for member in answering(state) for id_ in (*member.peers, *member.known_peers)}
+    return ids
+
+
+def _voters(state: ClusterState) -> set[str]:
+    """Without the member list, a learner that does not answer counts as a voter."""
+    return _ids(state) - {member.id for member in state.members if member.learner}
+
+
+def _unheard(state: ClusterState) -> set[str]:
+    """A member that is known to wait for admission has neither a leader nor data."""
+    new = {id_ for id_, reason in reasons(state).items() if reason == "new"}
+    return _ids(state) - {member.id for member in answering(state)} - new
+
+
+def _can_elect(state: ClusterState) -> bool:
+    voters = _voters(state)
+    admitted = voters - reasons(state).keys() - _unheard(state)
+    return any(
+        2 * len(admitted & {member.id, *_connected(member)}) > len(voters)
+        for member in answering(state)
+        if member.id in admitted
+    )
