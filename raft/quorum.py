@@ -4,7 +4,7 @@ Pure functions on plain ids and numbers. The caller looks the numbers up, so the
 serves match indexes and ReadIndex rounds.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from enum import Enum
 
 
@@ -53,8 +53,3 @@ def joint_vote(
     if VoteResult.LOST in (first, second):
         return VoteResult.LOST
     return VoteResult.PENDING
-
-
-def joint_active(voters: Sequence[int], outgoing: Sequence[int], active: Iterable[int]) -> bool:
-    """Whether the `active` members contain a quorum."""
-    return joint_vote(voters, outgoing, dict.fromkeys(active, True)) is VoteResult.WON

@@ -5,7 +5,7 @@ from itertools import combinations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raft.quorum import VoteResult, joint_active, joint_vote, majority_value, majority_vote
+from raft.quorum import VoteResult, joint_vote, majority_value, majority_vote
 from raft.tracker import Tracker
 from raft.types import ConfState
 
@@ -61,7 +61,6 @@ def test_a_quorum_is_active_if_each_half_has_an_active_majority(
     expected = all(
         any(set(group) <= active for group in majorities(half)) for half in (voters, outgoing)
     )
-    assert joint_active(voters, outgoing, active) is expected
     tracker = Tracker()
     tracker.set_conf(ConfState(voters, outgoing), own_id=1, next_index=1)
     for member, pr in tracker.progress.items():
