@@ -180,5 +180,21 @@ def start_all(*hosts: Host) -> list[Host]:
     return [host.serves() for host in hosts]
 
 
+def add_voter(hosts: Hosts, name: str, members: list[Host]) -> Host:
+    """Run ``member add``, and return a host with the flags that it prints."""
+    new = hosts.new(name)
+
+    def added():
+        try:
+            return members[0].client.add_member(new.peer_url)
+        except ClientError:  # the others count as healthy only after some seconds
+            return None
+
+    wait_until(added, WAIT_S, "it is added", poll_s=0.2)
+    initial = ",".join(f"{host.name}={host.peer_url}" for host in (*members, new))
+    new.flags = [f"--initial-cluster={initial}", "--initial-cluster-state=existing"]
+    return new
+
+
 def unused_url() -> str:
     return f"http://127.0.0.1:{free_ports(1)[0]}"

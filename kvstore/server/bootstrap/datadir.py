@@ -317,9 +317,10 @@ def check_versions(tables: Readable, name: str) -> None:
 def _check_owner(config: Config, cluster: Cluster, member_id: int) -> None:
     """Refuse to start on the data of another member of the cluster."""
     owner = cluster.members.get(member_id)
-    if owner is None:
+    if owner is None and config.force_new_cluster:
         raise MemberRemoved(advice.removed(member_id, config.directories))
-    if owner.name == config.name or config.force_new_cluster:
+    # A removed member runs, because the others may still need its vote (`node.retirement`).
+    if owner is None or owner.name == config.name or config.force_new_cluster:
         return
     # Names need not be unique. As at a join, the peer URLs say which member the flags mean.
     urls = dict(config.initial_cluster).get(config.name, config.initial_advertise_peer_urls)

@@ -73,7 +73,7 @@ def begin_history(state: State) -> State:
     claims += [claim for claim, _ in claims_in(state.recovered.entries, state.member_id)]
     claim = Claim(1 + max(each.number for each in claims if each), identity_file.draw())
     history = History(identity_file.draw(), seed=FORCED)
-    identity = replace(state.identity, claim=claim, history=history, earlier=())
+    identity = replace(state.identity, claim=claim, history=history, earlier=(), provisional=False)
     try:
         identity_file.save(state.snap_dir, identity)
     except OSError as error:

@@ -111,7 +111,7 @@ def for_start(
         DataDirError, OSError
     """
     path, urls = snap_dir / NAME, config.initial_advertise_peer_urls
-    recorded = cluster.members[member_id].claim
+    recorded = cluster.members[member_id].claim if member_id in cluster.members else None
     try:
         stored = load(snap_dir)
     except DataDirError:

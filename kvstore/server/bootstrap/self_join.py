@@ -52,6 +52,10 @@ PEER_TIMEOUT_S: Final = 3.0
 ANSWER_S: Final = 2.0
 """Longest wait of a member with data for an endpoint's answer."""
 _REFUSED: Final = "--join: the cluster refuses: "
+_ADDED: Final = (
+    "If `member add` has made this member a voter, start it with the variables that it printed"
+    " instead of --join"
+)
 _PASSING: Final = frozenset(
     status.message
     for status in (
@@ -95,11 +99,11 @@ def join(config: Config, claim: Claim | None = None) -> tuple[int, Remote]:
             except _NotYet as error:
                 why = str(error)
             except Unreachable as error:
-                why = f"no member answers at {', '.join(endpoints)} ({error})"
+                why = f"no member answers at {', '.join(endpoints)} ({error}). {_ADDED}"
             except (Unavailable, OutcomeUnknown) as error:
                 why = (
                     f"no quorum answers through {', '.join(endpoints)}; if that member is cut off"
-                    f" from the others, name more endpoints in --join ({error.details()})"
+                    f" from the others, name more endpoints in --join ({error.details()}). {_ADDED}"
                 )
             except (AuthenticationFailed, PermissionDenied) as error:
                 advice = "--join-user or --join-cert must have the role root"
@@ -114,13 +118,23 @@ def join(config: Config, claim: Claim | None = None) -> tuple[int, Remote]:
 
 
 def _step(config: Config, client: Client, claim: Claim | None) -> tuple[int, Remote] | None:
-    # This member is not running, so an answer proves that the others have a quorum.
-    listed = client.call("Cluster/MemberList", rpc_pb2.MemberListRequest(linearizable=True))
-    members, cluster_id = _members(listed), listed.header.cluster_id
     own = config.initial_advertise_peer_urls
 
     def has_own_url(member: MemberInfo) -> bool:
         return any(same_address(url, mine) for url in member.peer_urls for mine in own)
+
+    try:
+        # This member is not running, so an answer proves that the others have a quorum.
+        listed = client.call("Cluster/MemberList", rpc_pb2.MemberListRequest(linearizable=True))
+    except Unreachable:
+        raise
+    except (Unavailable, OutcomeUnknown):
+        # After `member add`, they may need this voter for one. Starting it changes no list.
+        listed = client.call("Cluster/MemberList", rpc_pb2.MemberListRequest())
+        step = next_step(_members(listed), config.name, has_own_url)
+        if step not in [Start(each.id) for each in _members(listed) if not each.is_learner]:
+            raise
+    members, cluster_id = _members(listed), listed.header.cluster_id
 
     # The member that has answered comes first, because it has the newest list.
     others = [each for each in members if each.name and not has_own_url(each)]

@@ -7,7 +7,7 @@ and it names a step that needs a quorum only where one is known to exist, or as 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 from kvstore.server.identity.decisions import Decision
@@ -21,6 +21,9 @@ _REPLACE_PEER: Final = (
 _THIS_DIRECTORY: Final = "this member's data directory and any --wal-dir"
 _RESTORE: Final = "stop all members, move their data directories aside, and restore each"
 _NEWEST: Final = "the one with the newest data"
+_FIRST_START: Final = (
+    "a voter has at most half a vote until the cluster has recorded its first start"
+)
 UPDATE_FIRST: Final = (
     "If members have moved, first run the `kvstore member update` commands in their logs"
 )
@@ -216,12 +219,26 @@ def left_behind(directories: str, urls: Iterable[str]) -> str:
     )
 
 
-def no_quorum(term: int, index: int, *, diverged: bool) -> str:
-    """`term` and `index` are those of the last entry. They say nothing about a diverged log."""
-    text = (
-        f"this member is in no quorum. Its log ends at term {term}, index {index}. Start the"
-        " members that are down, and check the network. If they are lost for good or refuse to"
-        " start,"
+def retiring(member_id: int, directories: str) -> str:
+    return (
+        f"{removed(member_id, directories)}. This process serves no client, but the others may need"
+        " its vote until they have stored the removal. Start those that are down. If they serve or"
+        " are gone for good, stop it"
+    )
+
+
+def no_quorum(term: int, index: int, *, diverged: bool, new: Collection[int] = ()) -> str:
+    """`term` and `index` are those of the last entry. They say nothing about a diverged log.
+
+    Args:
+        new: the voters that run, but whose first start the cluster has not recorded.
+    """
+    text = "this member is in no quorum"
+    if new:
+        text += f", because {_FIRST_START} ({', '.join(f'{i:x}' for i in sorted(new))})"
+    text += (
+        f". Its log ends at term {term}, index {index}. Start the members that are down, and check"
+        " the network. If they are lost for good or refuse to start,"
     )
     if diverged:
         return (
@@ -240,7 +257,7 @@ def not_admitted(own: Identity, cluster_exists: bool, others_serve: bool) -> str
     if own.seed is None or cluster_exists:
         text = (
             "waiting for the cluster to give this member's id to this data directory. That needs a"
-            " quorum without this member, because the others may have writes that it lacks"
+            " majority of the other voters, because they may have writes that it lacks"
         )
         if others_serve:
             return f"{text}. If this lasts, check that their leader reaches this member's peer URL"

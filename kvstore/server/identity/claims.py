@@ -6,7 +6,9 @@ themselves, and any later quorum knows who has the id.
 
 Among an even number of voters, the others may have no quorum without the claimant: think of one
 member that adds a second. But there any two quorums share two members, so one forgetful member does
-no harm. Each voter then grants the id by itself, and a new directory needs half of them.
+no harm. Each voter then grants the id by itself, and a new directory needs half of them. That does
+not hold across a change of the voters, so a pending change ends all grants. The first holder of an
+id does not depend on them (`provisional`).
 """
 
 from __future__ import annotations
@@ -75,8 +77,13 @@ def in_force(view: View, member_id: int) -> Claim | None:
     earlier holder must neither elect this member nor help it to commit. Others count only what
     they have applied, because that holder may be a leader that has yet to overwrite the claim.
     """
+    return last_logged(view, member_id) if view.counts_quorums else view.recorded(member_id)
+
+
+def last_logged(view: View, member_id: int) -> Claim | None:
+    """Return the claim that the member list would have for an id with the whole log applied."""
     info, found = view.cluster.members.get(member_id), view.recorded(member_id)
-    if info is not None and view.raft.role in (Role.CANDIDATE, Role.LEADER):
+    if info is not None:
         for claim, new in claims_in(view.unapplied(), member_id):
             if not (new and info.started) and not claim.is_superseded_by(found):
                 found = claim

@@ -18,6 +18,7 @@ from dataclasses import replace
 from kvstore.server.formats import CLAIMS_LEVEL, TAGS_LEVEL
 from kvstore.server.identity.decisions import Action, Decision
 from kvstore.server.identity.values import NO_DATA, SEEN_S, UNNAMED, History, Identity, Introduction
+from kvstore.server.members.claim import Claim
 
 
 class Founding:
@@ -42,6 +43,8 @@ class Founding:
         if history is not None and decision.action is Action.WAIT:
             if self._is_admitted_by(own, peer, theirs, history):
                 return replace(own, history=history)
+            if _is_offered(own, theirs):
+                return replace(own, history=history, provisional=True)
             self.put_off(now)
         # A restored directory is meant to replace a running history, but an empty one is not.
         if decision is Decision.REFUSE_OTHER_SEED and own.seed == NO_DATA:
@@ -54,7 +57,9 @@ class Founding:
         self, own: Identity, peer: int, theirs: Introduction, history: History
     ) -> bool:
         grant = history.id, theirs.voters
-        if theirs.granted == own.claim.token and peer in self._founders:
+        # Half a vote is safer. Beside an offer, the grant is meant for earlier releases.
+        is_granted = theirs.granted == own.claim.token and not _is_offered(own, theirs)
+        if is_granted and peer in self._founders:
             self._grants[peer] = grant
         granted_by_half = 0 < theirs.voters <= 2 * list(self._grants.values()).count(grant)
         is_founder = (self._own_id, own.claim.token) in history.founders
@@ -97,6 +102,12 @@ class Founding:
         named = tuple(sorted((member, each.claim.token) for member, each in present.items()))
         self.drawn = History(self._draw(), seed=seed, founders=named, level=self._level)
         return replace(own, history=self.drawn)
+
+
+def _is_offered(own: Identity, theirs: Introduction) -> bool:
+    """Return whether a directory may take part provisionally. A claim with a higher number may not,
+    because it would displace a recorded holder."""
+    return own.claim == Claim(1, theirs.offered)
 
 
 def _binds(pledge: tuple[int, int], seen: dict[int, Identity]) -> bool:

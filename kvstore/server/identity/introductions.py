@@ -6,11 +6,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from kvstore.server.identity.branches import Branches, committed_at
-from kvstore.server.identity.claims import Claims, in_force
+from kvstore.server.identity.claims import Claims, in_force, last_logged
 from kvstore.server.identity.decisions import Action, Decision, Facts, decide
 from kvstore.server.identity.founding import Founding
 from kvstore.server.identity.moves import Moves, urls_to_pass_on
 from kvstore.server.identity.processes import Processes
+from kvstore.server.identity.provisional import Provisional, offer
 from kvstore.server.identity.values import UNNAMED, Identity, Introduction, Relation
 from kvstore.server.identity.view import View
 from kvstore.server.identity.waiting import Reason, Waiting
@@ -39,6 +40,7 @@ class Introductions:
         self.waiting = waiting
         self.claims = Claims(processes.stats.connected)
         self.moves = Moves(processes, self.claims)
+        self.provisional = Provisional()
         self.branches = Branches()
         self.accepted: dict[int, Identity] = {}
 
@@ -46,6 +48,7 @@ class Introductions:
         # The member list of a branch that has been left behind must not stop anybody.
         is_current = self.waiting.reason is not Reason.BRANCH
         info = view.cluster.members.get(peer) if is_current else None
+        claimant, _ = self.claims.pending.get(peer, (None, 0.0))
         return Introduction(
             replace(view.own, moved=view.has_moved(view.raft.id, view.own)),
             self.process,
@@ -59,6 +62,8 @@ class Introductions:
             answer=self.branches.answer_to(view, peer),
             has_quorum=self.has_quorum_without(view, peer),
             elsewhere=urls_to_pass_on(self.accepted),
+            offered=offer(view, peer, claimant) if claimant else 0,
+            logged=last_logged(view, peer) if info and not info.started else None,
         )
 
     def has_quorum_without(self, view: View, peer: int) -> bool:
@@ -72,8 +77,9 @@ class Introductions:
         if decision is Decision.WAIT_TO_REJOIN:
             # The others commit this claim without either directory, and so keep whatever the
             # earlier one has acknowledged.
-            assert theirs.recorded is not None
-            own = replace(own, claim=Claim(theirs.recorded.number + 1, own.claim.token))
+            earlier = view.claim_against(theirs)
+            assert earlier is not None
+            own = replace(own, claim=Claim(earlier.number + 1, own.claim.token))
         if own.history is None and decision.action is not Action.STOP:
             if self.processes.is_preferred(peer, theirs.process):
                 self.founding.see(peer, theirs.identity, view.now)
@@ -120,6 +126,7 @@ class Introductions:
         if decision is Decision.ACCEPT:
             outcome.hang_up = processes.accept(peer, theirs.process)
             self.accepted[peer] = theirs.identity
+            self.provisional.accept(view, peer, theirs.identity)
             self.moves.note_urls(view, theirs)
         elif decision is Decision.REFUSE_OTHER_BRANCH:  # it may have connected before the fork
             outcome.hang_up = processes.may_be_running(peer) == theirs.process

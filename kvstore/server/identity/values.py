@@ -79,6 +79,7 @@ class Identity:
         moved: they have changed since its last recorded start, as those of a copy do.
         earlier: the tokens of its previous claims, the latest first. A copy that is the only voter
             in its own list can record claims by itself, and so overtake the original's number.
+        provisional: it was admitted with half a vote, and has yet to apply its own claim.
     """
 
     directory: int
@@ -89,6 +90,7 @@ class Identity:
     urls: tuple[str, ...] = ()
     moved: bool = False
     earlier: tuple[int, ...] = ()
+    provisional: bool = False
 
     def is_superseded_by(self, recorded: Claim | None) -> bool:
         """Return whether a recorded claim is that of another directory."""
@@ -130,6 +132,9 @@ class Introduction:
         answer: its committed entry at the index that the other member named last.
         has_quorum: it has a leader, and is connected to a quorum without that id.
         elsewhere: (member id, URL) of members that it works with, for a receiver that has moved.
+        offered: the token that the sender admits to that id provisionally, or 0. Releases up to
+            0.7.0 send neither this nor the next.
+        logged: the last claim to that id in the sender's log, if it has not been published.
     """
 
     identity: Identity
@@ -144,6 +149,8 @@ class Introduction:
     answer: Position | None = None
     has_quorum: bool | None = None
     elsewhere: tuple[tuple[int, str], ...] = ()
+    offered: int = 0
+    logged: Claim | None = None
 
 
 WITHOUT_IDENTITY: Final = Introduction(Identity(0, Claim(0, 0), UNNAMED), process=0)
@@ -167,7 +174,7 @@ def decode_introduction(data: bytes) -> Introduction:
         return Introduction(
             _identity(found["identity"]),
             number_of(found["process"]),
-            None if found["recorded"] is None else claim_of(found["recorded"]),
+            _claim(found["recorded"]),
             number_of(found["granted"]),
             number_of(found["voters"]),
             bool(found["started"]),
@@ -177,6 +184,8 @@ def decode_introduction(data: bytes) -> Introduction:
             _position(found.get("answer")),
             None if found.get("has_quorum") is None else bool(found["has_quorum"]),
             tuple((number_of(member), str(url)) for member, url in found.get("elsewhere", ())),
+            number_of(found.get("offered", 0)),
+            _claim(found.get("logged")),
         )
     except (KeyError, TypeError, RecursionError) as error:
         raise ValueError(f"not an introduction: {error!r}") from None
@@ -193,7 +202,12 @@ def _identity(found: Any) -> Identity:
         tuple(map(str, found["urls"])),
         bool(found["moved"]),
         tuple(map(number_of, found["earlier"])),
+        bool(found.get("provisional")),
     )
+
+
+def _claim(found: Any) -> Claim | None:
+    return None if found is None else claim_of(found)
 
 
 def _history(found: Any) -> History:

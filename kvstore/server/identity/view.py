@@ -9,7 +9,7 @@ from kvstore.server.identity.decisions import Facts
 from kvstore.server.identity.values import Identity, Introduction, Relation
 from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import Cluster
-from raft import Entry, Raft
+from raft import Entry, Raft, Role
 
 
 class View(NamedTuple):
@@ -31,7 +31,7 @@ class View(NamedTuple):
             is_sole_voter=self.is_sole_voter,
             peer_has_history=theirs.identity.history is not None,
             peer_has_quorum=bool(theirs.has_quorum),
-            id_superseded=own.is_superseded_by(theirs.recorded),
+            id_superseded=own.is_superseded_by(self.claim_against(theirs)),
             id_started=theirs.started and theirs.recorded != own.claim,
             id_removed=theirs.removed,
         )
@@ -61,6 +61,20 @@ class View(NamedTuple):
     @property
     def is_sole_voter(self) -> bool:
         return self.raft.conf_state.voters == (self.raft.id,)
+
+    @property
+    def counts_quorums(self) -> bool:
+        """Whether this member collects votes or acknowledgements."""
+        return self.raft.role in (Role.CANDIDATE, Role.LEADER)
+
+    def claim_against(self, theirs: Introduction) -> Claim | None:
+        """Return the claim to this member's id with which this directory must compare its own.
+
+        An empty directory also minds a claim that may be uncommitted, because a candidate that has
+        it in its log would refuse this directory, and may need its vote.
+        """
+        is_unused = self.own.history is None and self.is_empty
+        return (theirs.logged if is_unused else None) or theirs.recorded
 
     def recorded(self, member_id: int) -> Claim | None:
         info = self.cluster.members.get(member_id)

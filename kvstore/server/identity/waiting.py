@@ -104,6 +104,8 @@ class Waiting:
         self, view: View, others_serve: bool, cluster_exists: bool
     ) -> tuple[Reason | None, str]:
         own, raft, heard = view.own, view.raft, self._heard.values()
+        if raft.id in view.cluster.removed:
+            return None, advice.retiring(raft.id, self._directories)
         apart = [each for each, decision, _ in heard if decision is Decision.REFUSE_OTHER_BRANCH]
         if serving := [each.identity for each in apart if each.has_quorum]:
             urls = sorted(url for each in serving for url in each.urls)
@@ -122,5 +124,7 @@ class Waiting:
         waits = self.members(raft.id).items()
         if moved := [i for i, reason in waits if reason is Reason.MOVED and i != raft.id]:
             return None, advice.others_have_moved(moved)
-        term = untagged(raft.log.last_term)
-        return None, advice.no_quorum(term, raft.last_index, diverged=bool(apart or other_data))
+        new = {i for i, reason in waits if reason is Reason.NEW} - {raft.id}
+        new = (new | raft.tracker.provisional) & set(raft.conf_state.voters)
+        term, diverged = untagged(raft.log.last_term), bool(apart or other_data)
+        return None, advice.no_quorum(term, raft.last_index, diverged=diverged, new=new)

@@ -86,16 +86,6 @@ def request_id_of(change: ConfChange) -> int:
     return int(HEADER.unpack_from(change.context)[3])
 
 
-def _lacks_quorum(raft: Raft) -> bool:
-    """Return whether a leader that has had a quorum now needs voters that it has never heard from.
-
-    They may have yet to be admitted, which a pending change would prevent (`identity.claims`).
-    """
-    voters = raft.conf_state.voters
-    heard = sum(bool(progress and progress.match) for progress in map(raft.progress, voters))
-    return raft.commit_index >= raft.term_start and 2 * heard <= len(voters)
-
-
 class ChangeQueue:
     """The queue of changes; see the module docstring."""
 
@@ -151,7 +141,7 @@ class ChangeQueue:
             if own.sent_at is None:
                 own.sent_at = now
                 self._line.setdefault(request_id, own.change)
-        while self._line and self._proposed[0] != raft.term and not _lacks_quorum(raft):
+        while self._line and self._proposed[0] != raft.term:
             request_id, change = next(iter(self._line.items()))
             try:
                 raft.propose_conf_change(change)

@@ -8,7 +8,8 @@ election alone. If the removed member had ended, it never could.
 
 So a removed member stays until a majority of the remaining voters has refused it as removed. A
 member refuses it only once the removal is durable there. From then on, every majority contains a
-member that knows.
+member that knows. This holds after a restart too, and a member that nobody answers never gives up:
+the voters that need it may take longer to boot.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from collections.abc import Collection
 STAY_S = 1.0
 """Seconds that a member stays after applying its removal, so that callers get their answers."""
 STAY_LIMIT_S = 30.0
-"""Maximum seconds to wait for unreachable members."""
+"""Maximum seconds to wait for the other voters, once one has refused this member."""
 TOLD_LIMIT_S = 5.0
 """Like STAY_LIMIT_S, for a member that was told of its removal but has not applied it. Its member
 list may be stale, so it may be waiting for members that no longer exist."""
@@ -69,11 +70,9 @@ class Retirement:
         Args:
             voters: the remaining voters, as far as this member knows.
         """
-        if not self.noticed:
+        if self._told_at is None:
             return False
-        known = self._majority_knows(voters)
-        if self._applied_at is None:
-            assert self._told_at is not None
-            return known or now - self._told_at >= TOLD_LIMIT_S
-        stayed = now - self._applied_at
-        return (known and stayed >= STAY_S) or stayed >= STAY_LIMIT_S
+        limit_s = TOLD_LIMIT_S if self._applied_at is None else STAY_LIMIT_S
+        has_answered_callers = self._applied_at is None or not self.serves(now)
+        is_unneeded = self._majority_knows(voters) or now - self._told_at >= limit_s
+        return has_answered_callers and is_unneeded

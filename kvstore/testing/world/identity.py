@@ -31,12 +31,6 @@ class IdentityFile:
 
     def for_start(self, config: Config, state: State) -> Identity:
         """Do what `bootstrap.state.identify` does."""
-        if state.member_id not in state.cluster.members:
-            # A real member exits here (`datadir.MemberRemoved`), which strands the others if they
-            # still need its vote. This one stays until `node.retirement` lets it go.
-            stored = identity_file.load(self.folder)
-            assert stored is not None
-            return stored
         # The running member lacks this flag, because it would look the name up in the real DNS.
         config = replace(config, initial_advertise_peer_urls=(f"http://{config.name}",))
         with seeded_tokens(self._random):

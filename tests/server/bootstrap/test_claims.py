@@ -6,17 +6,16 @@ from contextlib import contextmanager
 
 import pytest
 
-from kvstore.client import ClientError
 from kvstore.server.bootstrap.join import BOOTSTRAP_TIMEOUT_S
 from kvstore.server.main.membership import FRESH_S
 from kvstore.testing import wait_until
-from tests.harness.hosts import READY, VOTES, WAIT_S, start_all
+from tests.harness.hosts import READY, VOTES, WAIT_S, add_voter, start_all
 
 pytestmark = pytest.mark.medium
 
 BOOTSTRAPPED = "has already been bootstrapped"
 SUPERSEDED = "has run from another copy or a later state"
-WAITS = "needs a quorum without this member"
+WAITS = "needs a majority of the other voters"
 
 
 def start_number(host, other):
@@ -46,21 +45,6 @@ def copy_of(hosts, original):
     copy.flags = original.flags
     shutil.copytree(original.data_dir, copy.data_dir)
     return copy
-
-
-def add_voter(hosts, name, members):
-    new = hosts.new(name)
-
-    def added():
-        try:
-            return members[0].client.add_member(new.peer_url)
-        except ClientError:  # the others count as healthy only after some seconds
-            return None
-
-    wait_until(added, WAIT_S, "it is added", poll_s=0.2)
-    initial = ",".join(f"{host.name}={host.peer_url}" for host in (*members, new))
-    new.flags = [f"--initial-cluster={initial}", "--initial-cluster-state=existing"]
-    return new
 
 
 def test_an_empty_disk_does_not_vote_for_a_member_that_lacks_a_write(hosts):

@@ -268,7 +268,7 @@ def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
         os.close(held)
 
 
-def test_data_of_a_removed_member_say_so(tmp_path: Path) -> None:
+def test_a_removed_member_starts_in_order_to_vote_but_cannot_be_forced(tmp_path: Path) -> None:
     """CLU-11."""
     config = config_for(tmp_path)
     state = opened(config)
@@ -276,8 +276,9 @@ def test_data_of_a_removed_member_say_so(tmp_path: Path) -> None:
     state.cluster.remove(state.member_id)
     state.backend.commit()
     state.backend.close()
+    opened(config).backend.close()
     with pytest.raises(datadir.MemberRemoved, match="permanently removed"):
-        opened(config)
+        opened(replace(config, force_new_cluster=True))
 
 
 def test_received_snapshots_left_by_a_crash_are_removed(tmp_path: Path) -> None:

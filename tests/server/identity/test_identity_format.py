@@ -20,11 +20,13 @@ from kvstore.server.members.claim import Claim
 from kvstore.server.members.terms import Position
 
 HISTORY = History(104, True, FORCED, ((105, 106),), 107)
-IDENTITY = Identity(101, Claim(102, 103), HISTORY, "s", (108, 109), ("u", "v"), True, (110, 111))
+IDENTITY = Identity(
+    101, Claim(102, 103), HISTORY, "s", (108, 109), ("u", "v"), True, (110, 111), provisional=True
+)
 STORED = (
     b'{"directory":101,"claim":[102,103],"history":{"id":104,"inherited":true,"seed":"forced",'
     b'"founders":[[105,106]],"level":107},"seed":"s","pledge":[108,109],"urls":["u","v"],'
-    b'"moved":true,"earlier":[110,111]}'
+    b'"moved":true,"earlier":[110,111],"provisional":true}'
 )
 INTRODUCTION = Introduction(
     IDENTITY,
@@ -39,13 +41,16 @@ INTRODUCTION = Introduction(
     answer=Position(120, 121),
     has_quorum=True,
     elsewhere=((122, "w"),),
+    offered=123,
+    logged=Claim(124, 125),
 )
 SENT = (
     b'{"identity":%s,"process":112,"recorded":[113,114],"granted":115,"voters":116,"started":true,'
     b'"removed":true,"connected":117,"committed":[118,119],"answer":[120,121],"has_quorum":true,'
-    b'"elsewhere":[[122,"w"]]}' % STORED
+    b'"elsewhere":[[122,"w"]],"offered":123,"logged":[124,125]}' % STORED
 )
 OPTIONAL = {"committed": None, "answer": None, "has_quorum": None, "elsewhere": ()}
+OPTIONAL |= {"offered": 0, "logged": None, "provisional": False}
 
 
 def test_every_field_keeps_its_name_and_form():
@@ -75,14 +80,14 @@ def test_only_the_fields_that_earlier_releases_do_not_send_may_be_missing():
             record["unknown"] = record.pop(name)
             without = json.dumps(record).encode()
             if name in OPTIONAL:
-                assert decode(without) == replace(INTRODUCTION, **{name: OPTIONAL[name]})
+                assert decode(without) == replace(decode(data), **{name: OPTIONAL[name]})
             else:
                 with pytest.raises(ValueError, match=name):
                     decode(without)
 
 
 def test_every_number_is_an_unsigned_integer_of_64_bits():
-    for number in range(101, 123):
+    for number in range(101, 126):
         for good in (0, 2**64 - 1):
             data = SENT.replace(b"%d" % number, b"%d" % good)
             assert encode(decode_introduction(data)) == data

@@ -293,8 +293,8 @@ def test_a_new_directory_enters_a_history_only_if_that_names_it_or_has_no_claims
 
 
 @pytest.mark.parametrize("voters", [2, 4, 6])
-def test_a_new_directory_needs_the_grants_of_half_the_voters(voters):
-    member, token = newcomer(voters), claim(1).token
+def test_a_second_directory_needs_the_grants_of_half_the_voters(voters):
+    member, token = newcomer(voters, claim=claim(1, 2)), claim(1, 2).token
     member.meet(STRANGER, introduction(STRANGER, granted=token, voters=voters))
     member.meet(voters, introduction(voters, granted=token, voters=voters + 2))
     for peer in range(2, 2 + voters // 2):
@@ -302,7 +302,7 @@ def test_a_new_directory_needs_the_grants_of_half_the_voters(voters):
         assert member.meet(peer, voter.introduce(1)).own.history is None
         voter.meet(1, member.introduce(peer))
         member.meet(peer, voter.introduce(1))
-    assert member.own.history == HISTORY
+    assert (member.own.history, member.own.provisional) == (HISTORY, False)
 
 
 def test_a_peer_that_admits_a_directory_is_still_refused_if_its_own_id_is_taken():

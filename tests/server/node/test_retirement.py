@@ -36,12 +36,13 @@ def test_removed_member_stays_for_those_that_may_need_its_vote() -> None:
     assert retirement.due([2, 3], 12.0)
 
 
-def test_stay_is_bounded() -> None:
+def test_the_stay_is_bounded_only_once_a_voter_has_stored_the_removal() -> None:
     retirement = Retirement()
     retirement.applied(10.0)
-    assert not retirement.due([2], 10.0 + STAY_LIMIT_S - 0.1)
-    retirement.applied(11.0)  # a second time, after a snapshot: changes nothing
-    assert retirement.due([2], 10.0 + STAY_LIMIT_S)
+    assert not retirement.due([2, 3], 1000.0)
+    retirement.told(2, 1000.0)
+    assert not retirement.due([2, 3], 1000.0 + STAY_LIMIT_S - 0.1)
+    assert retirement.due([2, 3], 1000.0 + STAY_LIMIT_S)
 
 
 def test_member_that_only_heard_of_its_removal_ends_soon() -> None:
@@ -80,5 +81,6 @@ def test_a_leader_overrules_the_report_of_a_minority_that_it_is_not_part_of():
         if applied:
             retirement.applied(10.0)
         retirement.note_leader(leader, voters)
-        is_overruled = tellers == [2] and leader in (1, 4) and not applied
-        assert retirement.noticed == retirement.due(voters, 10.0 + STAY_LIMIT_S) != is_overruled
+        is_overruled = tellers == [2] and leader in (1, 4)
+        assert retirement.due(voters, 10.0 + STAY_LIMIT_S) != is_overruled
+        assert retirement.noticed == (applied or not is_overruled)

@@ -1,0 +1,74 @@
+"""Lets the first directory of a member id vote before its claim is committed, with half a vote.
+
+The others may need that vote to commit anything. Yet they cannot know that the directory is the
+first: an earlier one may have worked with members that are now out of reach, and been wiped. So it
+is *provisional*, and counts half until the member that counts has applied a claim to the id.
+
+No id then votes twice. Count in halves: a quorum of n voters has more than n, so two quorums have
+more than 2n together, and more than 2n + 2 if one of them has a further voter. Some id therefore
+gives them more than two halves, which means that it is in both and counts in full in one. So its
+claim was committed before. The other quorum's candidate or leader has that claim in its log too
+(Raft's Leader Completeness), and accepts no other directory (`claims.in_force`). The two quorums
+thus share a directory, which is all that Raft's proof asks of them.
+
+The trade-off: a bare majority of an odd number of voters cannot include a provisional one.
+"""
+
+from __future__ import annotations
+
+from kvstore.server.formats import CLAIMS_LEVEL
+from kvstore.server.identity.claims import last_logged
+from kvstore.server.identity.values import Identity
+from kvstore.server.identity.view import View
+from kvstore.server.members.changes import encode_claim
+from kvstore.server.members.claim import Claim
+from raft import Role
+
+
+def offer(view: View, member_id: int, claimant: Identity) -> int:
+    """Return the token of a new directory if it may take part provisionally, or else 0.
+
+    Where half a vote cannot complete a quorum, it waits for the commit of its claim instead.
+    """
+    history, voters = view.own.history, view.raft.conf_state.voters
+    if history is None or claimant.history is not None:
+        return 0
+    # A founder counts in full before its claim is committed.
+    known = {member for member, _ in history.founders}
+    known |= {info.id for info in view.cluster.members.values() if info.claim or info.started}
+    unclaimed = set(voters) - known
+    completes_quorum = len(voters) % 2 == 0 or len(unclaimed) > 1
+    is_free = member_id in unclaimed and last_logged(view, member_id) in (None, claimant.claim)
+    return claimant.claim.token if is_free and completes_quorum else 0
+
+
+class Provisional:
+    """The provisional directories with which this member works."""
+
+    def __init__(self) -> None:
+        self._accepted: dict[int, Claim] = {}
+
+    def accept(self, view: View, peer: int, identity: Identity) -> None:
+        """Note a directory that this member has accepted."""
+        if identity.provisional:
+            self._accepted[peer] = identity.claim
+        elif not view.counts_quorums:  # or the vote of the last directory would count in full
+            self._accepted.pop(peer, None)
+
+    def members(self, view: View) -> dict[int, Claim]:
+        """Return the ids that count half, this member's included, with their claims."""
+        own = {view.raft.id: view.own.claim} if view.own.provisional else {}
+        for peer in list(self._accepted):
+            if view.recorded(peer) or peer in view.cluster.removed:
+                del self._accepted[peer]
+        return self._accepted | ({} if view.recorded(view.raft.id) else own)
+
+    def claims_to_propose(self, view: View) -> list[bytes]:
+        """Return the claims that a leader lacks. It appends them before their votes count."""
+        if view.raft.role is not Role.LEADER or view.cluster.level < CLAIMS_LEVEL:
+            return []
+        return [
+            encode_claim(member_id, claim, new=False)
+            for member_id, claim in self.members(view).items()
+            if member_id in view.cluster.members and last_logged(view, member_id) is None
+        ]
