@@ -1,0 +1,60 @@
+"""Takes a member whose disk hangs out of the others' way.
+
+Writes of the log do not block this member, so it would go on with heartbeats. As leader, it would
+then never apply an entry again: it would renew no new lease, and reach no new member. As follower,
+it would keep a leader in office that can commit nothing, so that nobody reports the lost quorum.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from raft import Message, MessageKind, Raft
+
+log = logging.getLogger("member")
+
+_SIGNS_OF_LIFE = {
+    MessageKind.HEARTBEAT_RESPONSE,
+    MessageKind.PRE_VOTE,
+    MessageKind.PRE_VOTE_RESPONSE,
+}
+"""Messages that promise a working member, and do not wait for its disk."""
+
+
+class LogStall:
+    """Counts the ticks for which the log has finished no write.
+
+    Attributes:
+        ticks: their number. The member resets it whenever a write ends.
+    """
+
+    def __init__(self, raft: Raft, request_timeout_s: float, election_s: float) -> None:
+        self.ticks = 0
+        self._raft = raft
+        # By then, all requests that waited for the write have failed, so an election costs nothing.
+        self._limit_s = request_timeout_s
+        self._limit = max(1, round(raft.config.election_tick * request_timeout_s / election_s))
+
+    def tick(self) -> None:
+        """Count a tick during a write. As leader, hand over to a voter whose disk is ahead."""
+        self.ticks += 1
+        if self.ticks == self._limit:
+            log.error(
+                "a write of the log has not ended in %.0f s, so this member leaves the cluster to"
+                " the others. Check its disk. If that has failed, stop this member and replace it",
+                self._limit_s,
+            )
+        raft = self._raft
+        if self.ticks < self._limit or raft.leader != raft.id or raft.transferee:
+            return
+        progress = raft.tracker.progress
+        heard = [i for i in raft.conf_state.voters if progress[i].is_heard]
+        ahead = max(heard, key=lambda i: progress[i].match, default=raft.id)
+        if progress[ahead].match > progress[raft.id].match:
+            raft.transfer_leadership(ahead)
+
+    def without_signs_of_life(self, messages: list[Message]) -> list[Message]:
+        """Return the messages that this member may send."""
+        if self.ticks < self._limit:
+            return messages
+        return [each for each in messages if each.kind not in _SIGNS_OF_LIFE]
