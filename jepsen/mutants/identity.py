@@ -22,7 +22,7 @@ from kvstore.server.main.identities import Identities
 from kvstore.server.members.claim import Claim
 from kvstore.server.node.quota import Quota
 from kvstore.server.rpc.promotion import PromotionChecks
-from raft import Role
+from raft import Raft, Role
 
 APART: Final = "histories stay apart"
 TAKEOVER: Final = ("a new holder of an id loses nothing", "acknowledged writes are there")
@@ -37,6 +37,9 @@ def during(*episodes: str, members: int = 3) -> Sim:
 
 
 ONCE_ALONE: Final = during("first-member-alone")
+REPAIRS: Final = Sim(
+    changes=True, identities=True, chaos_s=8.0, clients=0, transactors=0, watchers=0
+)
 
 
 def _overlook(patch: Patches, relation: Relation) -> None:
@@ -137,6 +140,27 @@ def one_grant_is_enough(patch: Patches) -> None:
     @patch.around(Founding, "_is_admitted_by")
     def admitted(original: Any, self: Any, own: Any, peer: int, theirs: Any, history: Any) -> Any:
         return original(self, own, peer, replace(theirs, voters=2), history)
+
+
+@mutant("a provisional member has half a vote", "identity", *FORK, hunt=during("second-newcomer"))
+def provisional_member_counts_in_full(patch: Patches) -> None:
+    patch.set(Raft, "set_provisional", lambda self, members: None)
+
+
+@mutant("a first start is admitted although a change is pending", "identity", "liveness",
+        hunt=REPAIRS)  # fmt: skip
+def no_provisional_members(patch: Patches) -> None:
+    patch.set(introductions, "offer", lambda view, member_id, claimant: 0)
+
+
+@mutant("a removed member that restarts still votes", "CLU-11", "liveness",
+        hunt=replace(REPAIRS, members=2, faults=("crash_all", "one_way"), every_s=1.0))  # fmt: skip
+def removed_member_exits_at_its_start(patch: Patches) -> None:
+    @patch.around(process.Server, "join")
+    async def join(original: Any, self: process.Server) -> None:
+        if self.parts.state.member_id in self.parts.state.cluster.removed:
+            self.stopping.set()
+        await original(self)
 
 
 @mutant("founders agree on one history", "identity", "liveness", hunt=during("restore", members=5))

@@ -1,16 +1,17 @@
-"""The operator: adds, promotes, updates, removes and replaces members while faults come and go.
+"""The operator: adds, promotes, updates and removes members while faults come and go.
 
-He asks as the Cluster service does, without its checks before the proposal: those are advice about
-availability, and safety must not depend on advice. What keeps the cluster able to recover is left
-to him: a member whose disk is lost is removed before anything else is done, and no change
-depends on the vote of a member that has yet to be admitted.
+It asks for any change at any time, as the Cluster service does, but without that service's checks
+before the proposal. Those are advice, and a member can fail just after them. It may also start an
+added member late, and leave a failed one as it is (`outages`).
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 
 from jepsen.sim.checks import Checks
+from jepsen.sim.outages import Outages
 from jepsen.sim.plan import Plan
 from kvstore.api.errors import MEMBER_NOT_ENOUGH_STARTED, STOPPED, TIMEOUT, EtcdError, Status
 from kvstore.pb import rpc_pb2
@@ -27,6 +28,10 @@ GIVE_UP_S = 6.0
 """The operator's own deadline for a change; the server has none (CLU-15)."""
 LOOK_S = 0.5
 """Pause between two looks for members that have been added and not been made yet."""
+START_DELAYS_S = (0.0, 0.0, 2.0, 8.0)
+"""From the request to add a member until its start."""
+AT_ONCE = 0.3
+"""Chance that another step follows at once."""
 
 
 class Operator:
@@ -42,23 +47,19 @@ class Operator:
     ) -> None:
         """Args: slower: see `Surroundings`."""
         self.stopped = False
-        self._look_s = LOOK_S * slower
+        self._slower = slower
         self._loop = loop
         self._checks = checks
         self._make = make
         self._random = plan.stream("operator")
         self._mean_pause_s = self._random.choice((0.5, 2.0))
-        self._names: dict[int, str] = {}
+        self.outages = Outages(loop, checks, plan.stream("outages"), slower)
+        self._unstarted: dict[int, tuple[str, float]] = {}
+        """Member id -> its name, and the time before which the operator does not start it."""
         self._looks = False
         self._changes = 0
-        self._lost: Node | None = None
-        self._uncertain = False
-        """A removal had no answer: it may be committed at any time, so nobody else may be lost."""
         self._open: set[int] = set()
         """Changes without an answer."""
-        self._in_doubt: set[int] = set()
-        """Changes that may still be committed, open or not."""
-        self._identities = plan.has_identities
 
     def start(self) -> None:
         """Begin, or go on after a time without changes."""
@@ -68,56 +69,52 @@ class Operator:
         pause = self._random.expovariate(1 / self._mean_pause_s)
         self._loop.after(pause, "operator", self._act)
 
+    def start_added(self, share: float = 1.0) -> None:
+        """Stop putting off the start of the added members, or of a share of them."""
+        for member_id, (name, _) in self._unstarted.items():
+            self._unstarted[member_id] = name, 0.0 if self._random.random() < share else math.inf
+        self._start_due()
+
     def _look(self) -> None:
-        """Make and start the members that were added; be it that nobody was told so."""
-        for member_id in sorted(self._checks.cluster.members):
-            if member_id in self._names:
-                self._checks.count("member started")
-                self._make(self._names.pop(member_id), member_id).start()
-        self._looks = bool(self._names)
+        self._start_due()
+        self._looks = bool(self._unstarted)
         if self._looks:
-            self._loop.after(self._look_s, "operator looks", self._look)
+            self._loop.after(LOOK_S * self._slower, "operator looks", self._look)
+
+    def _start_due(self) -> None:
+        """Make and start the members that were added; be it that nobody was told so."""
+        for member_id in sorted(self._checks.cluster.members.keys() & self._unstarted.keys()):
+            name, start_at = self._unstarted[member_id]
+            if start_at <= self._loop.now:
+                del self._unstarted[member_id]
+                self._checks.count("member started")
+                self._make(name, member_id).start()
 
     def _act(self) -> None:
         if self.stopped:
             return
         self._later()
+        if self._open and self._random.random() < 0.5:
+            return
+        self._take_step()
+        while self._random.random() < AT_ONCE:
+            self._take_step()
+
+    def _take_step(self) -> None:
         random, cluster = self._random, self._checks.cluster
-        if self._lost is not None:
-            if self._lost.id in cluster.members:
-                self._remove(self._lost.id)
-            else:
-                self._lost = None
-                self._add(learner=False)
-            return
-        if self._open and random.random() < 0.5:
-            return  # sometimes several at once: they have to wait for each other
-        if not self._has_admitted_quorum():
-            self._update()
-            return
         voters = sorted(info.id for info in cluster.voters())
         learners = sorted(set(cluster.members) - set(voters))
-        kinds: list[Callable[[], None]] = [self._update]
+        failed = [node.id for node in self.outages.failed if node.id in cluster.members]
+        kinds: list[Callable[[], None]] = [self._update, self.outages.begin]
         if len(voters) < MAX_VOTERS:
-            kinds += [lambda: self._add(learner=False), lambda: self._add(learner=True)]
-            kinds += [lambda: self._add(learner=True)] * (len(learners) >= MAX_LEARNERS)
+            kinds += [lambda: self._add(learner=False)] * 2 + [lambda: self._add(learner=True)]
         if learners:
             kinds += [lambda: self._promote(random.choice(learners))] * 2
-        if len(voters) > 2:
-            kinds += [lambda: self._remove(random.choice(voters)), self._lose]
-        if len(voters) > 3 or (len(voters) == 2 and not self._open):
-            kinds += [lambda: self._remove(random.choice(sorted(cluster.members)))] * 2
+        if failed:
+            kinds += [lambda: self._remove(random.choice(failed))] * 2
+        # Larger clusters shrink more often, so that all sizes occur.
+        kinds += [lambda: self._remove(random.choice(voters + learners))] * (len(voters) // 2)
         random.choice(kinds)()
-
-    def _has_admitted_quorum(self) -> bool:
-        """Whether admitted voters can commit another change, whatever becomes of those in doubt.
-
-        Otherwise the cluster may deadlock: the change needs a new member's vote, and no voter
-        grants an id while a change is pending (`server.identity.claims`).
-        """
-        voters = {info.id for info in self._checks.cluster.voters()}
-        admitted = sum(node.id in voters and node.admitted for node in self._checks.members())
-        return not self._identities or 2 * admitted > len(voters) + len(self._in_doubt)
 
     # Changes.
 
@@ -125,10 +122,11 @@ class Operator:
         self._changes += 1
         name = f"x{self._changes}"
         info = MemberInfo(self._random.getrandbits(63) + 1, "", (f"http://{name}",), (), learner)
-        self._names[info.id] = name
+        delay_s = self._random.choice(START_DELAYS_S) * self._slower
+        self._unstarted[info.id] = name, self._loop.now + delay_s
         if not self._looks:
             self._looks = True
-            self._loop.after(self._look_s, "operator looks", self._look)
+            self._loop.after(LOOK_S * self._slower, "operator looks", self._look)
 
         def answered(body: bytes) -> None:
             answer = rpc_pb2.MemberAddResponse.FromString(body)
@@ -163,42 +161,20 @@ class Operator:
         self._changes += 1
         member_id = self._random.choice(sorted(self._checks.cluster.members))
         body = changes.encode_update(member_id, (f"http://update{self._changes}",))
-        counted, given_up = self._checks.count, self._in_doubt - self._open
+        counted = self._checks.count
 
         def done(result: Result) -> None:
             counted("member updated" if isinstance(result, bytes) else result.message)
-            if isinstance(result, bytes):  # earlier entries are committed or overwritten by now
-                self._in_doubt -= given_up
 
         try:
             asked.propose(Kind.MEMBER_UPDATE, body, done)
         except EtcdError as error:
             counted(error.message)
 
-    def _lose(self) -> None:
-        """A voter's machine is gone for good. Until it is removed nothing else happens."""
-        if self._open or self._uncertain or (self._identities and self._in_doubt):
-            return
-        nodes = [node for node in self._checks.members() if node.id not in self._names]
-        if len(nodes) < len(self._checks.cluster.members):
-            return  # somebody is not there yet: the others are needed
-        if not all(node.admitted for node in nodes):
-            return  # a late founder is admitted only by a quorum without it
-        node = self._random.choice(nodes)
-        # One that starts with the voters of before would need this one's vote.
-        since = self._checks.voters_since
-        if any(not n.up or n.member.durable.index < since for n in nodes if n is not node):
-            return
-        self._checks.count("disk lost")
-        if node.up:
-            node.crash()
-        node.gone = True
-        self._lost = node
-
     # Asking.
 
     def _asked(self) -> Node | None:
-        up = [node for node in self._checks.nodes if node.serves_all]
+        up = [node for node in self._checks.nodes if node.serves_all and not node.paused]
         return self._random.choice(up) if up else None
 
     def _propose(
@@ -210,7 +186,6 @@ class Operator:
         member, life = node.member, node.process.life
         number = self._changes = self._changes + 1
         self._open.add(number)
-        self._in_doubt.add(number)
         self._loop.trace(f"operator asks {node.name}: {what} {body.decode()}")
 
         def done(result: Result) -> None:
@@ -222,8 +197,6 @@ class Operator:
             self._loop.after(0, f"operator is told: {what}", lambda: judge(result))
 
         def judge(result: Result) -> None:
-            if result not in (TIMEOUT, STOPPED):
-                self._in_doubt.discard(number)
             if isinstance(result, bytes):
                 answered(result)
             else:
@@ -232,7 +205,6 @@ class Operator:
         def give_up() -> None:
             if number in self._open:
                 checks.count(f"{what}: no answer")
-                self._uncertain |= kind == Kind.MEMBER_REMOVE
                 self._open.discard(number)
                 if node.process.life == life:
                     member.changes.forget(request_id)
@@ -249,7 +221,6 @@ class Operator:
     def _refused(self, kind: Kind, body: bytes, error: Status) -> None:
         """A refusal is the truth: nothing was done, or there was no need to."""
         if error in (TIMEOUT, STOPPED):
-            self._uncertain |= kind == Kind.MEMBER_REMOVE
             return
         cluster = self._checks.cluster
         if kind == Kind.MEMBER_ADD:

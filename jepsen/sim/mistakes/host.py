@@ -215,7 +215,9 @@ class Host:
             machine.on_applied,
         )
         assert isinstance(handler, PeerEvents) and parts.identities is not None
-        meet, checked = parts.identities.meet, parts.member.applied_index
+        identities = parts.identities
+        meet, checked = identities.meet, parts.member.applied_index
+        self.directory.is_provisional = lambda: identities.own.provisional
 
         def receive(message: Message) -> None:
             truth.received(speaker, self.sender, message)

@@ -8,7 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
-from jepsen.sim.mistakes import addresses, alone, episodes, rollbacks, upkeep
+from jepsen.sim.mistakes import addresses, alone, episodes, repairs, rollbacks, upkeep
 from jepsen.sim.mistakes.network import Hosts
 from jepsen.sim.mistakes.site import Site
 from jepsen.sim.mistakes.start import simulated_starts
@@ -36,6 +36,7 @@ EPISODES: Final[dict[str, Callable[[Site], Awaitable[None]]]] = {
         *(rollbacks.any_rollback, addresses.new_addresses, addresses.cloned_majority),
         episodes.failed_join,
         *(alone.first_member_alone, alone.forced_needlessly),
+        repairs.second_newcomer,
     )
 }
 EPISODES_IN_A_RUN: Final = 3

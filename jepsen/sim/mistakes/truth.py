@@ -1,14 +1,14 @@
 """Which directory continues which history, and the checks that follow from that.
 
-Nothing here reads the server's identities, which a broken server could get wrong. Each directory
-begins a history of its own, and a Raft message makes one of the sender's and the receiver's. That
-is a violation if they began with different data, or if each has committed entries already.
+Histories are not read from the server's identities, which a broken server could get wrong. Each
+directory begins one of its own, and a Raft message makes one of the sender's and the receiver's.
+That is a violation if they began with different data, or if each has committed entries already.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -64,7 +64,10 @@ class Directory:
     last_index: int = 0
     """Of its durable log."""
     has_spoken: bool = False
-    """Whether a member has received a Raft message from it."""
+    """Whether a member has received a Raft message from it, with a whole vote behind it."""
+    is_provisional: Callable[[], bool] = lambda: False
+    """Whether its process says that it has half a vote. The id is then not yet taken over, and the
+    checks of what members apply and read show whether that holds."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -107,7 +110,7 @@ class Truth:
                 f"{sender.name} and {heard[-1].name} speak for one member at once, to"
                 f" {receiver.name}"
             )
-        if not sender.directory.has_spoken:
+        if not sender.directory.has_spoken and not sender.directory.is_provisional():
             sender.directory.has_spoken = True
             _take_over(sender, message.from_)
 

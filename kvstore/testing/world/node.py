@@ -217,11 +217,13 @@ class Node:
         self.process = Process()
         self.up = False
         self.gone = False
-        """Removed and stopped, or its disk is lost: it never starts again."""
+        """Removed and stopped, or its machine has failed: nothing starts or mends it."""
         self.joins = False
         """It has joined by itself (``--join``), and does not vote yet."""
         self.published = False
         """Its life has announced itself to the cluster."""
+        self.has_served = False
+        """Any of its lives has."""
         self.stopping = False
         """It is ending as it should; see `terminate`."""
         self.commit_s = COMMIT_S
@@ -379,7 +381,7 @@ class Node:
         await self.server.work()
         if self.around.http2:
             await listener.start()
-        self.published = True
+        self.published = self.has_served = True
         self.server.serving = True
 
     async def _end_when_stopping(self) -> None:

@@ -1,0 +1,68 @@
+"""Mistakes in the middle of a repair, while the members disagree on who votes."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+from jepsen.sim.mistakes import upkeep
+from jepsen.sim.mistakes.episodes import ACT_S, grow_to
+from jepsen.sim.mistakes.host import Host
+from jepsen.sim.mistakes.site import Site, initial_cluster, set_flags
+from kvstore.pb import rpc_pb2
+from raft import CONF_CHANGE, Message
+
+
+async def second_newcomer(site: Site) -> None:
+    """A voter is added, and another is removed, but some members do not hear that this is
+    committed. The new voter starts beside the others, and then again on an empty disk beside them.
+    """
+    await grow_to(site, 3)
+    host, twin = await upkeep.newcomer(site), site.new_host()
+    await upkeep.announce(site, host, "voter")
+    await site.settle()
+    twin.command = host.command
+    leader, *followers = sorted(site.shuffled(site.members), key=_follows)
+    leaving = site.random.choice(followers)
+    leaving_id = leaving.parts.member.raft.id
+    behind = [each for each in followers if site.chance(0.85)]
+    ahead = [each for each in site.members if each not in behind]
+
+    def deafen(member: Host, message: Message) -> None:
+        if any(kind == CONF_CHANGE for _, kind, _ in message.entries):
+            site.hosts.links.cut(leader.id, member.id)
+
+    for each in behind:
+        each.on_message = partial(deafen, each)
+    await site.ask(leader, "Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=leaving_id))
+    for each in behind:
+        each.on_message = lambda message: None
+
+    site.isolate(ahead)
+    host.start()
+    await site.until(lambda: _is_admitted(host) or not host.runs, ACT_S)
+    site.hosts.links.heal()
+    site.isolate([*ahead, host])
+    await asyncio.sleep(site.random.uniform(0.0, ACT_S))
+    if site.chance():
+        host.kill()
+    twin.start()
+    await asyncio.sleep(2 * ACT_S)
+    await site.disturb(ACT_S / 2, host, twin)
+
+    site.members.remove(leaving)
+    for each in (leaving, host, twin, *site.members):
+        each.start()
+    await upkeep.remove_id(site, leaving_id)
+    leaving.kill()
+    twin.kill()
+    set_flags(host, initial_cluster=initial_cluster([*site.members, host]))
+    await upkeep.admit(site, host, twin)
+
+
+def _follows(host: Host) -> bool:
+    return not host.parts.member.is_leader
+
+
+def _is_admitted(host: Host) -> bool:
+    return host.up and host.parts.identities is not None and host.parts.identities.admitted.is_set()

@@ -1,0 +1,110 @@
+"""Members that fail and stay so, and the rule for when the others must serve all the same.
+
+A failure outlasts the other faults. It is final if the member is removed meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from random import Random
+from typing import Final
+
+from jepsen.sim.checks import Checks
+from jepsen.sim.faults import repair
+from kvstore.testing.world.loop import Loop
+from kvstore.testing.world.node import Node
+
+KINDS: Final = ("is dead", "is frozen", "has a hanging disk", "has a failing disk")
+LASTS_S: Final = (5.0, 20.0)
+"""Shortest and longest failure, unless the faults end first. A cluster that has lost its quorum
+tests little, so it gets its members back."""
+FOREVER_S: Final = 1e9
+
+
+class Outages:
+    """The members that have failed."""
+
+    def __init__(self, loop: Loop, checks: Checks, random: Random, slower: float) -> None:
+        """Args: slower: see `Surroundings`."""
+        self.failed: list[Node] = []
+        self.are_lasting = False
+        """Whether the failures now wait for `end`."""
+        self._loop = loop
+        self._checks = checks
+        self._random = random
+        self._slower = slower
+
+    def begin(self) -> None:
+        """Let a member fail, unless half of the voters would then have failed."""
+        checks = self._checks
+        failed = sum(node.id in checks.cluster.members for node in self.failed)
+        running = [node for node in checks.members() if node.up]
+        if running and 2 * (failed + 1) < len(checks.cluster.voters()):
+            node = self._random.choice(running)
+            self.fail(node, self._random.choice(KINDS))
+            seconds = self._random.uniform(*LASTS_S) * self._slower
+            self._loop.after(seconds, f"{node.name} may be repaired", lambda: self._expire(node))
+
+    def fail(self, node: Node, kind: str) -> None:
+        """Let a running member fail in one of the `KINDS`."""
+        self._checks.count(f"member {kind}")
+        self._loop.trace(f"{node.name} {kind}")
+        self.failed.append(node)
+        node.gone = True
+        if kind == "is dead":
+            node.crash()
+        elif kind == "is frozen":
+            node.pause(FOREVER_S)
+        elif kind == "has a hanging disk":
+            node.disk.stuck_until = self._loop.now + FOREVER_S
+        else:
+            node.disk.failing = "fsync failed"
+
+    def end(self) -> None:
+        """Repair the failed members that have not been removed."""
+        self.are_lasting = False
+        for node in list(self.failed):
+            self._expire(node)
+
+    def _expire(self, node: Node) -> None:
+        if self.are_lasting or node not in self.failed:
+            return
+        self.failed.remove(node)
+        if node.up:
+            node.crash()
+        if node.id in self._checks.cluster.removed:
+            self._checks.count("failed member removed")
+        else:
+            node.gone = False
+            repair(node)
+
+    def find_electable(self, *, identities: bool) -> Node | None:
+        """Return a member that the intact ones must be able to elect, by Raft's rules.
+
+        A removed member that has exited counts too, because it must not leave while it is needed.
+        The one exception is that of the manual: a member that has never served has half a vote.
+        """
+        checks = self._checks
+        intact = [node for node in checks.nodes if node not in self.failed]
+        committed = {info.id for info in checks.cluster.voters()}
+        found = None
+        for node in (each for each in checks.members() if each.up):
+            log, voters = node.member.raft.log, node.member.raft.conf_state.voters
+            ayes = [
+                each
+                for each in intact
+                if each.member.raft.log.is_up_to_date(log.last_index, log.last_term)
+            ]
+            running = [each for each in intact if each.up]
+            if node.id in voters and _is_quorum(ayes, voters) and _is_quorum(running, committed):
+                found = node
+                halved = _is_quorum(ayes, voters, True) and _is_quorum(running, committed, True)
+                if halved or not identities:
+                    return node
+        checks.count("a quorum waits for a first start" if found else "no quorum runs")
+        return None
+
+
+def _is_quorum(nodes: Iterable[Node], voters: Collection[int], halves: bool = False) -> bool:
+    votes = sum(0.5 if halves and not node.has_served else 1 for node in nodes if node.id in voters)
+    return 2 * votes > len(voters)
