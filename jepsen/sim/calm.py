@@ -40,6 +40,8 @@ class Calm:
         for _ in range(BURSTS):
             if self._puts_succeed():
                 break
+        else:
+            raise Violation(f"{BURSTS} bursts of puts in a row are disturbed without a fault")
         check_lease_bounds(self._loop, self._checks)
         # A change still under way may have added a voter, which cannot lead before it is there.
         self._within(READY_S, self._absent)

@@ -273,7 +273,7 @@ def _check_and_open(
     member_id = metadata.member_id
     if metadata.cluster_id != cluster.cluster_id:
         raise DataDirError(f"{path} belongs to another cluster than the log in {wal_dir}")
-    if problem := _mismatch(applied, recovered, wal_dir):
+    if problem := log_mismatch(applied, recovered, wal_dir):
         # The advice to go on from this database would be wrong if the real one is not mounted.
         stored = identity_file.load(snap_dir)
         identity_file.check_founding(config, snap_dir, stored, metadata.directory)
@@ -284,7 +284,7 @@ def _check_and_open(
     return State(member_id, cluster, backend, snap_dir, recovered, applied, False, contents), wal
 
 
-def _mismatch(applied: SnapshotMeta, recovered: Recovered, wal_dir: Path) -> str:
+def log_mismatch(applied: SnapshotMeta, recovered: Recovered, wal_dir: Path) -> str:
     """Return why the log lacks the entry that the database has applied last, "" if it has it."""
     start, entries = recovered.snapshot, recovered.entries
     count = applied.index - start.index

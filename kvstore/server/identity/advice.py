@@ -270,7 +270,10 @@ def not_admitted(own: Identity, cluster_exists: bool, others_serve: bool) -> str
             f"waiting for member {own.pledge[0]:x} to found the cluster. If it is gone for good,"
             " move this data directory aside, restore it again if it was restored, and restart"
         )
-    return "waiting for a majority of --initial-cluster, to found the cluster. Start the others"
+    return (
+        "waiting for a majority of --initial-cluster, to found the cluster. Start the others. If"
+        " they run, check the network and follow their logs"
+    )
 
 
 def moved(view: View, others_serve: bool) -> str:

@@ -132,7 +132,8 @@ def bootstrapped(
 def joining(cluster: Cluster) -> tuple[MemoryBackend, LogState]:
     """The backend and log of a member that joins a cluster, of which it has been told."""
     backend = MemoryBackend()
-    Cluster.write(backend, cluster.cluster_id, cluster.members.values())
+    members = [replace(info, claim=None) for info in cluster.members.values()]
+    Cluster.write(backend, cluster.cluster_id, members)
     store_format(backend)
     store_applied(backend, SnapshotMeta())
     backend.commit()
@@ -337,11 +338,9 @@ class Node:
                 assert applied is not None
         self.files.clear()
         self.on_snapshot_logged = self.on_log_released = _nothing
-        last = recovered.snapshot.index + len(recovered.entries)
-        if not recovered.snapshot.index <= applied.index <= last:
+        if problem := datadir.log_mismatch(applied, recovered, Path("wal")):
             raise Violation(
-                f"{self.name} cannot start: its backend is at {applied.index}, its log"
-                f" {recovered.snapshot.index} to {last}"
+                f"{self.name} cannot start: its backend is at {applied.index}, {problem}"
             )
         cluster = Cluster.load(self.backend)
         assert cluster is not None

@@ -1,9 +1,12 @@
 """A repair never stops the cluster for good, with real members."""
 
 import shutil
+from dataclasses import replace
 
 import pytest
 
+from kvstore.server.bootstrap import identity_file
+from kvstore.server.members.ids import compute_member_id
 from tests.harness.hosts import VOTES, WAIT_S, add_voter
 from tests.harness.linux import only_on_linux
 from tests.harness.repairs import remove_failing_member, remove_leader_of_two_and_crash
@@ -50,3 +53,17 @@ def test_the_advice_ends_the_wait_of_a_first_start_and_keeps_every_write(hosts):
     m3.unmount()
 
     assert m3.join(m1).logs(VOTES).client.value("paid") == "yes"
+
+
+@pytest.mark.long
+def test_the_advice_ends_the_wait_for_a_founder_that_was_lost_during_the_founding(hosts):
+    lost, m2, m3 = hosts.founders(3)
+    m2.start().logs("serving peer traffic").stop()
+    snap_dir = m2.data_dir / "member" / "snap"
+    pledge = compute_member_id((lost.peer_url,), "etcd-cluster"), 1
+    identity_file.save(snap_dir, replace(identity_file.load(snap_dir), pledge=pledge))
+    m2.start(), m3.start().logs("follow their logs")
+
+    m2.logs("move this data directory aside").unmount()
+
+    assert m2.start().serves().client.put("k", "v")
