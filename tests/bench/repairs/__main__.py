@@ -81,6 +81,7 @@ def summary(judged: Mapping[Procedure, Outcomes], servers: Sequence[str]) -> str
             f"{server}: {sum(result.endswith(': ok') for result in changes)} of {len(changes)}"
             f" changes acknowledged; down with a quorum:"
             f" {sum(each.failed and not each.recovered for each in outcomes)};"
+            f" waited for a first start: {sum(each.advice_worked for each in outcomes)};"
             f" lost a write: {sum(bool(each.missing) for each in outcomes)}"
         )
     return "\n".join(lines)

@@ -58,6 +58,10 @@ class Fleet:
         """The members that run and are not frozen."""
         return {i for i, member in enumerate(self.cluster.members) if member.active}
 
+    def log(self, number: int) -> str:
+        """Return what all processes of a started member have logged."""
+        return self.cluster.members[number].log_path.read_text(errors="replace")
+
     def launch(self, number: int) -> None:
         """Start a founder with the founders' list, and any other member with a reported one."""
         is_founder = number in self.founders

@@ -27,11 +27,14 @@ class Quorum(StrEnum):
     """Whether the members with intact data are a majority of the voters."""
 
     PRESENT = "a quorum runs"
+    FIRST_START = "the quorum needs the whole vote of a member that has never served"
     ABSENT = "no quorum runs"
     DISPUTED = "the lists disagree on whether a quorum runs"
 
 
-def find_quorum(lists: Mapping[int, MemberList], lost: Set[int], removed: Set[int]) -> Quorum:
+def find_quorum(
+    lists: Mapping[int, MemberList], lost: Set[int], removed: Set[int], new: Set[int] = frozenset()
+) -> Quorum:
     """Judge by the member lists whether a quorum runs.
 
     Every member that is not lost counts, even if it exits at each start. Otherwise a server could
@@ -41,20 +44,24 @@ def find_quorum(lists: Mapping[int, MemberList], lost: Set[int], removed: Set[in
         lists: member -> its list.
         removed: the members whose removal has committed. One that is still listed helps to elect a
             leader, but the others must be a quorum without it afterwards.
+        new: the members that have never served. The manual gives them half a vote.
     """
 
-    def has_majority(voters: Set[int]) -> bool:
-        return 2 * len(voters - lost) > len(voters)
+    def has_majority(listed: MemberList, halved: Set[int]) -> bool:
+        return all(
+            2 * len(voters - lost) - len(voters & halved - lost) > len(voters)
+            for voters in (listed.voters, listed.voters - removed)
+        )
 
     # Nobody updates the list of a removed member.
-    current = [listed for member, listed in lists.items() if member not in removed]
-    answers = {
-        has_majority(listed.voters) and has_majority(listed.voters - removed)
-        for listed in current or lists.values()
-    }
+    current = [listed for i, listed in lists.items() if i not in removed] or list(lists.values())
+    answers = {has_majority(listed, halved=set()) for listed in current}
     if len(answers) > 1:
         return Quorum.DISPUTED
-    return Quorum.PRESENT if True in answers else Quorum.ABSENT
+    if True not in answers:
+        return Quorum.ABSENT
+    needs_first_start = not all(has_majority(listed, halved=new) for listed in current)
+    return Quorum.FIRST_START if needs_first_start else Quorum.PRESENT
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +73,7 @@ class Outcome:
         missing: the acknowledged keys that this read lacked.
         steps: the result of each step.
         members: the final state and member list of each member.
+        advice_worked: it waited for a first start, and served after the step that its logs named.
     """
 
     recovered: bool
@@ -73,15 +81,19 @@ class Outcome:
     missing: list[str] = field(default_factory=list)
     steps: list[str] = field(default_factory=list)
     members: list[str] = field(default_factory=list)
+    advice_worked: bool = False
 
     @property
     def failed(self) -> bool:
         """Whether the server lost a write, or stayed down although a quorum ran."""
-        return bool(self.missing) or (not self.recovered and self.quorum is Quorum.PRESENT)
+        must_serve = self.quorum in (Quorum.PRESENT, Quorum.FIRST_START)
+        return bool(self.missing) or (must_serve and not (self.recovered or self.advice_worked))
 
     def __str__(self) -> str:
         if self.missing:
             return f"lost the acknowledged keys {', '.join(self.missing)}"
+        if self.advice_worked:
+            return f"waited, because {self.quorum}; its advice kept every write"
         return "recovered" if self.recovered else f"down, {self.quorum}"
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import signal
 import time
 from collections import Counter
@@ -11,6 +12,7 @@ import grpc
 
 from tests.bench.repairs.fleet import ASK_S, Fleet
 from tests.bench.repairs.outcome import MemberList, Outcome, Quorum, find_quorum
+from tests.harness.hosts import READY
 
 RECOVERY_S = 45.0
 """Time to recover. It begins anew while a member starts or serves, or a list changes."""
@@ -21,6 +23,7 @@ MAX_WAIT_S = 180.0
 STEADY_S = 2.0
 """A cluster must serve twice, this far apart, because a removed member exits only later."""
 POLL_S = 0.3
+FORCE_ADVICE = re.compile(r"log ends at term (\d+), index (\d+).*--force-new-cluster")
 
 
 class _Supervisor:
@@ -74,8 +77,31 @@ def await_recovery(fleet: Fleet, steps: list[str]) -> Outcome:
             is_decided = bool(missing) or now > serving_since + STEADY_S
         if is_decided:
             members = [_describe(fleet, i, lists, supervisor.exited) for i in sorted(fleet.started)]
-            return Outcome(missing is not None, quorum, sorted(missing or ()), steps, members)
+            recovered = missing is not None
+            if not recovered and quorum is Quorum.FIRST_START:
+                missing = _follow_advice(fleet)
+            advice_worked = not recovered and missing is not None
+            return Outcome(recovered, quorum, sorted(missing or ()), steps, members, advice_worked)
         time.sleep(POLL_S)
+
+
+def _follow_advice(fleet: Fleet) -> set[str] | None:
+    """Force a new cluster from the member that has the newest data, if the logs say so. Return the
+    acknowledged keys that it lacks, or None if that fails."""
+    logs = {i: fleet.log(i) for i in fleet.running}
+    ends = {i: found[-1] for i, text in logs.items() if (found := FORCE_ADVICE.findall(text))}
+    if not ends:
+        return None
+    for number in fleet.running:
+        fleet.cluster.members[number].kill()
+    newest = max(ends, key=lambda number: tuple(map(int, ends[number])))
+    fleet.cluster.launch(newest, "--force-new-cluster")
+    deadline = time.monotonic() + MAX_WAIT_S
+    while (missing := _missing_keys(fleet)) is None and fleet.running:
+        if time.monotonic() > deadline:
+            break
+        time.sleep(POLL_S)
+    return missing
 
 
 def _missing_keys(fleet: Fleet) -> set[str] | None:
@@ -94,7 +120,8 @@ def _quorum(fleet: Fleet, lists: dict[int, MemberList], exited: set[int]) -> Quo
     removed = {i for i, acknowledged in fleet.removals.items() if acknowledged or i in exited}
     # A member that has stopped answering must not excuse the cluster, so its last list counts.
     earlier = {i: listed for i, listed in fleet.lists.items() if i not in fleet.lost}
-    return find_quorum(lists or earlier, fleet.lost, removed)
+    new = {i for i in fleet.started if READY not in fleet.log(i)}
+    return find_quorum(lists or earlier, fleet.lost, removed, new)
 
 
 def _describe(fleet: Fleet, number: int, lists: dict[int, MemberList], exited: set[int]) -> str:

@@ -53,6 +53,14 @@ def test_staying_down_is_a_failure_only_if_the_intact_voters_are_a_quorum(
     assert not Outcome(recovered=True, quorum=quorum).failed
 
 
+@pytest.mark.parametrize(("size", "may_wait"), [(3, True), (4, False), (5, False)])
+def test_only_a_bare_odd_majority_may_wait_for_a_first_start(size, may_wait):
+    quorum = find_quorum({0: voters(*range(size))}, lost={1}, removed=set(), new={2})
+
+    assert quorum is (Quorum.FIRST_START if may_wait else Quorum.PRESENT)
+    assert Outcome(recovered=False, quorum=quorum).failed
+
+
 @pytest.mark.medium
 def test_a_lost_write_is_a_failure_although_the_cluster_serves(tmp_path):
     with Cluster(1, tmp_path) as cluster:
@@ -79,5 +87,5 @@ def test_a_cluster_serves_again_after_a_drawn_repair(seed, tmp_path):
     """A crash after removing one of two voters, and a removal that meets a failing disk."""
     outcome = run_trial(draw(seed), PROGRAM, tmp_path)
 
-    assert outcome.recovered or outcome.quorum is Quorum.ABSENT, outcome.members
+    assert outcome.recovered or outcome.advice_worked or outcome.quorum is Quorum.ABSENT, outcome
     assert not outcome.missing
