@@ -62,11 +62,17 @@ def scan_logs(cluster: Cluster, done: Sequence[Done], ended: Sequence[Finding]) 
     return Verdict("logs", validity, len(cluster.members), findings)
 
 
-def faults_found(done: Sequence[Done]) -> list[Verdict]:
-    """Return the verdict on what faults checked themselves, such as snapshots, if they did."""
+def faults_found(done: Sequence[Done], unfinished: str = "") -> list[Verdict]:
+    """Return the verdict on what faults checked themselves, such as snapshots, if they did.
+
+    Args:
+        unfinished: why a fault did not work. Without a finding, the verdict is then unknown.
+    """
     findings = [finding for fault in done for finding in fault.findings]
     checked = sum(fault.checked for fault in done)
-    if not (findings or checked):
+    if not (findings or checked or unfinished):
         return []
-    validity = Validity.INVALID if findings else Validity.VALID
-    return [Verdict("faults", validity, checked, findings)]
+    validity = Validity.UNKNOWN if unfinished else Validity.VALID
+    verdict = Verdict("faults", validity, checked, note=unfinished)
+    verdict.add(findings)
+    return [verdict]

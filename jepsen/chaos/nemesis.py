@@ -15,7 +15,7 @@ from typing import Any, Final
 import grpc
 
 from jepsen.chaos.faults import Done, Fault, cluster_options
-from jepsen.chaos.faults.base import NothingToHit
+from jepsen.chaos.faults.base import ChangeStuck, NoLeader, NothingToHit, all_running
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.recorder import Recorder
 from jepsen.verdict import Finding, Verdict
@@ -30,10 +30,11 @@ from kvstore.testing.recording.records import Validity
 from kvstore.testing.rpc_errors import needs_login
 
 RECOVERY_S: Final = 60.0
-"""Time in which every member must serve again after healing."""
+"""Time in which every member must serve again after a fault, and after healing."""
 FIRST_HIT_S: Final = 4.0
 """Extra time for a fault on calls that has hit none: some programs call rarely."""
 ENDED: Final = "a member ended by itself"
+NO_RECOVERY: Final = "no recovery"
 _NOT_DONE: Final = (
     NotInTime,
     MemberEnded,
@@ -79,8 +80,10 @@ class Nemesis:
         injected: the record of each, with `current`, the one that has not ended, if any.
         has_begun: `current` is in force, and no longer waits for its moment.
         ended: findings about members that ended by themselves.
+        outages: findings about members that did not serve again after a fault.
         left_out: fault -> why it cannot be injected here.
         errors: fault -> why it last failed to begin or end.
+        unfinished: the first fault that failed and did not merely miss, with the cause.
         stop: set it to end the current fault early.
     """
 
@@ -97,8 +100,10 @@ class Nemesis:
         self.current: records.Fault | None = None
         self.has_begun = False
         self.ended: list[Finding] = []
+        self.outages: list[Finding] = []
         self.left_out: dict[str, str] = {}
         self.errors: dict[str, str] = {}
+        self.unfinished = ""
         self.stop = asyncio.Event()
         self._cluster = cluster
         self._recorder = recorder
@@ -153,10 +158,19 @@ class Nemesis:
         self.done.append(done)
         if not self.stop.is_set():
             self._progress.fault(f"recovering from {fault.name}")
-            with contextlib.suppress(NotInTime, MemberEnded):  # `recover` checks again
-                await asyncio.to_thread(self._cluster.wait_ready)
+            await self._await_service(fault)
             self._progress.fault("")
         return record
+
+    async def _await_service(self, fault: Fault) -> None:
+        """Wait until the members serve. Record an outage now, as the next fault might mend it."""
+        try:
+            await asyncio.to_thread(self._cluster.wait_ready, timeout_s=RECOVERY_S)
+        except (NotInTime, MemberEnded) as error:
+            if all_running(self._cluster):  # else `_look_for_ends` reports the cause
+                text = f"after {fault.name}, {error}"
+                self.outages.append(Finding(NO_RECOVERY, text))
+                self._progress.say(f"           {NO_RECOVERY} {text}")
 
     async def _hold(self, fault: Fault, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
@@ -167,14 +181,16 @@ class Nemesis:
                     await asyncio.sleep(POLL_S)
 
     async def recover(self) -> list[Verdict]:
-        """Heal everything, and return the verdict on whether every member serves again."""
+        """Heal everything, and return the verdict on whether the members always served again."""
         self._look_for_ends()
         await asyncio.to_thread(self._heal)
+        findings = list(self.outages)
         try:
             await asyncio.to_thread(self._cluster.wait_ready, timeout_s=RECOVERY_S)
         except (NotInTime, MemberEnded) as error:
-            finding = Finding("no recovery", str(error))
-            return [Verdict("recovery", Validity.INVALID, 0, [finding])]
+            findings.append(Finding(NO_RECOVERY, str(error)))
+        if findings:
+            return [Verdict("recovery", Validity.INVALID, 0, findings)]
         return [Verdict("recovery", Validity.VALID, len(self._cluster.numbers))]
 
     async def _failed(self, fault: Fault, done: Done, error: Exception) -> None:
@@ -182,11 +198,15 @@ class Nemesis:
             done.findings.append(Finding("unreadable files", str(error)))
         elif isinstance(error, MemberEnded):  # not one that the fault expected
             done.findings.append(Finding(ENDED, str(error)))
+        elif isinstance(error, ChangeStuck):
+            done.findings.append(Finding("membership change stuck", str(error)))
         why = str(error).partition("\n")[0]
         if isinstance(error, grpc.Call):
             login = "; give root the password 'root', or use --user" if _no_root(error) else ""
             why = f"{error.details()}{login}"
         self.errors[fault.name] = why
+        if not isinstance(error, NoLeader | FaultMissed):  # `judging.worth` weighs misses
+            self.unfinished = self.unfinished or f"{fault.name} did not work: {why}"
         done.detail = f"{done.detail} did not work: {why}".strip()
         self._progress.say(f"           {fault.name}: {done.detail}")
         self._look_for_ends(done.targets if fault.ends_members else ())

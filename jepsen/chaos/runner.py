@@ -4,7 +4,8 @@
     -> last reads -> check the history, compare the members' hashes, scan their logs
 
 A run that proved nothing is unknown, never valid: too few operations succeeded, or a fault never
-had an effect.
+had an effect or did not work. No fault follows one that did not work: a member may be missing, and
+the next fault could then destroy the quorum of a correct server.
 """
 
 from __future__ import annotations
@@ -202,10 +203,12 @@ class _Run:
         await self._pause()
         if self.plan.in_order:
             for kind in kinds:
+                if self.nemesis.unfinished:
+                    break
                 await self._one_fault(kind)
                 await self._pause()
             return
-        while kinds and loop.time() < end:
+        while kinds and loop.time() < end and not self.nemesis.unfinished:
             if not queue:  # every kind once before any is repeated
                 queue = shuffled(kinds, self.random)
             await self._one_fault(queue.pop())
@@ -222,7 +225,8 @@ class _Run:
 
     def _judge(self) -> list[Verdict]:
         done = self.nemesis.done
-        looks = [scan_logs(self.cluster, done, self.nemesis.ended), *faults_found(done)]
+        looks = [scan_logs(self.cluster, done, self.nemesis.ended)]
+        looks += faults_found(done, self.nemesis.unfinished)
         if self.plan.faults and not done:
             looks.append(Verdict("faults", Validity.UNKNOWN, note="no requested fault came"))
         return [*looks, *judge(self.recorder.records, self.workloads)]

@@ -8,11 +8,11 @@ from typing import Final
 from jepsen.chaos.faults import ALL_FAULTS
 
 CHECKS: Final = {
-    "recovery": "every member served again after the faults were healed",
+    "recovery": "every member served again after each fault",
     "clients": "every client got its last answer after the faults were healed",
     "hashes": "members at the same revision hold the same data",
     "logs": "no member crashed or ended by itself",
-    "faults": "snapshots restored correctly, and damaged members served no bad data",
+    "faults": "members joined, left and stopped, snapshots restored, and no damage was served",
     "worth": "the run proved something: enough operations succeeded, and the faults hit",
     "monotonic": "the revision in the answers never went back",
     "durability": "every acknowledged write is on every member at the end",

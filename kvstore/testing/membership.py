@@ -64,6 +64,16 @@ def promote(cluster: Cluster, number: int, timeout_s: float) -> None:
 def remove(cluster: Cluster, number: int, timeout_s: float) -> None:
     """Remove a member. Its process ends by itself, or is killed after a while."""
     member = cluster.members[number]
+    unlist(cluster, number, timeout_s)
+    with contextlib.suppress(NotInTime):
+        if member.process is not None:
+            member.wait_exit()
+    member.kill()
+
+
+def unlist(cluster: Cluster, number: int, timeout_s: float) -> None:
+    """Remove a member from the member list, and leave its process alone."""
+    member = cluster.members[number]
 
     def removed() -> bool:
         found = _id_of(cluster, number)
@@ -74,10 +84,6 @@ def remove(cluster: Cluster, number: int, timeout_s: float) -> None:
 
     retry(removed, timeout_s, f"{member.name} is removed")
     member.removed = True
-    with contextlib.suppress(NotInTime):
-        if member.process is not None:
-            member.wait_exit()
-    member.kill()
 
 
 def wipe(cluster: Cluster, number: int) -> None:

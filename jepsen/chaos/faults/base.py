@@ -21,6 +21,8 @@ from kvstore.testing.recording.run import Reach
 
 LEADER_S: Final = 5.0
 """How long a fault that targets the leader waits for one."""
+EXIT_S: Final = 60.0
+"""Time in which a member must end after SIGTERM or its removal. A removed one may stay for 30 s."""
 SERVED: Final = "it served"
 
 
@@ -45,6 +47,14 @@ class Done:
 
 class NothingToHit(Exception):
     """The clients have nothing that a fault needs, such as a lease."""
+
+
+class NoLeader(NotInTime):
+    """No member led when a fault needed one, so the fault changed nothing."""
+
+
+class ChangeStuck(NotInTime):
+    """A membership change ran out of time although every member was running."""
 
 
 class Fault(ABC):
@@ -126,8 +136,11 @@ class Fault(ABC):
         return self.random.sample(self.up(), max(1, (len(self.cluster.numbers) - 1) // 2))
 
     def leader(self) -> int:
-        """Return the leader. Raises NotInTime if there is none, so the fault does not happen."""
-        return self.cluster.leader(timeout_s=LEADER_S)
+        """Return the leader. Raises NoLeader if there is none, so the fault does not happen."""
+        try:
+            return self.cluster.leader(timeout_s=LEADER_S)
+        except NotInTime as error:
+            raise NoLeader(str(error)) from error
 
     def start_ended(self, *numbers: int) -> None:
         """Start those of these members that do not run."""
@@ -168,6 +181,11 @@ class Excuse:
 def runs_kvstore(cluster: Cluster) -> bool:
     """Return whether the members run this package, or a mutant of it."""
     return "kvstore" in cluster.program or "jepsen.mutants" in cluster.program
+
+
+def all_running(cluster: Cluster) -> bool:
+    """Return whether every member that belongs to the cluster has a process."""
+    return all(cluster.members[number].running for number in cluster.numbers)
 
 
 def fewer_than_three(cluster: Cluster) -> str:

@@ -4,13 +4,50 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections.abc import Iterator
 
-from jepsen.chaos.faults.base import Done, Fault, fewer_than_three
-from kvstore.testing import Cluster, membership
+from jepsen.chaos.faults.base import (
+    EXIT_S,
+    ChangeStuck,
+    Done,
+    Fault,
+    all_running,
+    fewer_than_three,
+)
+from jepsen.verdict import Finding
+from kvstore.testing import Cluster, NotInTime, membership
 from kvstore.testing.processes import PROGRAM
 
 JOIN_S = 4.0
 """About the time that a member needs to replace itself."""
+
+
+@contextlib.contextmanager
+def _must_complete(cluster: Cluster) -> Iterator[None]:
+    """Raise ChangeStuck for a change that the cluster had every member and the full time for."""
+    began = time.monotonic()
+    try:
+        yield
+    except NotInTime as error:
+        # No member is started during a wait, so one that runs now has run throughout.
+        if all_running(cluster) and time.monotonic() - began >= membership.CHANGE_S:
+            raise ChangeStuck(str(error)) from error
+        raise
+
+
+def _remove(fault: Fault, number: int, done: Done) -> None:
+    """Remove a running member, and check that it ends by itself."""
+    cluster, member = fault.cluster, fault.cluster.members[number]
+    with _must_complete(cluster):
+        membership.unlist(cluster, number, membership.CHANGE_S)
+    try:
+        # It may stay while no voter answers, so its time counts only once they serve.
+        cluster.wait_ready(timeout_s=membership.CHANGE_S)
+        if not fault.ends(number, EXIT_S):
+            text = f"{member.name} still ran {EXIT_S:g} s after its removal"
+            done.findings.append(Finding("removed member runs on", text))
+    finally:
+        member.kill()
 
 
 class AddMember(Fault):
@@ -21,9 +58,11 @@ class AddMember(Fault):
     ends_members = True
 
     def begin(self) -> Done:
-        self._added = self.cluster.add_member(learner=True)
+        with _must_complete(self.cluster):
+            self._added = self.cluster.add_member(learner=True)
         try:
-            self.cluster.promote_member(self._added)
+            with _must_complete(self.cluster):
+                self.cluster.promote_member(self._added)
         except Exception:
             with contextlib.suppress(Exception):  # report the error of the promotion, not this one
                 self.cluster.remove_member(self._added)
@@ -33,7 +72,7 @@ class AddMember(Fault):
         return done
 
     def end(self, done: Done) -> None:
-        self.cluster.remove_member(self._added)
+        _remove(self, self._added, done)
         done.effect += 1
 
 
@@ -52,12 +91,13 @@ class RemoveMember(Fault):
         leads = self.random.random() < 0.5
         self._victim = self.leader() if leads else self.random.choice(self.up())
         done = self.hits(self._victim)
-        self.cluster.remove_member(self._victim)
+        _remove(self, self._victim, done)
         done.effect = 1
         return done
 
     def end(self, done: Done) -> None:
-        self.cluster.replace_member(self._victim)
+        with _must_complete(self.cluster):
+            self.cluster.replace_member(self._victim)
         done.effect += 1
 
 
@@ -80,9 +120,10 @@ class ReplaceMember(Fault):
 
     def end(self, done: Done) -> None:
         learner = self.random.random() < 0.5
-        self.cluster.replace_member(self._victim, learner=learner)
-        if learner:
-            self.cluster.promote_member(self._victim)
+        with _must_complete(self.cluster):
+            self.cluster.replace_member(self._victim, learner=learner)
+            if learner:
+                self.cluster.promote_member(self._victim)
         done.detail = "first a learner" if learner else "a voter at once"
         done.effect += 1
 

@@ -7,7 +7,7 @@ import signal
 from abc import abstractmethod
 from typing import Final
 
-from jepsen.chaos.faults.base import Done, Fault
+from jepsen.chaos.faults.base import EXIT_S, Done, Fault
 from jepsen.verdict import Finding
 from kvstore.testing import NotInTime
 
@@ -80,12 +80,16 @@ class Terminate(Fault):
     def begin(self) -> Done:
         self._victim = self.random.choice(self.up())
         done = self.hits(self._victim)
-        with contextlib.suppress(NotInTime):  # a member that does not end in time was not hit
-            code = self.cluster.stop(self._victim)
-            done.effect = 1
-            if code not in GRACEFUL:
-                text = f"{done.targets[0]} ended with {code} at SIGTERM"
-                done.findings.append(Finding("no graceful end", text))
+        try:
+            code = self.cluster.stop(self._victim, EXIT_S)
+            wrong = "" if code in GRACEFUL else f"ended with {code} at SIGTERM"
+        except NotInTime:
+            # This raises too if a wrapper keeps signals from the server, which is then not blamed.
+            self.cluster.members[self._victim].kill()
+            wrong = f"still ran {EXIT_S:g} s after SIGTERM"
+        done.effect = 1
+        if wrong:
+            done.findings.append(Finding("no graceful end", f"{done.targets[0]} {wrong}"))
         return done
 
     def end(self, done: Done) -> None:

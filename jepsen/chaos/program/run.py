@@ -25,6 +25,7 @@ from jepsen.chaos.program.restarts import Restarts
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.recorder import Recorder as History
 from jepsen.chaos.sampling import sample_forever
+from jepsen.verdict import Finding
 from kvstore.testing import Cluster
 from kvstore.testing.calls.activity import Activity
 from kvstore.testing.kube import faults as request_faults
@@ -152,6 +153,8 @@ class Run:
         processes = [replace(p, output=last_words.get(p.name, ())) for p in recording.processes]
         outcome.recording = replace(recording, processes=processes)
         outcome.left_out, outcome.errors = self.nemesis.left_out, self.nemesis.errors
+        if outages := self.nemesis.outages:  # the program may have failed before `heal` said so
+            outcome.untested = outcome.untested or _not_recovered(outages[0])
         findings = [
             *self.nemesis.ended,
             *(f for done in self.nemesis.done for f in done.findings),
@@ -261,8 +264,7 @@ class Run:
         self.progress.phase("healing")
         for verdict in await self.nemesis.recover():
             if verdict.validity is not Validity.VALID:
-                why = verdict.findings[0].text.partition("\n")[0]
-                raise Untested(f"the cluster did not recover ({why})")
+                raise Untested(_not_recovered(verdict.findings[0]))
         self.restarts.healing = self.now()
         return self.restarts.healing
 
@@ -313,3 +315,8 @@ class Run:
             how, advice = "made no call", f"it cannot find the command {printable(missing[-1], 80)}"
         self.fail(self.copies[0], f"the program {how} to the cluster; {advice}")
         return False
+
+
+def _not_recovered(finding: Finding) -> str:
+    why = finding.text.partition("\n")[0]
+    return f"the cluster did not recover ({why})"
