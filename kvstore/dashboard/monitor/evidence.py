@@ -69,15 +69,23 @@ def connected_but_unheard(state: ClusterState) -> set[str]:
     connected = {id_ for member in heard for id_ in _connected(member)} & _unheard(state)
     if any(member.is_kvstore for member in heard) or all(member.learner for member in heard):
         return connected
-    # etcd 3.5 goes on listing a frozen or powered-off peer as connected, so a voter's "no leader"
-    # outweighs that. But a host that rejects this client is up, and closes a dead member's sockets.
-    rejecting = {m.id for m in state.members if m.error == REFUSED or is_about_tls(m.error)}
-    return connected & rejecting
+    # etcd 3.5 goes on listing a frozen or powered-off peer as connected. So such a peer counts as
+    # down once it has been asked in vain, and a voter has no leader.
+    hung = [member for member in state.members if _may_hang(member)]
+    connected -= {member.id for member in hung}
+    unidentified = sum(not member.id for member in hung)  # endpoints, without a member list
+    return connected if len(connected) > unidentified else set()
 
 
 def may_serve_unseen(state: ClusterState) -> bool:
     """Return whether the voters that did not answer are enough for a quorum of their own."""
     return 2 * len(_unheard(state) & _voters(state)) > len(_voters(state))
+
+
+def _may_hang(member: MemberState) -> bool:
+    """A host that rejects this client is up, and would have closed a dead member's connections."""
+    rejects = member.error == REFUSED or is_about_tls(member.error)
+    return not member.answers and not rejects
 
 
 def _connected(member: MemberState) -> set[str]:

@@ -14,6 +14,8 @@ REFUSED: Final = "connection refused"
 _HINTS: Final[Mapping[str, str]] = {
     "CERTIFICATE_VERIFY_FAILED": ": --cacert must name the CA that has signed its certificate",
     "WRONG_VERSION_NUMBER": ": it does not speak TLS, which https:// or --cacert asks for",
+    "Hostname Verification": ": its certificate does not name the host in --endpoints",
+    "ALERT_BAD_CERTIFICATE": ": it wants a client certificate from its CA (--cert, --key)",
     "Unwrap failed": ": it may ask for a client certificate (--cert, --key)",
     "Socket closed": ": it may speak TLS only (--cacert), or reject the certificate (see its log)",
 }

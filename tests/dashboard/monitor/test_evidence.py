@@ -16,7 +16,7 @@ from kvstore.pb import rpc_pb2
 CALLS = frozenset({"read", "status", "list", "compare"})
 ALL = CALLS | {"metrics"}
 DISCARDS = re.compile(
-    r"--force-new-cluster|\S+ has the newest data|--join-replace|member remove \w+|alarm disarm"
+    r"--force-new-cluster|\S+ has the newest data|--join-replace|member remove \w+|Disarm it"
     r"|compaction|aside"
 )
 
@@ -152,9 +152,16 @@ def hidden(truth, withheld):
 @example(Truth("abc", "f"), dict.fromkeys("abc", ALL), TIMED_OUT)
 @example(Truth("abcde", down=frozenset("cde")), {"a": ALL}, TIMED_OUT)
 @example(Truth("abcde", other_data=frozenset("ab")), {"d": ALL, "e": ALL}, TIMED_OUT)
-@example(Truth("abc", cuts=frozenset({"ac", "bc"}), late="b"), {"a": {"list"}, "b": ALL}, REFUSED)
+@example(Truth("abc", cuts=frozenset({"ac", "bc"})), {"a": ALL, "b": ALL}, REFUSED)
 @example(
-    Truth("abc", "f", cuts=frozenset({"ac"}), newcomer="f"), {"a": {"list"}, "b": ALL}, REFUSED
+    Truth("abc", "f", down=frozenset("f"), cuts=frozenset({"ac"}), late="f"),
+    {"a": {"list"}, "b": {"list"}},
+    REFUSED,
+)
+@example(
+    Truth("abc", "f", cuts=frozenset({"ac"}), newcomer="f"),
+    {"a": {"list"}, "b": {"list"}, "f": ALL},
+    REFUSED,
 )
 def test_withheld_answers_add_no_advice_that_can_discard_data(truth, withheld, error):
     state = truth.seen(withheld, error)
@@ -182,13 +189,19 @@ def test_a_lost_quorum_gets_its_advice_even_without_a_login(truth, withheld, err
     assert ("--force-new-cluster" in discarding(state)) == is_lost == state.quorum_lost
 
 
-@pytest.mark.parametrize(("error", "kind"), [(TIMED_OUT, "quorum"), (REFUSED, "unknown")])
-def test_etcds_connection_to_a_silent_peer_counts_only_if_its_host_is_up(error, kind):
-    answers = [
-        Truth("abc", electing=True).answer(i, ALL if i != "a" else set(), error) for i in "abc"
-    ]
-    answers[0].state.is_kvstore = False
-    assert kinds(Survey(answers, []).combined(Comparison()))[0] == kind
+@pytest.mark.parametrize("withheld", [set(), CALLS], ids=["with the list", "without a login"])
+@pytest.mark.parametrize(
+    ("asked", "error", "kind"),
+    [("bc", TIMED_OUT, "quorum"), ("bc", REFUSED, "unknown"), ("b", TIMED_OUT, "unknown")],
+)
+def test_a_peer_that_etcd_lists_as_connected_is_down_only_if_it_was_asked_and_hangs(
+    withheld, asked, error, kind
+):
+    truth = Truth("abc", electing=True)
+    survivor = truth.answer("a", withheld | {"list"} if asked == "b" else withheld, "no leader")
+    survivor.state.is_kvstore = False
+    silent = [truth.answer(id_, ALL, error) for id_ in asked]
+    assert kinds(Survey([survivor, *silent], []).combined(Comparison()))[0] == kind
 
 
 @pytest.mark.parametrize("says_that_it_waits", [False, True])
@@ -199,6 +212,20 @@ def test_a_member_on_another_branch_is_replaced_only_if_it_says_that_it_waits(sa
     a.state.refused_peers, c.state.waiting = [("c", "branch")], [("c", "branch")] * c.state.answers
     state = Survey([a, b, c], []).combined(Comparison())
     assert (kinds(state), "--join-replace" in discarding(state)) == (["branch"], says_that_it_waits)
+
+
+@pytest.mark.parametrize(
+    ("down", "withheld", "removes"),
+    [("c", set(), True), ("", set(), False), ("c", {"metrics"}, False)],
+)
+def test_an_unstarted_member_is_removed_only_if_the_others_say_that_it_is_not_connected(
+    down, withheld, removes
+):
+    answers = [Truth("abc", down=frozenset(down)).answer(i, withheld, TIMED_OUT) for i in "ab"]
+    for answer in answers:
+        answer.members[2] = rpc_pb2.Member(ID=0xC)
+    state = Survey(answers, []).combined(Comparison())
+    assert (kinds(state), "member remove c" in discarding(state)) == (["unstarted"], removes)
 
 
 def test_a_member_that_waits_beside_a_quorum_does_not_pass_for_a_healthy_cluster():

@@ -89,11 +89,13 @@ def test_a_wrong_certificate_leaves_the_state_unknown(program, tmp_path):
     other = Certificates(tmp_path / "other", mutual=True).client
     with Cluster(1, tmp_path / "cluster", program=program, tls="mutual", links=False) as cluster:
         cluster.start()
-        for trusted, shown in ((other, cluster.tls), (cluster.tls, other)):
+        url, own = cluster.client_urls[0], cluster.tls
+        unnamed = url.replace("127.0.0.1", "[::ffff:127.0.0.1]")
+        for endpoint, trusted, shown in ((url, other, own), (url, own, other), (unnamed, own, own)):
             flags = f"--cacert={trusted.cacert}", f"--cert={shown.cert}", f"--key={shown.key}"
 
-            def names_tls(flags=flags):
-                state, text = reported(cluster.client_urls[0], ["down"], *flags)
+            def names_tls(endpoint=endpoint, flags=flags):
+                state, text = reported(endpoint, ["down"], *flags)
                 assert "unknown" in state["summary"] and not state["quorum_lost"]
                 return "certificate" in text and "Check the TLS flags" in text
 
