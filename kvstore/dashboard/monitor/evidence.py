@@ -11,11 +11,15 @@ members that answer look like dead ones. `may_serve_unseen` tells when they coul
 from __future__ import annotations
 
 from enum import Enum, auto
+from typing import Final
 
 from kvstore.dashboard.monitor.histories import OTHER_HISTORY
 from kvstore.dashboard.monitor.silence import REFUSED, is_about_tls
 from kvstore.dashboard.monitor.state import ClusterState, MemberState
 from kvstore.dashboard.monitor.waiting import reasons, serves_elsewhere
+
+_HALF_VOTES: Final = {None: 2, "provisional": 1}
+"""By the reason for which a voter waits. With any other, it has no vote."""
 
 
 class Quorum(Enum):
@@ -112,10 +116,10 @@ def _unheard(state: ClusterState) -> set[str]:
 
 
 def _can_elect(state: ClusterState) -> bool:
-    voters = _voters(state)
-    admitted = voters - reasons(state).keys() - _unheard(state)
+    voters, waiting = _voters(state), reasons(state)
+    halves = {id_: _HALF_VOTES.get(waiting.get(id_), 0) for id_ in voters - _unheard(state)}
     return any(
-        2 * len(admitted & {member.id, *_connected(member)}) > len(voters)
+        sum(halves.get(id_, 0) for id_ in {member.id, *_connected(member)}) > len(voters)
         for member in answering(state)
-        if member.id in admitted
+        if halves.get(member.id)
     )

@@ -19,7 +19,7 @@ BRANCH_CAUSE: Final = (
 
 
 def reasons(state: ClusterState) -> dict[str, str]:
-    """Return why members wait, by id: ``new``, ``moved`` or ``branch``."""
+    """Return why members wait, by id: ``new``, ``provisional``, ``moved`` or ``branch``."""
     serving = {member.id for member in state.members if member.serves}
     found = {id_: reason for member in state.members for id_, reason in member.waiting}
     for member in state.members:
@@ -82,7 +82,9 @@ def _text(member: MemberState, reason: str, state: ClusterState) -> str:
             " and start the right ones."
         )
     if reason == "new":
-        return f"{name} runs, and waits until the others have a quorum without it, and admit it."
+        return f"{name} runs, and waits until the others admit it. Its log says what that takes."
+    if reason == "provisional":
+        return f"{name} has only half a vote until the cluster has recorded its first start."
     if reason == "moved":
         step = (
             "Start the members that are down. If they are lost, its log names the flag that lets"

@@ -21,10 +21,12 @@ MEET_S: Final = SEEN_S * 2 / 3
 
 
 class Reason(StrEnum):
-    """Why a member does not take part. The values are labels of a metric."""
+    """Why a member does not take part in full. The values are labels of a metric."""
 
     NEW = "new"
     """Its directory has yet to be admitted."""
+    PROVISIONAL = "provisional"
+    """It takes part, but with half a vote."""
     MOVED = "moved"
     BRANCH = "branch"
     """The members that have a quorum are on another branch."""
@@ -58,6 +60,7 @@ class Waiting:
         self._patience_s = max(PATIENCE_S, ELECTIONS * election_s)
         self._heard: dict[int, tuple[Introduction, Decision, float]] = {}
         self._led_at = self._met_at = now
+        self._provisional: frozenset[int] = frozenset()
 
     def hear(self, view: View, peer: int, theirs: Introduction, decision: Decision) -> None:
         if peer in view.cluster.members:
@@ -68,7 +71,9 @@ class Waiting:
     def members(self, own_id: int) -> dict[int, Reason]:
         """Return the members that are known to wait, this one included."""
         found = {peer: _REASONS.get(decision) for peer, (_, decision, _) in self._heard.items()}
-        return {i: reason for i, reason in (found | {own_id: self.reason}).items() if i and reason}
+        found |= {own_id: self.reason}
+        halved = dict.fromkeys(self._provisional if self.advice else (), Reason.PROVISIONAL)
+        return halved | {i: reason for i, reason in found.items() if i and reason}
 
     def take_due_meeting(self, now: float) -> bool:
         """Return whether to meet the connected peers again, which may have found a quorum."""
@@ -82,7 +87,7 @@ class Waiting:
         Args:
             cluster_exists: this directory has no history, and has met data that it may need.
         """
-        now = view.now
+        now, self._provisional = view.now, view.raft.tracker.provisional
         self._heard = {i: heard for i, heard in self._heard.items() if now < heard[2] + SEEN_S}
         if view.raft.leader:
             self._led_at, self.reason, self.others_serve, self.advice = now, None, False, ""
@@ -125,6 +130,6 @@ class Waiting:
         if moved := [i for i, reason in waits if reason is Reason.MOVED and i != raft.id]:
             return None, advice.others_have_moved(moved)
         new = {i for i, reason in waits if reason is Reason.NEW} - {raft.id}
-        new = (new | raft.tracker.provisional) & set(raft.conf_state.voters)
+        new = (new | self._provisional) & set(raft.conf_state.voters)
         term, diverged = untagged(raft.log.last_term), bool(apart or other_data)
         return None, advice.no_quorum(term, raft.last_index, diverged=diverged, new=new)

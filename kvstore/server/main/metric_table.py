@@ -66,7 +66,7 @@ _SERVER: Final = {
     "kvstore_server_last_log_index": _gauge("Index of the last entry in the log."),
     "kvstore_server_last_log_term": _gauge("Term of the last entry in the log."),
     "kvstore_server_member_waiting": _gauge(
-        "1 for a member that may not take part: it is new, has moved or is on another branch.",
+        "1 for a member that waits: it is new or provisional, has moved or is on another branch.",
         *("server_id", "reason"),
     ),
     "kvstore_server_others_serve": _gauge("1 while this member waits beside others with a quorum."),

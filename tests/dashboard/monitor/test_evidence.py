@@ -241,3 +241,13 @@ def test_a_member_that_waits_beside_a_quorum_does_not_pass_for_a_healthy_cluster
 def test_a_cluster_that_serves_is_not_healthy_while_an_answer_is_missing(withheld, what):
     (problem,) = Truth("abc").seen(dict.fromkeys("abc", withheld)).problems
     assert problem.kind == "unknown" and f"{what} could not be checked" in problem.text
+
+
+@pytest.mark.parametrize(("voters", "is_lost"), [("abc", True), ("abcd", False)])
+def test_a_provisional_voter_counts_half_and_may_have_the_newest_data(voters, is_lost):
+    truth = Truth(voters, down=frozenset("c"), electing=True, newest_first="bacd")
+    answers = [truth.answer(id_, set(), TIMED_OUT) for id_ in voters]
+    answers[0].state.waiting = [("b", "provisional")]
+    state = Survey(answers, []).combined(Comparison("none", 7, [], []))
+    assert state.quorum_lost == is_lost == ("b has the newest data" in discarding(state))
+    assert any("b has only half a vote" in problem.text for problem in state.problems)

@@ -139,6 +139,15 @@ def test_listed_peers_count_as_waiting_for_as_long_as_they_keep_asking():
     assert member.waiting.members(7) == {}
 
 
+def test_a_provisional_voter_is_named_once_its_half_vote_has_elected_nobody():
+    member = Member()
+    member.raft.set_provisional([2])
+    tick(member)
+    assert member.waiting.members(1) == {}
+    assert "half a vote" in advice_after(member)
+    assert member.waiting.members(1) == {2: Reason.PROVISIONAL}
+
+
 def test_a_stranger_without_a_quorum_does_not_hide_one_that_serves():
     member = Member()
     advice_after(member, (STRANGER, Decision.ACCEPT, True), (STRANGER + 1, Decision.ACCEPT))
