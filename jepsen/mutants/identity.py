@@ -49,6 +49,15 @@ def _overlook(patch: Patches, relation: Relation) -> None:
         return Relation.UNKNOWN if found is relation else found
 
 
+def _without_half_votes(patch: Patches) -> None:
+    """Leave the grants as the only guard: they admit a new directory with a whole vote."""
+    patch.set(introductions, "offer", lambda view, member_id, claimant: 0)
+
+    @patch.around(Founding, "hear")
+    def hear(original: Any, *arguments: Any) -> Any:
+        return replace(original(*arguments), provisional=False)
+
+
 @mutant("two foundings exchange nothing", "identity", APART, hunt=during("forced-cluster"))
 def histories_not_compared(patch: Patches) -> None:
     _overlook(patch, Relation.OTHER_HISTORY)
@@ -75,7 +84,7 @@ def forced_cluster_keeps_its_history(patch: Patches) -> None:
 @mutant("a new directory waits for its claim", "identity", *TAKEOVER,
         hunt=during("early-empty-disks"))  # fmt: skip
 def new_directory_admitted_at_once(patch: Patches) -> None:
-    patch.set(Founding, "_is_admitted_by", lambda self, own, peer, theirs, history: True)
+    patch.set(Founding, "_is_admitted_by", lambda self, own, theirs, history: True)
 
 
 @mutant("a claim is committed without the claimant", "identity", *TAKEOVER,
@@ -126,9 +135,10 @@ def moved_directory_accepted_at_once(patch: Patches) -> None:
 @mutant("only an even number of voters grants an id", "identity", *TAKEOVER,
         hunt=during("early-empty-disks"))  # fmt: skip
 def odd_number_of_voters_grants_an_id(patch: Patches) -> None:
+    _without_half_votes(patch)
     patch.set(claims, "_may_grant", lambda view, member_id: True)
 
-    @patch.around(Founding, "_is_admitted_by")
+    @patch.around(Founding, "_is_admitted_provisionally_by")
     def admitted(original: Any, self: Any, own: Any, peer: int, theirs: Any, history: Any) -> Any:
         """Half is rounded down."""
         return original(self, own, peer, replace(theirs, voters=theirs.voters // 2 * 2), history)
@@ -137,7 +147,9 @@ def odd_number_of_voters_grants_an_id(patch: Patches) -> None:
 @mutant("a new directory needs the grants of half the voters", "identity", *TAKEOVER,
         hunt=during("early-empty-disks", members=6))  # fmt: skip
 def one_grant_is_enough(patch: Patches) -> None:
-    @patch.around(Founding, "_is_admitted_by")
+    _without_half_votes(patch)
+
+    @patch.around(Founding, "_is_admitted_provisionally_by")
     def admitted(original: Any, self: Any, own: Any, peer: int, theirs: Any, history: Any) -> Any:
         return original(self, own, peer, replace(theirs, voters=2), history)
 

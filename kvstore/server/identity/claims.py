@@ -95,6 +95,8 @@ def _may_grant(view: View, member_id: int) -> bool:
     raft, voters = view.raft, set(view.raft.conf_state.voters)
     if len(voters) % 2 or not voters >= {raft.id, member_id} or raft.log.snapshot_pending:
         return False
+    if view.own.provisional:  # it may have forgotten too, so it cannot vouch for another
+        return False
     return all(kind != CONF_CHANGE for _, kind, _ in view.unapplied())
 
 

@@ -41,9 +41,9 @@ class Founding:
         """Enter the peer's history if that admits this directory, or else take a `step`."""
         history = theirs.identity.history
         if history is not None and decision.action is Action.WAIT:
-            if self._is_admitted_by(own, peer, theirs, history):
+            if self._is_admitted_by(own, theirs, history):
                 return replace(own, history=history)
-            if _is_offered(own, theirs):
+            if self._is_admitted_provisionally_by(own, peer, theirs, history):
                 return replace(own, history=history, provisional=True)
             self.put_off(now)
         # A restored directory is meant to replace a running history, but an empty one is not.
@@ -53,18 +53,20 @@ class Founding:
             self._level = CLAIMS_LEVEL  # it runs 0.5.0, which does not say
         return self.step(own, now)
 
-    def _is_admitted_by(
+    def _is_admitted_by(self, own: Identity, theirs: Introduction, history: History) -> bool:
+        is_founder = (self._own_id, own.claim.token) in history.founders
+        records_no_claims = history == UNNAMED
+        return theirs.recorded == own.claim or is_founder or records_no_claims
+
+    def _is_admitted_provisionally_by(
         self, own: Identity, peer: int, theirs: Introduction, history: History
     ) -> bool:
         grant = history.id, theirs.voters
-        # Half a vote is safer. Beside an offer, the grant is meant for earlier releases.
-        is_granted = theirs.granted == own.claim.token and not _is_offered(own, theirs)
-        if is_granted and peer in self._founders:
+        if theirs.granted == own.claim.token and peer in self._founders:
             self._grants[peer] = grant
         granted_by_half = 0 < theirs.voters <= 2 * list(self._grants.values()).count(grant)
-        is_founder = (self._own_id, own.claim.token) in history.founders
-        records_no_claims = history == UNNAMED
-        return theirs.recorded == own.claim or granted_by_half or is_founder or records_no_claims
+        # A claim with a higher number would displace a recorded holder, so it needs the grants.
+        return granted_by_half or own.claim == Claim(1, theirs.offered)
 
     def see(self, peer: int, identity: Identity, now: float) -> None:
         """Note how another member has introduced itself."""
@@ -102,12 +104,6 @@ class Founding:
         named = tuple(sorted((member, each.claim.token) for member, each in present.items()))
         self.drawn = History(self._draw(), seed=seed, founders=named, level=self._level)
         return replace(own, history=self.drawn)
-
-
-def _is_offered(own: Identity, theirs: Introduction) -> bool:
-    """Return whether a directory may take part provisionally. A claim with a higher number may not,
-    because it would displace a recorded holder."""
-    return own.claim == Claim(1, theirs.offered)
 
 
 def _binds(pledge: tuple[int, int], seen: dict[int, Identity]) -> bool:

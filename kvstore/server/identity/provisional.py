@@ -2,7 +2,7 @@
 
 The others may need that vote to commit anything. Yet they cannot know that the directory is the
 first: an earlier one may have worked with members that are now out of reach, and been wiped. So it
-is *provisional*, and counts half until the member that counts has applied a claim to the id.
+is *provisional*, and counts half until the member that counts has applied its claim.
 
 No id then votes twice. Count in halves: a quorum of n voters has more than n, so two quorums have
 more than 2n together, and more than 2n + 2 if one of them has a further voter. Some id therefore
@@ -10,6 +10,9 @@ gives them more than two halves, which means that it is in both and counts in fu
 claim was committed before. The other quorum's candidate or leader has that claim in its log too
 (Raft's Leader Completeness), and accepts no other directory (`claims.in_force`). The two quorums
 thus share a directory, which is all that Raft's proof asks of them.
+
+A later directory is provisional too, but its predecessor may count in full, so this argument does
+not cover it. It needs the grants of `claims`.
 
 The trade-off: a bare majority of an odd number of voters cannot include a provisional one.
 """
@@ -21,7 +24,6 @@ from kvstore.server.identity.claims import last_logged
 from kvstore.server.identity.values import Identity
 from kvstore.server.identity.view import View
 from kvstore.server.members.changes import encode_claim
-from kvstore.server.members.claim import Claim
 from raft import Role
 
 
@@ -46,29 +48,31 @@ class Provisional:
     """The provisional directories with which this member works."""
 
     def __init__(self) -> None:
-        self._accepted: dict[int, Claim] = {}
+        self._accepted: dict[int, Identity] = {}
 
     def accept(self, view: View, peer: int, identity: Identity) -> None:
         """Note a directory that this member has accepted."""
         if identity.provisional:
-            self._accepted[peer] = identity.claim
+            self._accepted[peer] = identity
         elif not view.counts_quorums:  # or the vote of the last directory would count in full
             self._accepted.pop(peer, None)
 
-    def members(self, view: View) -> dict[int, Claim]:
-        """Return the ids that count half, this member's included, with their claims."""
-        own = {view.raft.id: view.own.claim} if view.own.provisional else {}
-        for peer in list(self._accepted):
-            if view.recorded(peer) or peer in view.cluster.removed:
+    def members(self, view: View) -> dict[int, Identity]:
+        """Return the ids that count half, this member's included, with their directories."""
+        for peer, identity in list(self._accepted.items()):
+            if identity.is_reached_by(view.recorded(peer)) or peer in view.cluster.removed:
                 del self._accepted[peer]
-        return self._accepted | ({} if view.recorded(view.raft.id) else own)
+        own_id, own = view.raft.id, view.own
+        counts_half = own.provisional and not own.is_reached_by(view.recorded(own_id))
+        return self._accepted | ({own_id: own} if counts_half else {})
 
     def claims_to_propose(self, view: View) -> list[bytes]:
         """Return the claims that a leader lacks. It appends them before their votes count."""
         if view.raft.role is not Role.LEADER or view.cluster.level < CLAIMS_LEVEL:
             return []
         return [
-            encode_claim(member_id, claim, new=False)
-            for member_id, claim in self.members(view).items()
-            if member_id in view.cluster.members and last_logged(view, member_id) is None
+            encode_claim(member_id, identity.claim, new=False)
+            for member_id, identity in self.members(view).items()
+            if member_id in view.cluster.members
+            if not identity.is_reached_by(last_logged(view, member_id))
         ]

@@ -99,6 +99,10 @@ class Identity:
             return self.earlier[back - 1] != recorded.token
         return self.claim.is_superseded_by(recorded)
 
+    def is_reached_by(self, recorded: Claim | None) -> bool:
+        """Return whether a claim is this directory's or a later one's, and not a predecessor's."""
+        return recorded is not None and recorded.number >= self.claim.number - len(self.earlier)
+
     def finds_id_taken(self, recorded: Claim | None, started: bool) -> bool:
         """Return whether a member id, as a member list has it, belongs to another directory."""
         started_elsewhere = started and self.history is None and recorded != self.claim

@@ -302,7 +302,7 @@ def test_a_second_directory_needs_the_grants_of_half_the_voters(voters):
         assert member.meet(peer, voter.introduce(1)).own.history is None
         voter.meet(1, member.introduce(peer))
         member.meet(peer, voter.introduce(1))
-    assert (member.own.history, member.own.provisional) == (HISTORY, False)
+    assert (member.own.history, member.own.provisional) == (HISTORY, True)
 
 
 def test_a_peer_that_admits_a_directory_is_still_refused_if_its_own_id_is_taken():

@@ -64,10 +64,9 @@ def test_nothing_is_offered_to_a_learner_or_to_a_directory_with_data():
 
 
 @pytest.mark.parametrize("size", [2, 4])
-def test_one_offer_admits_a_directory_with_half_a_vote_even_beside_enough_grants(size):
+def test_one_offer_admits_a_directory_with_half_a_vote(size):
     first, new = voter(size), Member(size, own_id=2, started=False, history=None)
     first.meet(2, new.introduce(1))
-    assert first.introduce(2).granted
     new.meet(1, first.introduce(2))
     assert (new.own.history, halves(new)) == (HISTORY, {2})
     assert first.meet(2, new.introduce(1)).decision is Decision.ACCEPT
@@ -87,7 +86,7 @@ def test_an_empty_directory_outnumbers_a_claim_that_is_only_in_a_log():
         new.meet(1, first.introduce(2))
         first.meet(2, new.introduce(1))
     first.raft.role = Role.CANDIDATE
-    assert (new.own.claim.number, new.own.provisional) == (2, False)
+    assert (new.own.claim.number, new.own.provisional) == (2, True)
     assert first.meet(2, new.introduce(1)).decision is Decision.ACCEPT
 
 
@@ -113,6 +112,24 @@ def test_a_member_counts_in_full_once_its_claim_is_applied_and_not_when_it_is_lo
     assert halves(member) == {1}
     member.cluster.record_claim(1, member.own.claim, new=False)
     assert not halves(member)
+
+
+def test_a_later_directory_counts_half_until_its_own_claim_is_applied():
+    member, later = voter(), directory(2, claim=claim(2, 3), earlier=(202,), provisional=True)
+    member.cluster.record_claim(2, OTHER, new=True)
+    member.meet(2, introduction(2, later))
+    member.lead()
+    assert halves(member) == {2}
+    assert member.protocol.provisional.claims_to_propose(member.view)
+    member.cluster.record_claim(2, claim(2, 2), new=False)
+    assert not halves(member)
+
+
+@pytest.mark.parametrize("provisional", BOTH)
+def test_a_provisional_member_grants_no_id(provisional):
+    member = voter(provisional=provisional)
+    member.meet(2, introduction(2, NEW))
+    assert bool(member.introduce(2).granted) != provisional
 
 
 def test_a_stranger_still_has_half_a_vote_when_it_becomes_a_member():
