@@ -3,12 +3,10 @@
 import pytest
 
 from jepsen.sim.outages import KINDS
-from kvstore.server.identity.advice import no_quorum
 from kvstore.server.members import changes
 from kvstore.server.members.cluster import MemberInfo
 from kvstore.server.node.request import Kind
 from kvstore.testing.world.surroundings import Surroundings
-from raft import untagged
 from tests.harness.stories import put
 from tests.harness.story import Story
 
@@ -137,11 +135,10 @@ def test_a_first_start_that_would_make_a_bare_majority_waits_and_all_say_why(kin
     fail(story, story.followers[0], kind)
     new = start(story, NEW)
     story.run(20.0)
-    raft = story.leader.member.raft
-    assert not raft.leader
-    assert story.leader.parts.identities.waiting.advice == no_quorum(
-        untagged(raft.log.last_term), raft.last_index, diverged=False, new=[NEW]
-    )
+    advice = story.leader.parts.identities.waiting.advice
+    assert f"half a vote until the cluster has recorded its first start ({NEW:x})" in advice
+    # A member whose disk hangs still answers, and says so in its own log.
+    assert (f"does not reach {story.followers[0].name}." in advice) != ("hanging" in kind)
     assert "--force-new-cluster" in new.parts.identities.waiting.advice
     story.simulation.operator.outages.end()
     assert serves(story, new)

@@ -88,7 +88,7 @@ def _lost(state: ClusterState, *, comparable: bool) -> Problem:
     else:
         text = "Nothing can be written, and reads may be stale."
     text += (
-        " Service resumes when a majority of the members is connected. If they are lost for good or"
+        " Start the voters that are missing, and check the network. If they are lost for good or"
         " refuse to start,"
     )
     force = "once with --force-new-cluster"
@@ -110,8 +110,8 @@ def _lost(state: ClusterState, *, comparable: bool) -> Problem:
         command = f"ETCDCTL_ENDPOINTS={shell_word(newest.endpoint)} kvstore snapshot save backup.db"
         return Problem("quorum", text, command)
     text += (
-        f" stop all members, copy its data directory, and start it {force}. {_REJOIN} A login"
-        " needs a quorum, and so does a start, so it gives no snapshot now."
+        f" stop all members, copy its data directory, and start it {force}. {_REJOIN} A snapshot"
+        " is not possible now, because both a login and a member's start need a quorum."
     )
     return Problem("quorum", text, "kvstore status -w json")
 

@@ -168,8 +168,27 @@ def match(config: Config, remote: Remote) -> int:
             break
     if problem or not own:
         known = _describe(remote)
-        raise JoinError(f"error validating peerURLs {known}: {problem or 'no match found'}")
+        text = f"error validating peerURLs {known}: {problem or 'no match found'}"
+        raise JoinError(text + _present_flag(config, remote))
     return own
+
+
+def _present_flag(config: Config, remote: Remote) -> str:
+    """Return advice for a member that is listed, but whose flags have an outdated list."""
+    own = config.initial_advertise_peer_urls
+    listed = [info.id for info in remote.members.values() if same_addresses(info.peer_urls, own)]
+    if not listed:
+        return ""
+    names = [info.name for info in remote.members.values()] + [config.name]
+    pairs = []
+    for info in remote.members.values():
+        # Names need not be unique, and a member that has not started has none.
+        name = info.name if info.name and names.count(info.name) == 1 else f"{info.id:x}"
+        pairs += [f"{config.name if info.id == listed[0] else name}={u}" for u in info.peer_urls]
+    return (
+        ". If members have been added or removed since this one was, start it with"
+        f" --initial-cluster={','.join(pairs)}"
+    )
 
 
 def _describe(remote: Remote) -> str:

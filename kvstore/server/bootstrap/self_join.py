@@ -53,8 +53,8 @@ ANSWER_S: Final = 2.0
 """Longest wait of a member with data for an endpoint's answer."""
 _REFUSED: Final = "--join: the cluster refuses: "
 _ADDED: Final = (
-    "If `member add` has made this member a voter, start it with the variables that it printed"
-    " instead of --join"
+    "If `member add` has made this member a voter, start it without --join, and with"
+    " --initial-cluster-state=existing and all members in --initial-cluster"
 )
 _PASSING: Final = frozenset(
     status.message

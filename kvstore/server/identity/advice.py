@@ -192,7 +192,8 @@ def superseded(member_id: int, directories: str, others_serve: bool | None) -> s
 def removed(member_id: int, directories: str) -> str:
     return (
         f"the member has been permanently removed from the cluster ({member_id:x}). To add it"
-        f" again, move {directories} aside, and start it with --join while the cluster serves"
+        f" again once it has exited, move {directories} aside, and start it with --join while the"
+        " cluster serves"
     )
 
 
@@ -219,26 +220,37 @@ def left_behind(directories: str, urls: Iterable[str]) -> str:
     )
 
 
-def retiring(member_id: int, directories: str) -> str:
+def retiring(member_id: int) -> str:
     return (
-        f"{removed(member_id, directories)}. This process serves no client, but the others may need"
-        " its vote until they have stored the removal. Start those that are down. If they serve or"
-        " are gone for good, stop it"
+        f"the member has been permanently removed from the cluster ({member_id:x}), and serves no"
+        " client. The others may need its vote until they have stored the removal, so start those"
+        " that are down. If they serve or are gone for good, stop this member"
     )
 
 
-def no_quorum(term: int, index: int, *, diverged: bool, new: Collection[int] = ()) -> str:
+def no_quorum(
+    term: int,
+    index: int,
+    *,
+    diverged: bool,
+    new: Collection[int] = (),
+    missing: Iterable[MemberInfo] = (),
+) -> str:
     """`term` and `index` are those of the last entry. They say nothing about a diverged log.
 
     Args:
         new: the voters that run, but whose first start the cluster has not recorded.
+        missing: the voters that this member does not reach.
     """
     text = "this member is in no quorum"
     if new:
         text += f", because {_FIRST_START} ({', '.join(f'{i:x}' for i in sorted(new))})"
+    text += f". Its log ends at term {term}, index {index}."
+    if names := [info.name or f"the new member at {','.join(info.peer_urls)}" for info in missing]:
+        text += f" It does not reach {', '.join(names)}."
     text += (
-        f". Its log ends at term {term}, index {index}. Start the members that are down, and check"
-        " the network. If they are lost for good or refuse to start,"
+        " Start the members that are down, even one that was just removed, and check the network."
+        " If they are lost for good or refuse to start,"
     )
     if diverged:
         return (

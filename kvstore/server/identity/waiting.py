@@ -110,7 +110,7 @@ class Waiting:
     ) -> tuple[Reason | None, str]:
         own, raft, heard = view.own, view.raft, self._heard.values()
         if raft.id in view.cluster.removed:
-            return None, advice.retiring(raft.id, self._directories)
+            return None, advice.retiring(raft.id)
         apart = [each for each, decision, _ in heard if decision is Decision.REFUSE_OTHER_BRANCH]
         if serving := [each.identity for each in apart if each.has_quorum]:
             urls = sorted(url for each in serving for url in each.urls)
@@ -132,4 +132,6 @@ class Waiting:
         new = {i for i, reason in waits if reason is Reason.NEW} - {raft.id}
         new = (new | self._provisional) & set(raft.conf_state.voters)
         term, diverged = untagged(raft.log.last_term), bool(apart or other_data)
-        return None, advice.no_quorum(term, raft.last_index, diverged=diverged, new=new)
+        missing = [i for i in view.cluster.voters() if i.id not in (raft.id, *self._heard)]
+        text = advice.no_quorum(term, raft.last_index, diverged=diverged, new=new, missing=missing)
+        return None, text

@@ -120,6 +120,16 @@ def test_cluster_that_is_not_the_one_of_the_flags_is_refused(members: Any, text:
         find_cluster(joining(url))
 
 
+def test_the_flag_that_an_outdated_list_is_told_to_use_works() -> None:
+    later = [member(8, "http://127.0.0.1:3"), member(9, "http://127.0.0.1:4", name="new")]
+    with peer([*GOOD, *later]) as url:
+        with pytest.raises(JoinError, match="member count is unequal") as refusal:
+            find_cluster(joining(url))
+        pairs = str(refusal.value).rpartition("--initial-cluster=")[2].split(",")
+        named = {name: (url,) for name, url in (pair.split("=") for pair in pairs)}
+        assert find_cluster(joining(url, initial_cluster=tuple(named.items())))[0] == 2**64 - 1
+
+
 def test_cluster_of_etcd_is_refused() -> None:
     with peer(GOOD, headers={}) as url, pytest.raises(JoinError, match="another peer protocol"):
         find_cluster(joining(url))
