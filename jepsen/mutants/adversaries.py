@@ -646,6 +646,21 @@ def inherited_change(stage: Stage) -> None:
     stage.reached()
 
 
+def crash_after_a_removal(stage: Stage) -> None:
+    """Remove a follower, and then the leader. Crash both of the last two when only the removed one
+    has stored its removal."""
+    leader, first, last = stage.roles()
+    stage.acknowledged(stage.change(leader, Kind.MEMBER_REMOVE, changes.encode_id(first.id)))
+    stage.until(lambda: first.gone)
+    stage.acknowledged(stage.change(leader, Kind.MEMBER_REMOVE, changes.encode_id(leader.id)))
+    stage.crash(last)
+    stage.until(lambda: leader.member.durable.index == leader.member.applied_index)
+    stage.crash(leader)
+    stage.start(leader)
+    stage.run(0.0, 5.0)
+    stage.reached()
+
+
 def voter_with_a_learner(stage: Stage) -> None:
     """Cut one voter off together with a learner, and let it campaign while the others write."""
     leader, _, _ = stage.roles()

@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import replace
 from typing import Any, Final
 
-from jepsen.mutants.registry import Patches, Sim, mutant
+from jepsen.mutants.registry import Patches, Sim, aimed, mutant
 from jepsen.mutants.second_guards import without_rollback_guards
 from kvstore.server.bootstrap import flags, identity_file, self_join
 from kvstore.server.bootstrap.join import Remote
@@ -166,7 +166,7 @@ def no_provisional_members(patch: Patches) -> None:
 
 
 @mutant("a removed member that restarts still votes", "CLU-11", "liveness",
-        hunt=replace(REPAIRS, members=2, faults=("crash_all", "one_way"), every_s=1.0))  # fmt: skip
+        hunt=aimed("crash_after_a_removal"))  # fmt: skip
 def removed_member_exits_at_its_start(patch: Patches) -> None:
     @patch.around(process.Server, "join")
     async def join(original: Any, self: process.Server) -> None:
