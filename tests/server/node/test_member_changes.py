@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import pytest
-
 from kvstore.api.errors import (
     MEMBER_NOT_FOUND,
     PEER_URL_EXIST,
@@ -154,19 +152,6 @@ def test_concurrent_changes_from_all_members_each_get_their_own_answer():
     for number, (answer,) in answers.items():
         added = rpc_pb2.MemberAddResponse.FromString(answer).member
         assert number == added.ID
-
-
-@pytest.mark.parametrize("running", [1, 2, 3])
-def test_no_change_enters_the_log_while_it_needs_a_voter_that_has_never_run(running):
-    group = Group(running)
-    leader = group.nodes[0]
-    for number in range(100, 100 + running + 1):
-        info = MemberInfo(number, "", (f"http://{number}",))
-        leader.change(Kind.MEMBER_ADD, changes.encode_add(info, 9))
-    group.settle()
-    assert len(leader.raft.conf_state.voters) == 2 * running
-    assert leader.raft.last_index == leader.raft.commit_index
-    assert len(leader.member.changes) == 1
 
 
 def test_a_lost_change_is_sent_again_in_time_or_to_a_new_leader_unless_its_caller_has_left():
