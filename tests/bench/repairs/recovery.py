@@ -64,7 +64,7 @@ def await_recovery(fleet: Fleet, steps: list[str]) -> Outcome:
         supervisor.start_members()
         missing = _missing_keys(fleet)
         previous, lists = lists, fleet.survey()
-        quorum = _quorum(fleet, lists, supervisor.exited)
+        quorum = _quorum(fleet, lists)
         is_starting = bool(fleet.running - supervisor.exited - lists.keys())
         now = time.monotonic()
         if is_starting or lists != previous or missing is not None:
@@ -115,9 +115,10 @@ def _missing_keys(fleet: Fleet) -> set[str] | None:
     return fleet.acknowledged - set.intersection(*found) if found else None
 
 
-def _quorum(fleet: Fleet, lists: dict[int, MemberList], exited: set[int]) -> Quorum:
-    # A removal whose answer was lost shows when the member exits.
-    removed = {i for i, acknowledged in fleet.removals.items() if acknowledged or i in exited}
+def _quorum(fleet: Fleet, lists: dict[int, MemberList]) -> Quorum:
+    # A removal whose answer was lost shows in the member's log. An exit may have other causes.
+    told = {i for i in fleet.started if "permanently removed" in fleet.log(i)}
+    removed = {i for i, acknowledged in fleet.removals.items() if acknowledged or i in told}
     # A member that has stopped answering must not excuse the cluster, so its last list counts.
     earlier = {i: listed for i, listed in fleet.lists.items() if i not in fleet.lost}
     new = {i for i in fleet.started if READY not in fleet.log(i)}
