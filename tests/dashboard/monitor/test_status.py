@@ -108,7 +108,7 @@ def test_without_a_quorum_no_command_is_offered_that_needs_a_login(program, tmp_
         cluster.start()
         cluster.kill(1)
         state = settled(cluster.endpoints[0], ["quorum"], "--user=root:root")
-        assert "A login needs a quorum" in state["problems"][0]["text"]
+        assert "a login and a member's start need a quorum" in state["problems"][0]["text"]
         assert state["problems"][0]["command"] == "kvstore status -w json"
         assert state["members"][0]["applied_index"] > 0
 
