@@ -31,6 +31,8 @@ class Workload(ABC):
         self.random = random
         self.is_kvstore = True
         """Whether the server must also keep the rules in which kvstore is stricter than etcd."""
+        self.may_compact = True
+        """False while the run needs the history, such as to compare the members."""
         self._tasks: list[asyncio.Task[None]] = []
         """What goes on beside the clients' steps."""
 
