@@ -28,11 +28,12 @@ CORE := tests/raft $(addprefix tests/server/,storage mvcc apply auth lease membe
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster tools quick test test-long test-upgrade test-kube test-patroni test-large docs conformance lint format proto sim days differential mutants drawn-mutants constraints hunts fuzz soak bench floods leaks restart-memory growth failover rolling scenarios clean
+.PHONY: help cluster chaos tools quick test test-long test-upgrade test-kube test-patroni test-large docs conformance lint format proto sim days differential mutants drawn-mutants constraints hunts fuzz soak bench floods leaks restart-memory growth failover rolling scenarios clean
 
 help:
 	@echo "Use:"
 	@echo "  make cluster       run three members on this machine until Ctrl-C (ARGS='--size 5 --ephemeral')"
+	@echo "  make chaos         test a cluster under faults, in two minutes (ARGS=--every-fault)"
 	@echo "  make tools         install etcdctl and the test tools into .venv/bin"
 	@echo "  make clean         remove .venv, build and caches"
 	@echo
@@ -126,6 +127,9 @@ $(VENV)/installed-clients: tests/clients/install.py $(VENV)/created | $(VENV)/in
 
 cluster: $(VENV)/installed
 	@exec $(BIN)/kvstore local $(ARGS)
+
+chaos: $(VENV)/installed
+	@exec $(BIN)/kvstore chaos $(ARGS)
 
 tools: $(VENV)/installed-test $(VENV)/installed-clients
 

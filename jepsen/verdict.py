@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
@@ -10,7 +11,7 @@ from jepsen.history import Op
 from kvstore.testing.recording.records import Validity
 
 MAX_FINDINGS: Final = 20
-"""Findings kept for each checker. All are counted, but nobody reads more."""
+"""Findings kept of each kind, so that a frequent kind hides no other. All are counted."""
 
 
 @dataclass(slots=True)
@@ -62,17 +63,17 @@ class Verdict:
 
 
 class Findings:
-    """Findings of a running check. Keeps the first `MAX_FINDINGS` and counts all."""
+    """Findings of a running check. Keeps the first `MAX_FINDINGS` of each kind, and counts all."""
 
-    __slots__ = ("_count", "_kept")
+    __slots__ = ("_counts", "_kept")
 
     def __init__(self) -> None:
         self._kept: list[Finding] = []
-        self._count = 0
+        self._counts = Counter[str]()
 
     def append(self, finding: Finding) -> None:
-        self._count += 1
-        if self._count <= MAX_FINDINGS:
+        self._counts[finding.kind] += 1
+        if self._counts[finding.kind] <= MAX_FINDINGS:
             self._kept.append(finding)
 
     def __iadd__(self, findings: Iterable[Finding]) -> Findings:
@@ -81,12 +82,13 @@ class Findings:
         return self
 
     def __bool__(self) -> bool:
-        return self._count > 0
+        return bool(self._kept)
 
     def verdict(self, checker: str, checked: int, note: str = "") -> Verdict:
         """Return a verdict: INVALID if there are findings, else VALID."""
         validity = Validity.INVALID if self else Validity.VALID
-        left = self._count if self._count > len(self._kept) else 0
+        total = self._counts.total()
+        left = total if total > len(self._kept) else 0
         return Verdict(checker, validity, checked, self._kept, note, left)
 
 

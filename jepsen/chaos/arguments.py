@@ -13,6 +13,7 @@ from jepsen.chaos.faults import (
     FAULTS,
     FOR_CONTROLLERS,
     FOR_PROGRAMS,
+    IN_EVERY_RUN,
     IN_FRONT,
     KUBERNETES_MIX,
     ONLY_KUBERNETES,
@@ -39,6 +40,10 @@ TIMEOUT_S: Final = 30.0
 SIZE: Final = 3
 SECONDS: Final = 60
 KUBERNETES_S: Final = 90
+SERVER_S: Final = 90
+FAULT_S: Final = 2.0
+SERVER_FAULT_S: Final = 1.2
+"""Long enough for an election under the flags of `tuning`."""
 _ABBREVIATED: Final = {
     "--b": "--binary",
     "--co": "--copies",
@@ -50,7 +55,7 @@ _ABBREVIATED: Final = {
     "--u": "--user",
 }
 """A release accepted these, and later options begin with the same letters."""
-_FOR_WORKLOADS: Final = ("workloads", "clients", "rate", "network")
+_FOR_WORKLOADS: Final = ("workloads", "clients", "rate", "network", "every_fault", "until_failure")
 _FOR_PROGRAMS: Final = (
     "allow",
     "apply",
@@ -82,7 +87,7 @@ _FOR_PROGRAMS: Final = (
 def _described(kinds: Mapping[str, type]) -> str:
     """Return each name with the first line of its class's docstring."""
     return "".join(
-        f"  {name:18} {(kind.__doc__ or '').strip().splitlines()[0]}\n"
+        f"  {name:22} {(kind.__doc__ or '').strip().splitlines()[0]}\n"
         for name, kind in kinds.items()
     )
 
@@ -105,6 +110,8 @@ def parser() -> argparse.ArgumentParser:
         usage="%(prog)s [options] [-- COMMAND [ARGUMENT ...]]",
         description="""\
 examples:
+  kvstore chaos
+      test the server itself, in two minutes
   kvstore chaos -- ./my-test.sh
       a program that checks its own results, and exits
   kvstore chaos --strict --supervised --base-port 2379 -- ./my-service
@@ -127,23 +134,24 @@ Exit code: 0 valid, 1 invalid, 2 wrong options or no start, 3 unknown.""",
         "--seconds",
         type=above_zero,
         default=SECONDS,
-        help=f"seconds of faults (default {SECONDS}; with --kubernetes, at least {KUBERNETES_S})",
+        help=f"seconds of faults (default {SECONDS}; with --kubernetes, at least {KUBERNETES_S};"
+        f" without a command, {SERVER_S})",
     )
     made.add_argument(
         "--size", type=whole(1, 9), default=SIZE, help=f"members, 1 to 9 (default {SIZE})"
     )
     made.add_argument("--seed", type=int, help="random seed (default: a new one)")
     made.add_argument(
-        "--clients", type=whole(1), default=4, help="clients of each workload (default 4)"
+        "--clients", type=whole(1), default=3, help="clients of each workload (default 3)"
     )
     made.add_argument(
-        "--rate", type=above_zero, default=50, help="operations per second and client (default 50)"
+        "--rate", type=above_zero, default=10, help="operations per second and client (default 10)"
     )
     made.add_argument(
         "--fault-seconds",
         type=above_zero,
-        default=2.0,
-        help="mean length of a fault (default %(default)g)",
+        default=FAULT_S,
+        help=f"mean length of a fault (default {FAULT_S:g}; without a command, {SERVER_FAULT_S:g})",
     )
     made.add_argument(
         "--pause-seconds",
@@ -159,6 +167,19 @@ Exit code: 0 valid, 1 invalid, 2 wrong options or no start, 3 unknown.""",
         type=_names(ALL_FAULTS),
         default=tuple(FAULTS),
         help="only these, comma-separated",
+    )
+    made.add_argument(
+        "--every-fault",
+        action="store_true",
+        help="without a command, go on until every kind of fault has come",
+    )
+    made.add_argument(
+        "--until-failure",
+        type=whole(1),
+        nargs="?",
+        const=0,
+        metavar="RUNS",
+        help="without a command, run one seed after another until one is invalid, or RUNS times",
     )
     made.add_argument(
         "--list-faults", action="store_true", help="print all faults with their effects, and exit"
@@ -334,7 +355,7 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
     if "--" in words:
         at = words.index("--")
         words, command = words[:at], words[at + 1 :]
-    made.set_defaults(faults=(), workloads=(), seconds=None, size=None)
+    made.set_defaults(faults=(), workloads=(), seconds=None, size=None, fault_seconds=None)
     words = [_unabbreviated(word) for word in words]
     options, unknown = made.parse_known_args(words)
     if unknown:
@@ -371,15 +392,26 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
         mix = KUBERNETES_MIX if options.kubernetes else PROGRAM_MIX
         options.faults = mix + defaults(Mix.COPIES) * (options.copies > 1)
     options.first = () if options.kubernetes or options.named_faults else FIRST
-    # One fault can take a whole lease, so a fixed time might not suffice for the best ones.
-    open_ended = not options.seconds and not options.named_faults
-    best = IN_FRONT if options.kubernetes else FIRST
-    options.owed = [name for name in options.faults if open_ended and name in best]
-    options.has_seconds = bool(options.seconds)
-    options.seconds = options.seconds or (KUBERNETES_S if options.kubernetes else SECONDS)
+    _choose_times(options, for_server=command is None)
     if options.restartable:
         options.faults += tuple(n for n in defaults(Mix.RESTARTABLE) if n not in options.faults)
     return words, options, command
+
+
+def _choose_times(options: argparse.Namespace, *, for_server: bool) -> None:
+    best: Sequence[str]
+    if for_server:
+        best, seconds, fault_s = IN_EVERY_RUN, SERVER_S, SERVER_FAULT_S
+    elif options.kubernetes:
+        best, seconds, fault_s = IN_FRONT, KUBERNETES_S, FAULT_S
+    else:
+        best, seconds, fault_s = FIRST, SECONDS, FAULT_S
+    # One fault can take a whole lease, so a fixed time might not suffice for the best ones.
+    open_ended = not options.seconds and not options.named_faults
+    options.owed = [n for n in options.faults if options.every_fault or (open_ended and n in best)]
+    options.has_seconds = bool(options.seconds)
+    options.seconds = options.seconds or seconds
+    options.fault_seconds = options.fault_seconds or fault_s
 
 
 def _unabbreviated(word: str) -> str:

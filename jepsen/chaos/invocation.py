@@ -72,15 +72,22 @@ def facts(seed: int, size: int, server: Sequence[str], flags: Sequence[str]) -> 
 
 def _version(program: Sequence[str]) -> str:
     """Return the first lines that the program prints for ``--version``."""
+    return "; ".join(ask(program, "--version").split("\n")[:2]).rstrip("; ") or "unknown"
+
+
+def ask(program: Sequence[str], option: str) -> str:
+    """Return what a server prints for an option such as ``--help``; "" if it does not answer."""
     try:
         told = subprocess.run(
-            [*program, "--version"],
+            [*program, option],
             env=child_environment(),
+            stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
+            errors="replace",
             timeout=30,
             check=False,
         )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        return f"unknown ({error})"
-    return "; ".join(told.stdout.split("\n")[:2]).rstrip("; ") or "unknown"
+    except (OSError, subprocess.TimeoutExpired):
+        return ""
+    return told.stdout + told.stderr

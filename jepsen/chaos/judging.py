@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from jepsen.checkers import durability, monotonic
 from jepsen.history import Op, Outcome, Record
-from jepsen.report import headline
+from jepsen.report import glossary, headline
 from jepsen.verdict import Verdict, worst
 from jepsen.workloads import Workload
 from kvstore.testing.recording.records import Fault, Validity
@@ -18,6 +18,7 @@ from kvstore.text.words import printable
 
 MOST_HARMLESS = 0.1
 """Share of the kinds of injected faults that may have had no effect."""
+_PREFIXES = {Validity.VALID: "", Validity.INVALID: "NOT TRUE: ", Validity.UNKNOWN: "not shown: "}
 
 
 def judge(records: Sequence[Record], workloads: Sequence[Workload]) -> list[Verdict]:
@@ -34,8 +35,7 @@ def judge(records: Sequence[Record], workloads: Sequence[Workload]) -> list[Verd
 def worth(records: Sequence[Record], workloads: Sequence[Workload]) -> Verdict:
     """Check whether the run proved anything: operations succeeded, and faults had an effect."""
     ops = [record for record in records if isinstance(record, Op)]
-    done = Counter(op.workload for op in ops if op.outcome is Outcome.OK)
-    lazy = [w.name for w in workloads if done[w.name] < w.min_ops]
+    lazy = idle_workloads(ops, workloads)
     faults = [record for record in records if isinstance(record, Fault)]
     hit, came = Counter[str](), Counter(fault.name for fault in faults)
     for fault in faults:
@@ -49,22 +49,32 @@ def worth(records: Sequence[Record], workloads: Sequence[Workload]) -> Verdict:
     sure = {fault.name for fault in faults if came[fault.name] > 1 and not fault.may_miss}
     in_vain = not sure.isdisjoint(harmless) or len(harmless) > MOST_HARMLESS * len(came)
     validity = Validity.UNKNOWN if lazy or in_vain else Validity.VALID
-    return Verdict("worth", validity, sum(done.values()), note=note)
+    return Verdict("worth", validity, sum(op.outcome is Outcome.OK for op in ops), note=note)
 
 
-def summary(verdicts: Sequence[Verdict], records: Sequence[Record] | None = None) -> str:
-    """Return verdicts as text, then the report's first sentence. The overall verdict is on the last
-    line. With `records`, the sentence of a valid run says what was tried."""
+def idle_workloads(ops: Sequence[Op], workloads: Sequence[Workload]) -> list[str]:
+    """Return the names of the workloads in which too few operations succeeded."""
+    done = Counter(op.workload for op in ops if op.outcome is Outcome.OK)
+    return [workload.name for workload in workloads if done[workload.name] < workload.min_ops]
+
+
+def summary(
+    verdicts: Sequence[Verdict], records: Sequence[Record] | None = None, notes: Sequence[str] = ()
+) -> str:
+    """Return verdicts as text, then `notes` and the report's first sentence. The overall verdict is
+    on the last line. With `records`, the sentence of a valid run says what was tried."""
     lines, groups = [""], headline.fold(verdicts)
     for verdict in verdicts:
+        meaning = glossary.CHECKS.get(verdict.checker, "")
+        meaning = meaning and f"  {_PREFIXES[verdict.validity]}{meaning}"
         note = f"  ({verdict.told})" if verdict.told else ""
-        checked = verdict.checked or "-"
-        lines.append(f"{verdict.checker:14} {verdict.validity:8} {checked:>8} checked{note}")
+        checked = f"{verdict.checked or '-':>8} checked"
+        lines.append(f"{verdict.checker:14} {verdict.validity:8} {checked}{meaning}{note}")
         for group in groups:
             if group.checker == verdict.checker and group.findings[0] in verdict.findings:
                 first, *others = group.findings
                 more = f" (and {len(others)} similar)" if others else ""
                 lines.append(f"    {headline.explain(first)}{more}")
                 lines += [f"        {line}" for line in first.text.splitlines()[1:]]
-    lines += ["", headline.sentence(verdicts, records), worst(verdicts).upper()]
+    lines += ["", *notes, headline.sentence(verdicts, records), worst(verdicts).upper()]
     return printable("\n".join(lines)) + "\n"

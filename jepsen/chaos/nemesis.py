@@ -1,4 +1,4 @@
-"""Start a cluster, inject faults one at a time, record them, and heal it.
+"""Start a cluster, inject faults, record them, and heal it.
 
 The caller decides which fault comes when: `runner` for the workloads, `program` for a command.
 """
@@ -10,11 +10,11 @@ import contextlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import grpc
 
-from jepsen.chaos.faults import Done, Fault, cluster_options
+from jepsen.chaos.faults import Done, Fault, changes, cluster_options
 from jepsen.chaos.faults.base import ChangeStuck, NoLeader, NothingToHit, all_running
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.recorder import Recorder
@@ -31,6 +31,8 @@ from kvstore.testing.rpc_errors import needs_login
 
 RECOVERY_S: Final = 60.0
 """Time in which every member must serve again after a fault, and after healing."""
+REPAIR_S: Final = 5.0
+"""After a finding, a member that takes longer to serve is replaced."""
 FIRST_HIT_S: Final = 4.0
 """Extra time for a fault on calls that has hit none: some programs call rarely."""
 ENDED: Final = "a member ended by itself"
@@ -72,12 +74,20 @@ def start_cluster(
         yield cluster
 
 
+class Timed(NamedTuple):
+    """A fault of a round, how long it is held, and how long after the previous one it begins."""
+
+    fault: Fault
+    seconds: float
+    delay_s: float = 0.0
+
+
 class Nemesis:
     """Injects the faults of one run.
 
     Attributes:
         done: what each fault did.
-        injected: the record of each, with `current`, the one that has not ended, if any.
+        injected: the record of each, with `current`, the last one, until it has ended.
         has_begun: `current` is in force, and no longer waits for its moment.
         ended: findings about members that ended by themselves.
         outages: findings about members that did not serve again after a fault.
@@ -126,7 +136,38 @@ class Nemesis:
 
         Returns its record, at once if there was nothing to hit.
         """
+        await self.inject_together([Timed(fault, seconds)])
+        return self.injected[-1]
+
+    async def inject_together(self, faults: Sequence[Timed]) -> None:
+        """Like `inject`, for faults that overlap. Each begins once the previous one is in force."""
         self._look_for_ends()
+        tasks = []
+        try:
+            for fault, seconds, delay_s in faults:
+                if delay_s:
+                    await asyncio.sleep(delay_s)
+                begun = asyncio.Event()
+                tasks.append(asyncio.create_task(self._inject(fault, seconds, begun)))
+                await begun.wait()
+                self.injected[-1].may_miss |= len(faults) > 1  # one may take the other's target
+            worked = await asyncio.gather(*tasks)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+        if not all(worked):
+            self._look_for_ends([n for f, *_ in faults if f.ends_members for n in f.hit])
+            await asyncio.to_thread(self._heal)
+        self._on_change()
+        if not self.stop.is_set():
+            names = " with ".join(each.fault.name for each in reversed(faults))
+            self._progress.fault(f"recovering from {names}")
+            await self._await_service(names)
+        self._progress.fault("")
+
+    async def _inject(self, fault: Fault, seconds: float, begun: asyncio.Event) -> bool:
+        """Begin, hold and end one fault. Returns False if it failed."""
         self.current = record = self._recorder.fault(fault.name, [])
         self.injected.append(record)
         record.may_miss = fault.may_miss
@@ -139,6 +180,7 @@ class Nemesis:
             self._progress.say(f"{record.start / 1e9:7.1f} s  {told}")
             self._progress.fault(told)
             self._on_change()
+            begun.set()
             await self._hold(fault, seconds)
             await asyncio.to_thread(fault.end, done)
             if not done.effect:
@@ -147,28 +189,24 @@ class Nemesis:
             done.detail = f"it needs {fault.needs}"
             self._progress.say(f"{record.start / 1e9:7.1f} s  {fault.name} skipped: {done.detail}")
         except _NOT_DONE as error:
-            done.targets = record.targets = done.targets or fault.hit
-            await self._failed(fault, done, error)
+            done.targets = record.targets = fault.hit = done.targets or fault.hit
+            self._failed(fault, done, error)
+            return False
         finally:
+            begun.set()
             fault.abandon()
             record.end, record.effect = self._recorder.now(), done.effect
             record.detail, self.current, self.has_begun = done.detail, None, False
-            self._progress.fault("")
-        self._on_change()
-        self.done.append(done)
-        if not self.stop.is_set():
-            self._progress.fault(f"recovering from {fault.name}")
-            await self._await_service(fault)
-            self._progress.fault("")
-        return record
+            self.done.append(done)
+        return True
 
-    async def _await_service(self, fault: Fault) -> None:
+    async def _await_service(self, after: str) -> None:
         """Wait until the members serve. Record an outage now, as the next fault might mend it."""
         try:
             await asyncio.to_thread(self._cluster.wait_ready, timeout_s=RECOVERY_S)
         except (NotInTime, MemberEnded) as error:
             if all_running(self._cluster):  # else `_look_for_ends` reports the cause
-                text = f"after {fault.name}, {error}"
+                text = f"after {after}, {error}"
                 self.outages.append(Finding(NO_RECOVERY, text))
                 self._progress.say(f"           {NO_RECOVERY} {text}")
 
@@ -193,7 +231,33 @@ class Nemesis:
             return [Verdict("recovery", Validity.INVALID, 0, findings)]
         return [Verdict("recovery", Validity.VALID, len(self._cluster.numbers))]
 
-    async def _failed(self, fault: Fault, done: Done, error: Exception) -> None:
+    def repair(self, differing: Sequence[str]) -> bool:
+        """Replace the members that differ or do not serve, so that a run can find further bugs.
+
+        Returns False if too many are broken, or the replacement fails.
+        """
+        self._look_for_ends()
+        cluster, done = self._cluster, Done([])
+        self.done.append(done)
+        broken = [i for i in cluster.numbers if cluster.members[i].name in differing]
+        for number in set(cluster.numbers).difference(broken):
+            try:
+                cluster.wait_ready(number, timeout_s=REPAIR_S)
+            except (NotInTime, MemberEnded):
+                broken.append(number)
+        if 2 * len(broken) >= len(cluster.numbers):
+            return False
+        try:
+            for number in broken:
+                self._progress.say(
+                    f"           {cluster.members[number].name} is broken: replacing it"
+                )
+                changes.replace(cluster, number, done)
+        except _NOT_DONE:
+            return False
+        return True
+
+    def _failed(self, fault: Fault, done: Done, error: Exception) -> None:
         if isinstance(error, StorageError):  # files must stay readable after a kill
             done.findings.append(Finding("unreadable files", str(error)))
         elif isinstance(error, MemberEnded):  # not one that the fault expected
@@ -209,8 +273,6 @@ class Nemesis:
             self.unfinished = self.unfinished or f"{fault.name} did not work: {why}"
         done.detail = f"{done.detail} did not work: {why}".strip()
         self._progress.say(f"           {fault.name}: {done.detail}")
-        self._look_for_ends(done.targets if fault.ends_members else ())
-        await asyncio.to_thread(self._heal)
 
     def _heal(self) -> None:
         """Restart and reconnect all members. Check for members that ended by themselves first."""
@@ -218,6 +280,8 @@ class Nemesis:
         for number in self._cluster.numbers:
             if not self._cluster.members[number].running:
                 self._cluster.start(number, wait=False)
+            elif not self._cluster.members[number].active:
+                self._cluster.resume(number)
 
     def _look_for_ends(self, but: Sequence[str] = ()) -> None:
         """Find members that ended by themselves: between faults all of them should run.

@@ -1,7 +1,7 @@
 """One chaos run: cluster, workloads, faults, healing, last reads, verdict.
 
-    start -> clients work -> faults come and go, one at a time -> heal -> every member serves
-    -> last reads -> check the history, compare the members' hashes, scan their logs
+    start -> clients work -> rounds of faults; after each, all members must serve and agree
+    -> last reads -> check the history, scan the members' logs
 
 A run that proved nothing is unknown, never valid: too few operations succeeded, or a fault never
 had an effect or did not work. No fault follows one that did not work: a member may be missing, and
@@ -12,30 +12,37 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 from typing import Literal
 
 from jepsen import history
-from jepsen.chaos.client import Connection, Failed
+from jepsen.chaos import schedule
+from jepsen.chaos.agreement import Agreement
+from jepsen.chaos.client import Failed
 from jepsen.chaos.faults import ALL_FAULTS, FAULTS, Fault
-from jepsen.chaos.faults.base import runs_kvstore
-from jepsen.chaos.judging import judge
-from jepsen.chaos.last_look import compare_hashes, faults_found, scan_logs
-from jepsen.chaos.nemesis import Nemesis, NotStarted, start_cluster
+from jepsen.chaos.faults.base import all_running, runs_kvstore
+from jepsen.chaos.judging import idle_workloads, judge
+from jepsen.chaos.last_look import faults_found, scan_logs
+from jepsen.chaos.load import Load
+from jepsen.chaos.nemesis import Nemesis, NotStarted, Timed, start_cluster
 from jepsen.chaos.progress import LinesOnly, Progress
 from jepsen.chaos.recorder import Recorder
 from jepsen.chaos.sampling import sample_forever
-from jepsen.verdict import Finding, Verdict, worst
-from jepsen.workloads import WORKLOADS, Workload
+from jepsen.verdict import Verdict, worst
+from jepsen.workloads import WORKLOADS
 from kvstore.testing import Cluster
 from kvstore.testing.processes import PROGRAM
 from kvstore.testing.recording.records import Validity
 
-CLIENTS_S = 60.0
-"""Longest time that a client's operation may take after healing. Longer than any lease lives."""
+LONG_S = 10.0
+"""A long fault does not begin this close to the end of a run, if there are short ones."""
+OVERLAP_S = 0.5
+"""Longest time between the beginnings of two faults of a round."""
+EXTRA_S = 60.0
+"""How long a run with `Plan.required` goes on for workloads that have done too little."""
 HISTORY = "history.jsonl"
 
 
@@ -51,6 +58,8 @@ class Plan:
         program, flags: command and flags of the members.
         network: how links are made, as for `Cluster`.
         in_order: inject each fault once, in the order of `faults`, however long that takes.
+        overlap: let faults overlap.
+        required: faults that come early, and even if that takes longer than `seconds`.
     """
 
     seed: int
@@ -67,6 +76,8 @@ class Plan:
     network: Literal["proxies", "namespaces"] = "proxies"
     directory: Path = field(default_factory=Path)
     in_order: bool = False
+    overlap: bool = False
+    required: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
@@ -112,116 +123,103 @@ class _Run:
         ]
         for workload in self.workloads:
             workload.is_kvstore = runs_kvstore(cluster)
-        self.nemesis = Nemesis(cluster, self.recorder, progress, self._follow_members)
-        self.connections: list[Connection] = []
-        """Connections to the current voters."""
-        self.all_connections: list[Connection] = []
+        self.load = Load(cluster, self.workloads)
+        self.nemesis = Nemesis(cluster, self.recorder, progress, self.load.follow_members)
+        self.agreement = Agreement()
 
     async def run(self) -> Result:
         """Run everything. The history is written however the run ends."""
-        tasks: list[asyncio.Task[None]] = []
+        sampling = asyncio.create_task(sample_forever(self.cluster, self.recorder))
         try:
-            return await self._run(tasks)
+            verdicts = await self._run()
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-            for workload in self.workloads:
-                await workload.stop()
-            for connection in self.all_connections:
-                await connection.close()
+            self.nemesis.stop.set()
+            sampling.cancel()
+            await asyncio.gather(sampling, return_exceptions=True)
+            await self.load.close()
             history.write(self.plan.directory / HISTORY, self.recorder.records)
-
-    async def _run(self, tasks: list[asyncio.Task[None]]) -> Result:
-        connections = self.connections
-        self._follow_members()
-        for workload in self.workloads:
-            await workload.begin(connections)
-        stop = asyncio.Event()
-        clients = [
-            asyncio.create_task(self._client(number, workload, connections, stop))
-            for number, workload in self._clients()
-        ]
-        tasks += [*clients, asyncio.create_task(sample_forever(self.cluster, self.recorder))]
-        await self._break_things()
-        self.progress.phase("healing")
-        verdicts = await self.nemesis.recover()
-        stop.set()
-        verdicts += await _clients_end(clients)
-        self.progress.phase("final reads")
-        for workload in self.workloads:
-            with contextlib.suppress(Failed):
-                await workload.end(connections)
-        verdicts.append(await compare_hashes(connections))
         self.progress.phase("judging")
         verdicts += self._judge()
         return Result(self.plan, verdicts, self.recorder.records, self.nemesis.left_out)
 
-    def _follow_members(self) -> None:
-        """Update the clients' connections to the current voters. Old connections are closed only at
-        the end, as a client may still be using them."""
-        voters = [m for m in self.cluster.members if not (m.removed or m.learner)]
-        for member in voters:
-            if all(member.name != connection.name for connection in self.all_connections):
-                self.all_connections.append(Connection(member.name, member.endpoint))
-        names = {member.name for member in voters}
-        self.connections[:] = [c for c in self.all_connections if c.name in names]
-
-    # Clients.
-
-    def _clients(self) -> list[tuple[int, Workload]]:
-        pairs = [w for w in self.workloads for _ in range(self.plan.clients)]
-        return list(enumerate(pairs))
-
-    async def _client(
-        self,
-        number: int,
-        workload: Workload,
-        connections: Sequence[Connection],
-        stop: asyncio.Event,
-    ) -> None:
-        random = Random(f"{self.plan.seed}/client/{number}")
-        loop = asyncio.get_running_loop()
-        due = loop.time()
-        while not stop.is_set():
-            await workload.step(number, random.choice(connections))
-            due = max(due + random.expovariate(self.plan.rate), loop.time() - 1.0)
-            wait = due - loop.time()
-            if wait > 0:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(wait):
-                        await stop.wait()
-
-    # Faults.
-
-    async def _break_things(self) -> None:
-        kinds = self.nemesis.available(ALL_FAULTS[name] for name in self.plan.faults)
-        self.progress.phase("injecting faults", None if self.plan.in_order else self.plan.seconds)
-        loop = asyncio.get_running_loop()
-        end = loop.time() + self.plan.seconds
-        queue: list[type[Fault]] = []
+    async def _run(self) -> list[Verdict]:
+        plan = self.plan
+        kinds = self.nemesis.available(ALL_FAULTS[name] for name in plan.faults)
+        try:
+            await self.load.start(plan.seed, plan.clients, plan.rate)
+        except Failed as failure:
+            raise NotStarted(f"the first write failed: {failure}") from None
+        self.progress.phase("injecting faults", None if plan.in_order else plan.seconds)
+        if not (kinds or plan.in_order):
+            await asyncio.sleep(plan.seconds)
         await self._pause()
-        if self.plan.in_order:
-            for kind in kinds:
-                if self.nemesis.unfinished:
-                    break
-                await self._one_fault(kind)
-                await self._pause()
-            return
-        while kinds and loop.time() < end and not self.nemesis.unfinished:
-            if not queue:  # every kind once before any is repeated
-                queue = shuffled(kinds, self.random)
-            await self._one_fault(queue.pop())
+        for chosen in ([kind] for kind in kinds) if plan.in_order else self._rounds(kinds):
+            if not await self._round(chosen):
+                self.progress.say("           no more faults: the cluster is not whole")
+                break
             await self._pause()
-        if not kinds:
-            await asyncio.sleep(max(0.0, end - loop.time()))
+        else:
+            await self._await_enough_operations()
+        self.progress.phase("healing")
+        verdicts = await self.nemesis.recover()
+        self.progress.phase("final reads")
+        self.load.allow_compactions(False)
+        verdicts += await self.load.finish()
+        await self.agreement.compare(self.load.connections, "at the end")
+        return [*verdicts, self.agreement.verdict]
+
+    def _rounds(self, kinds: Sequence[type[Fault]]) -> Iterator[schedule.Round]:
+        """Yield the seed's rounds until the time is up and the required faults have come."""
+        plan, clock = self.plan, asyncio.get_running_loop().time
+        end = clock() + plan.seconds
+        owed = {kind for kind in kinds if kind.name in plan.required}
+        skips_long = bool(owed) and not all(kind.takes_long for kind in kinds)
+        random = Random(f"{plan.seed}/schedule")
+        for chosen in schedule.rounds(kinds, random, plan.required, overlap=plan.overlap):
+            if clock() >= end and not owed:
+                return
+            is_long = skips_long and any(kind.takes_long for kind in chosen)
+            if owed.intersection(chosen) or clock() + LONG_S * is_long < end:
+                owed.difference_update(chosen)
+                yield chosen
+
+    async def _round(self, kinds: schedule.Round) -> bool:
+        """Inject faults, and compare the members. Returns whether more faults may follow."""
+        nemesis, faults = self.nemesis, [self._draw(kind) for kind in kinds]
+        faults[0] = faults[0]._replace(delay_s=0.0)
+        outages = len(nemesis.outages)
+        self.load.allow_compactions(not any(each.fault._needs_history for each in faults))
+        await nemesis.inject_together(faults)
+        serves = all_running(self.cluster) and len(nemesis.outages) == outages
+        differing: list[str] = []
+        if serves:
+            self.load.allow_compactions(False)
+            when = "after " + " with ".join(kind.name for kind in reversed(kinds))
+            differing = await self.agreement.compare(self.load.connections, when)
+        self.load.allow_compactions(True)
+        if (differing or not serves) and not await asyncio.to_thread(nemesis.repair, differing):
+            return False
+        # Once a member has crashed, the server is not a correct one that a fault could wrong.
+        is_whole = len(self.cluster.numbers) == self.plan.size
+        return not nemesis.unfinished or (is_whole and bool(nemesis.ended))
+
+    def _draw(self, kind: type[Fault]) -> Timed:
+        fault = kind(self.cluster, Random(self.random.random()))
+        fault.stopped = self.nemesis.stop.is_set
+        seconds = self.random.uniform(0.5, 1.5) * self.plan.fault_s * kind.length
+        return Timed(
+            fault, seconds, self.random.uniform(0.0, min(OVERLAP_S, self.plan.fault_s / 4))
+        )
 
     async def _pause(self) -> None:
         await asyncio.sleep(self.random.uniform(0.5, 1.5) * self.plan.pause_s)
 
-    async def _one_fault(self, kind: type[Fault]) -> None:
-        seconds = self.random.uniform(0.5, 1.5) * self.plan.fault_s * kind.length
-        await self.nemesis.inject(kind(self.cluster, self.random), seconds)
+    async def _await_enough_operations(self) -> None:
+        """On a busy machine, the clients need more time for the same work."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(EXTRA_S):
+                while self.plan.required and idle_workloads(self.recorder.ops(), self.workloads):
+                    await asyncio.sleep(1.0)
 
     def _judge(self) -> list[Verdict]:
         done = self.nemesis.done
@@ -230,30 +228,6 @@ class _Run:
         if self.plan.faults and not done:
             looks.append(Verdict("faults", Validity.UNKNOWN, note="no requested fault came"))
         return [*looks, *judge(self.recorder.records, self.workloads)]
-
-
-def shuffled(kinds: Sequence[type[Fault]], random: Random) -> list[type[Fault]]:
-    """Return a random order with the long faults evenly apart, so that no minute has few faults."""
-    order = random.sample(kinds, len(kinds))
-    long = [kind for kind in order if kind.takes_long]
-    order = [kind for kind in order if not kind.takes_long]
-    offset = random.random()
-    for number, kind in enumerate(long):
-        order.insert(int((number + offset) * len(kinds) / len(long)), kind)
-    return order
-
-
-async def _clients_end(clients: Sequence[asyncio.Task[None]]) -> list[Verdict]:
-    """Wait for the clients' last operations. A client that waits forever is a finding."""
-    _, late = await asyncio.wait(clients, timeout=CLIENTS_S)
-    for task in late:
-        task.cancel()
-    await asyncio.gather(*clients, return_exceptions=bool(late))
-    if not late:
-        return []
-    text = f"{len(late)} of {len(clients)} clients still wait, {CLIENTS_S:g} s after the healing"
-    finding = Finding("clients wait in vain", text)
-    return [Verdict("clients", Validity.INVALID, len(clients), [finding])]
 
 
 __all__ = ["NotStarted", "Plan", "Result", "run"]

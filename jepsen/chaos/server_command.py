@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import itertools
 import shlex
+import shutil
 import sys
+import textwrap
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Final
 
-from jepsen.chaos import judging
-from jepsen.chaos.invocation import REPORT, Invocation, facts
+from jepsen.chaos import judging, tuning
+from jepsen.chaos.invocation import REPORT, Invocation, UsageError, ask, facts
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.runner import HISTORY, Plan, Result, run
 from jepsen.mutants.registry import Chaos, Mutant, mutants
 from jepsen.report import glossary, html
 from jepsen.verdict import Verdict
 from kvstore.testing import unshare
-from kvstore.testing.recording.records import Validity
+from kvstore.testing.recording.records import Fault, Validity
+from kvstore.text.words import count
 
 TERMS: Final = """\
 the summary has one line for each check:
@@ -33,9 +38,35 @@ def execute(invocation: Invocation) -> Validity:
 
     Raises NotStarted, or KeyboardInterrupt with a text that says what was kept.
     """
-    options, directory = invocation.options, invocation.directory
+    options = invocation.options
+    if options.network == "namespaces":
+        unshare.enter()
+    if options.until_failure is None:
+        return _run_once(invocation, options.seed, invocation.directory)
+    unknown = 0
+    for number in itertools.count(1):
+        seed = options.seed + number - 1
+        directory = invocation.directory / f"seed-{seed}"
+        if directory.exists():
+            raise UsageError(f"--out: the run would overwrite {directory}: choose another folder")
+        validity = _run_once(invocation, seed, directory)
+        if validity is Validity.INVALID:
+            print(f"\nRun {number} failed.")
+            return validity
+        if validity is Validity.VALID:  # the members' data would fill the disk
+            shutil.rmtree(directory / "members")
+        unknown += validity is Validity.UNKNOWN
+        print(f"\nNo failure in {count(number, 'run')} ({unknown} unknown).\n")
+        if number == options.until_failure:
+            break
+    return Validity.UNKNOWN if unknown else Validity.VALID
+
+
+def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
+    options = invocation.options
+    tuned = tuning.flags(ask(invocation.server, "--help"), options.flags)
     plan = Plan(
-        options.seed,
+        seed,
         workloads=options.workloads,
         faults=options.faults,
         size=options.size,
@@ -44,14 +75,14 @@ def execute(invocation: Invocation) -> Validity:
         pause_s=options.pause_seconds,
         clients=options.clients,
         rate=options.rate,
-        flags=options.flags,
+        flags=(*tuned, *options.flags),
         network=options.network,
         directory=directory,
         program=invocation.server,
+        overlap=True,
+        required=tuple(options.owed),
     )
-    if plan.network == "namespaces":
-        unshare.enter()
-    command, report = invocation.repeat(), directory / REPORT
+    command, report = invocation.repeat(seed=seed, until_failure=None), directory / REPORT
     try:
         with Progress(sys.stdout) as progress:
             progress.say(f"seed {plan.seed}, in {directory}")
@@ -67,9 +98,16 @@ def execute(invocation: Invocation) -> Validity:
         outcome = mutant_outcome(result.verdicts, mutants()[options.mutant])
         print(f"mutant {options.mutant}: {outcome}")
     print(f"report: {report}")
-    print(f"repeat: {command}")
-    print(f"judge again: python -m jepsen check {shlex.quote(str(directory))}")
+    print(f"repeat: {_runnable(command)}")
+    print("judge again:", shlex.join([sys.executable, "-m", "jepsen", "check", str(directory)]))
     return result.validity
+
+
+def _runnable(command: str) -> str:
+    """Name the program by its path if it is not on PATH, as after ``make chaos``."""
+    if shutil.which("kvstore"):
+        return command
+    return f"{shlex.quote(sys.executable)} -m {command}"
 
 
 def mutant_outcome(verdicts: Sequence[Verdict], mutant: Mutant) -> str:
@@ -101,5 +139,18 @@ def page(result: Result, command: str) -> str:
 
 
 def summary(result: Result) -> str:
-    """Return the verdicts as text."""
-    return judging.summary(result.verdicts, result.records)
+    """Return the verdicts as text, with the kinds of faults that the run has not tested."""
+    hit = {each.name for each in result.records if isinstance(each, Fault) and each.effect}
+    untested = [name for name in dict.fromkeys(result.plan.faults) if name not in hit]
+    lists = {
+        "Faults that cannot work here": [name for name in untested if name in result.left_out],
+        "Faults that did not come or hit nothing (--every-fault tries all)": [
+            name for name in untested if name not in result.left_out
+        ],
+    }
+    notes = [
+        textwrap.fill(f"{title}: {', '.join(names)}.", 100, break_on_hyphens=False)
+        for title, names in lists.items()
+        if names
+    ]
+    return judging.summary(result.verdicts, result.records, notes)

@@ -9,8 +9,8 @@ from jepsen.chaos.faults import ALL_FAULTS
 
 CHECKS: Final = {
     "recovery": "every member served again after each fault",
-    "clients": "every client got its last answer after the faults were healed",
-    "hashes": "members at the same revision hold the same data",
+    "clients": "the clients could handle every answer",
+    "hashes": "after each fault, all members held the same data and member list",
     "logs": "no member crashed or ended by itself",
     "faults": "members joined, left and stopped, snapshots restored, and no damage was served",
     "worth": "the run proved something: enough operations succeeded, and the faults hit",
@@ -34,13 +34,14 @@ CHECKS: Final = {
 
 _ERRORS: Final = (
     (r"failed to connect|Connection refused", "The client could not connect to the member"),
+    (r"DEADLINE_EXCEEDED", "No answer came in time"),
     (
         r"Socket closed|Connection reset|Stream removed|Broken pipe|GOAWAY|RST_STREAM|stream ended"
         r"|Cancelling all calls",
         "The connection broke during the call",
     ),
     (r"no leader|leader changed|leader fail|proposal dropped", "The leader was missing or changed"),
-    (r"DEADLINE_EXCEEDED|timed out", "No answer came in time"),
+    (r"timed out", "No answer came in time"),
     (r"server stopped|member.* removed", "The member was stopping or had been removed"),
     (r"too many requests", "The member was overloaded"),
     (r"lease not found|lease ran out", "The lease had expired or was revoked"),

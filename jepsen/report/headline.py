@@ -15,6 +15,8 @@ from kvstore.text.words import count, duration, printable
 MAX_SENTENCE: Final = 300
 _CLEAREST: Final = ("durability", "linearizable", "revisions", "logs", "set", "lease", "recovery")
 """Checkers whose findings need the least explanation, best first."""
+_PLAIN_KINDS: Final = {"against real time": "outdated answer"}
+"""Words for the kinds of findings that only a reader of the checkers would understand."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +85,7 @@ def explain(finding: Finding) -> str:
         clause = f"{first_line} ({finding.kind})"
     else:
         where = f" on {finding.wrong.member}" if finding.wrong and finding.wrong.member else ""
-        clause = f"{finding.kind}{where}: {first_line}"
+        clause = f"{_PLAIN_KINDS.get(finding.kind, finding.kind)}{where}: {first_line}"
     return printable(clause, MAX_SENTENCE)
 
 

@@ -82,7 +82,7 @@ def _timeline(
     axis, cut = Timeline(0, round(length * NS_PER_S)), intervals(ops, length, BARS)
     findings = [finding for group in groups for finding in group.findings if finding.ops]
     marks = [axis.bar("wrong", f.ops[-1].end, f.ops[-1].end, headline.explain(f)) for f in findings]
-    title = f"Findings (the first {MAX_FINDINGS} of each check)" if cut_short else "Findings"
+    title = f"Findings (the first {MAX_FINDINGS} of each kind)" if cut_short else "Findings"
     lanes = [caption(title, {}), lane("wrong answers", "".join(marks))] if marks else []
     lanes += [*_throughput(cut, length), *_latency(cut)]
     best = groups[0].findings[0].ops if groups else []

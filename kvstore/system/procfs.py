@@ -79,9 +79,9 @@ def is_traced(pid: int) -> bool:
     return _field(f"{pid}/status", "TracerPid:") not in ("", "0")
 
 
-def has_loaded(pid: int, library: str) -> bool:
-    """Return whether a process has mapped a library of this name."""
-    return library in _read(f"{pid}/maps")
+def is_busy(pid: int) -> bool:
+    """Return whether a process or a descendant computes, or waits for a processor or a disk."""
+    return any(_stat(str(each))[:1] in (["R"], ["D"]) for each in _family(pid, _children()))
 
 
 def lists_sockets() -> bool:

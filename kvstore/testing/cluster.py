@@ -58,7 +58,7 @@ from kvstore.testing.links import Links
 from kvstore.testing.namespaces import Namespaces
 from kvstore.testing.no_proxy import OWN_EXEMPTIONS
 from kvstore.testing.probes import ASK_S
-from kvstore.testing.processes import PROGRAM, START_S, STOP_S, Member, NotInTime, wait_until
+from kvstore.testing.processes import PROGRAM, START_S, STOP_S, Member, NotInTime
 from kvstore.testing.security import ROOT, User, parse_users
 
 silence_grpc_forks()
@@ -377,7 +377,8 @@ class Cluster:
     def wait_ready(self, *numbers: int, timeout_s: float = START_S) -> None:
         """Wait until members (by default all running ones) answer a linearizable read.
 
-        Learners need to answer only a serializable one.
+        Learners need to answer only a serializable one. Time in which the member computes, or waits
+        for a processor or its disk, counts a tenth.
 
         Raises:
             MemberEnded: one of them has ended. NotInTime.
@@ -385,17 +386,13 @@ class Cluster:
         self._require(*numbers)
         chosen = numbers or [i for i in self.numbers if self.members[i].running]
         for number in chosen:
-            what = f"{self.members[number].name} serves"
-            wait_until(partial(self._serves, number), timeout_s, what)
+            probes.wait_until_serving(self, number, timeout_s)
         if self._admin.users_pending and chosen:
             self._admin.add_users(chosen[0], timeout_s)
             self.wait_ready(*chosen, timeout_s=timeout_s)  # until all have applied that
         for proxy in (self.links, self.calls):
             if proxy is not None and not isinstance(proxy, Namespaces):
                 proxy.refresh()  # or it might refuse the caller's next connection
-
-    def _serves(self, number: int) -> bool:
-        return probes.serves(self, number)
 
     def report(self) -> str:
         """Return the faults so far, in order, and the end of each member's log."""

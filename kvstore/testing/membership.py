@@ -30,7 +30,7 @@ def add(cluster: Cluster, number: int, learner: bool, timeout_s: float) -> None:
     request = rpc_pb2.MemberAddRequest(peerURLs=[member.peer_url], isLearner=learner)
 
     def added() -> bool:
-        if _id_of(cluster, number) is None:  # the answer to an earlier attempt may have been lost
+        if id_of(cluster, number) is None:  # the answer to an earlier attempt may have been lost
             _ask(cluster, number, "MemberAdd", request)
         return True
 
@@ -43,6 +43,15 @@ def add(cluster: Cluster, number: int, learner: bool, timeout_s: float) -> None:
     member.removed, member.learner = False, learner
     together = [cluster.members[i] for i in cluster.numbers]
     member.joins = ",".join(f"{m.name}={m.peer_url}" for m in together)
+
+
+def update_initial_cluster(cluster: Cluster, number: int) -> None:
+    """Let a member that has yet to join start with the list that the others have now."""
+    with contextlib.suppress(grpc.RpcError):
+        listed = _ask(cluster, number, "MemberList", rpc_pb2.MemberListRequest()).members
+        urls = {url for each in listed for url in each.peerURLs}
+        together = [f"{m.name}={m.peer_url}" for m in cluster.members if m.peer_url in urls]
+        cluster.members[number].joins = ",".join(together)
 
 
 def promote(cluster: Cluster, number: int, timeout_s: float) -> None:
@@ -76,7 +85,7 @@ def unlist(cluster: Cluster, number: int, timeout_s: float) -> None:
     member = cluster.members[number]
 
     def removed() -> bool:
-        found = _id_of(cluster, number)
+        found = id_of(cluster, number)
         if found is not None:
             request = rpc_pb2.MemberRemoveRequest(ID=found)
             _ask(cluster, number, "MemberRemove", request)
@@ -129,6 +138,7 @@ def _listed(cluster: Cluster, number: int) -> Any:
     return next((m for m in answer.members if url in m.peerURLs), None)
 
 
-def _id_of(cluster: Cluster, number: int) -> int | None:
+def id_of(cluster: Cluster, number: int) -> int | None:
+    """Return a member's id, or None if the others do not list it. Raises grpc.RpcError."""
     listed = _listed(cluster, number)
     return None if listed is None else int(listed.ID)

@@ -10,13 +10,15 @@ import contextlib
 import http.client
 import re
 import ssl
+import time
 from typing import TYPE_CHECKING, Final
 
 import grpc
 
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
-from kvstore.testing.processes import POLL_S, MemberEnded, wait_until
+from kvstore.system import procfs
+from kvstore.testing.processes import POLL_S, MemberEnded, NotInTime, wait_until
 from kvstore.testing.rpc_errors import needs_login
 
 if TYPE_CHECKING:
@@ -26,6 +28,9 @@ ASK_S: Final = 1.0
 """Timeout of one probe, seconds; waits repeat it until their own deadline."""
 _CONFIRM_S: Final = 10.0
 """Timeout of the read that confirms a leader, which may have slow links."""
+_SAMPLE_S: Final = 0.5
+_BUSY_WEIGHT: Final = 0.1
+"""How much of a busy member's time counts. It is not 0, because a member may spin for ever."""
 _IS_LEADER: Final = re.compile(rb"^etcd_server_is_leader 1", re.MULTILINE)
 
 
@@ -37,6 +42,26 @@ def serves(cluster: Cluster, number: int) -> bool:
         raise MemberEnded(f"{member.name} ended with {code}:\n{member.log_tail()}")
     error = _read(cluster, number, ASK_S, serializable=member.learner).exception()
     return error is None or needs_login(error)
+
+
+def wait_until_serving(cluster: Cluster, number: int, timeout_s: float) -> None:
+    """Wait until a member answers a read, and longer if it is slow but at work.
+
+    Raises NotInTime, MemberEnded.
+    """
+    member = cluster.members[number]
+    began = sampled = time.monotonic()
+    counted_s = 0.0
+    while not serves(cluster, number):
+        time.sleep(POLL_S)
+        now = time.monotonic()
+        if now - sampled < min(_SAMPLE_S, timeout_s):
+            continue
+        assert member.process is not None
+        weight = _BUSY_WEIGHT if procfs.is_busy(member.process.pid) else 1.0
+        counted_s, sampled = counted_s + weight * (now - sampled), now
+        if counted_s >= timeout_s:
+            raise NotInTime(f"{member.name} did not serve within {now - began:.0f} s")
 
 
 def find_leader(cluster: Cluster, timeout_s: float) -> int:

@@ -8,12 +8,15 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from jepsen.chaos.faults import (
+    aimed,
     apiserver,
     catalogue,
     clients,
     clocks,
     damage,
     disks,
+    lagging,
+    leaders,
     links,
     maintenance,
     members,
@@ -65,10 +68,25 @@ FAULTS: dict[str, type[Fault]] = {
         maintenance.Compact,
         maintenance.Defragment,
         snapshots.SnapshotRestore,
+        aimed.KillInDefragmentation,
+        aimed.KillInCompaction,
+        aimed.KillInChange,
+        lagging.KillInSnapshot,
+        lagging.DefragmentInSnapshot,
+        lagging.LagFollower,
+        leaders.StallLeader,
+        leaders.WakeLeader,
+        members.ReplaceFailing,
     )
 }
 """The default mix for the built-in workloads. It has no faults on calls, whose proxy would stand
 between the workloads and the HTTP/2 server that they test."""
+IN_EVERY_RUN = (
+    *("kill-leader", "kill-all", "terminate", "isolate-leader", "slow-links", "replace-member"),
+    *("kill-in-defragment", "kill-in-compact", "kill-in-change", "kill-in-snapshot"),
+    *("lag-follower", "stall-leader", "wake-leader", "replace-failing"),
+)
+"""A default run has no time for every kind. It has these, and draws the others."""
 
 PROGRAM_MIX = defaults(Mix.PROGRAM)
 """The default mix for a command: the whole catalogue except rollback, which discards data."""

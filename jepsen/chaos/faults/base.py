@@ -11,6 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from enum import Flag, auto
 from pathlib import Path
 from random import Random
 from typing import ClassVar, Final
@@ -24,6 +25,20 @@ LEADER_S: Final = 5.0
 EXIT_S: Final = 60.0
 """Time in which a member must end after SIGTERM or its removal. A removed one may stay for 30 s."""
 SERVED: Final = "it served"
+
+
+class Resource(Flag):
+    """What a fault needs for itself. Faults that share none may overlap.
+
+    They begin in this order, so that each still finds running members to choose from.
+    """
+
+    STORE = auto()
+    CLIENT_LINKS = auto()
+    PEER_LINKS = auto()
+    PROCESSES = auto()
+    """This includes the members' disks, and the member list."""
+    ALL = STORE | CLIENT_LINKS | PEER_LINKS | PROCESSES
 
 
 @dataclass(slots=True)
@@ -75,10 +90,13 @@ class Fault(ABC):
     length: ClassVar[float] = 1.0
     """How long it lasts, as a multiple of the usual time. 0: it is over at once."""
     takes_long: ClassVar[bool] = False
-    """Whether it waits for timeouts of the server, and so takes ten seconds or more."""
+    """Whether it waits for timeouts of the server, and so takes five seconds or more."""
     outlasts_leases: ClassVar[bool] = False
     """Whether it may last until a program's leases have expired, if that is longer."""
     _reach: ClassVar[Reach] = Reach.MEMBERS
+    _resources: ClassVar[Resource] = Resource.ALL
+    _needs_history = False
+    """Whether clients must not compact meanwhile."""
 
     def __init__(self, cluster: Cluster, random: Random) -> None:
         self.cluster = cluster
@@ -142,6 +160,10 @@ class Fault(ABC):
         except NotInTime as error:
             raise NoLeader(str(error)) from error
 
+    def leader_or_any(self) -> int:
+        """Return the leader half of the time, and else any running member."""
+        return self.leader() if self.random.random() < 0.5 else self.random.choice(self.up())
+
     def start_ended(self, *numbers: int) -> None:
         """Start those of these members that do not run."""
         for number in numbers:
@@ -171,7 +193,12 @@ class Excuse:
 
     def __init__(self, cluster: Cluster, number: int) -> None:
         self._path = cluster.members[number].log_path
+        self._path.touch()
         self._start = self._path.stat().st_size
+
+    def text(self) -> str:
+        """Return what the member has logged since."""
+        return self._path.read_bytes()[self._start :].decode(errors="replace")
 
     def ends(self, done: Done) -> None:
         """End the excused section here."""
@@ -189,5 +216,5 @@ def all_running(cluster: Cluster) -> bool:
 
 
 def fewer_than_three(cluster: Cluster) -> str:
-    """Return why a fault that removes a member for good is impossible, "" if it is possible."""
+    """Return why a fault that needs three members is impossible, "" if it is possible."""
     return "" if len(cluster.numbers) >= 3 else "it needs three members"

@@ -41,7 +41,7 @@ class Scripted(Fault):
             return "the cluster has no proxy for calls"
         if requires not in (Requires.LINKS, Requires.DELAYS):
             return ""
-        why = LinkFault.available(cluster) if cluster.numbers[1:] else "it needs two members"
+        why = LinkFault.available(cluster)
         return why or cannot_delay(cluster) * (requires is Requires.DELAYS)
 
     def begin(self) -> Done:

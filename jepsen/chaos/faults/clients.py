@@ -6,13 +6,15 @@ other runs have none.
 
 from __future__ import annotations
 
-from jepsen.chaos.faults.base import Done
+from jepsen.chaos.faults.base import Done, Resource
 from jepsen.chaos.faults.links import LinkFault, cannot_delay, cut, slow
 from kvstore.testing import CLIENTS, Cluster
 
 
 class ClientFault(LinkFault):
     """A fault on the links between one member and its clients."""
+
+    _resources = Resource.CLIENT_LINKS
 
     @classmethod
     def available(cls, cluster: Cluster) -> str:
@@ -28,9 +30,8 @@ class ClientCut(ClientFault):
     name = "client-cut"
 
     def change(self) -> Done:
-        assert self.cluster.links is not None
         victim = self.random.choice(self.up())
-        self.cluster.links.change(self._to(victim), cut)
+        self.set_links(self._to(victim), cut)
         return Done(self.names([victim]))
 
 
@@ -40,9 +41,8 @@ class ClientMute(ClientFault):
     name = "client-mute"
 
     def change(self) -> Done:
-        assert self.cluster.links is not None
         victim = self.random.choice(self.up())
-        self.cluster.links.change([(victim, CLIENTS)], cut)
+        self.set_links([(victim, CLIENTS)], cut)
         return Done(self.names([victim]))
 
 
@@ -56,9 +56,8 @@ class ClientSlow(ClientFault):
         return super().available(cluster) or cannot_delay(cluster)
 
     def change(self) -> Done:
-        assert self.cluster.links is not None
         chosen = self.minority()
-        self.cluster.links.change([pair for i in chosen for pair in self._to(i)], slow)
+        self.set_links([pair for i in chosen for pair in self._to(i)], slow)
         return Done(self.names(chosen))
 
 

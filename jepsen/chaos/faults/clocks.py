@@ -3,7 +3,7 @@
 The library of `shim` does this, not libfaketime: it counts how often the wrong clock was read,
 which proves that the fault had an effect, and it does not read a file each time. The monotonic
 clock stays right, as when an operator sets the date. Our server reads the date only for log lines
-and compactions, so the fault requests a compaction while the clock is wrong.
+and compactions, so the fault requests a compaction if the wrong clock has not been read.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import contextlib
 from contextlib import ExitStack
 
 from jepsen.chaos.faults import shim
-from jepsen.chaos.faults.base import Done, Fault
+from jepsen.chaos.faults.base import Done, Fault, Resource
 from jepsen.chaos.faults.maintenance import Compact
 from kvstore.testing import Cluster, NotInTime, wait_until
 
@@ -26,6 +26,7 @@ class WallClock(Fault):
     """Make a running member's date jump by 30 s to a day, and jump back."""
 
     name = "wall-clock"
+    _resources = Resource.STORE
 
     @classmethod
     def prepare(cls, cluster: Cluster, stack: ExitStack) -> None:
@@ -33,21 +34,13 @@ class WallClock(Fault):
 
     @classmethod
     def available(cls, cluster: Cluster) -> str:
-        return shim.missing(cluster)
+        return shim.missing(cluster, "clock")
 
     def begin(self) -> Done:
-        carriers = [i for i in self.up() if shim.Shim.has(self.cluster.members[i])]
-        victim = self.victim(carriers)
+        victim = self.leader_or_any()  # leases depend on the leader
         self._shim = shim.Shim(self.cluster.members[victim])
         self._before = self._shim.clock_hits
         return Done(self.names([victim]), self.move())
-
-    def victim(self, carriers: list[int]) -> int:
-        """Pick the leader half of the time, as leases depend on it."""
-        leader = self.leader()
-        if leader in carriers and self.random.random() < 0.5:
-            return leader
-        return self.random.choice(carriers)
 
     def move(self) -> str:
         jump = self.random.choice(JUMPS_S)
@@ -55,8 +48,9 @@ class WallClock(Fault):
         return f"{jump:+g} s"
 
     def end(self, done: Done) -> None:
-        compaction = Compact(self.cluster, self.random).begin()
-        done.detail += f", compaction {compaction.detail}"  # the checkers must know about it
+        if self._shim.clock_hits == self._before:
+            compaction = Compact(self.cluster, self.random).begin()
+            done.detail += f", compaction {compaction.detail}"  # the checkers must know about it
         with contextlib.suppress(NotInTime):
             wait_until(lambda: self._shim.clock_hits > self._before, LOOK_S, "a look at the clock")
         done.effect = self._shim.clock_hits - self._before

@@ -1,9 +1,8 @@
 """Disks that are slow, full, or fail to sync.
 
-The library of `shim` changes syncs if the program accepts it; otherwise strace does so from
-outside, for any program. For a full disk a member gets its own: a small ext4 in a file, as in
-`jepsen.power.disk`. A member whose disk fails must end. It is started again once the disk works,
-and the errors that it logged are excused.
+For a full disk a member gets its own: a small ext4 in a file, as in `jepsen.power.disk`. A member
+whose disk fails must end. It is started again once the disk works, and the errors that it logged
+are excused.
 """
 
 from __future__ import annotations
@@ -12,9 +11,6 @@ import contextlib
 import errno
 import os
 import re
-import shutil
-import signal
-import subprocess
 import threading
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -22,16 +18,14 @@ from pathlib import Path
 from random import Random
 from typing import ClassVar, NamedTuple
 
-from jepsen import strace
-from jepsen.chaos.faults import shim
-from jepsen.chaos.faults.base import Done, Excuse, Fault
+from jepsen.chaos.faults.base import Done, Excuse, Fault, Resource
 from jepsen.chaos.faults.maintenance import Call
+from jepsen.chaos.faults.syncs import SyncFault
 from jepsen.power import disk
 from jepsen.verdict import Finding
 from kvstore.pb import rpc_pb2
-from kvstore.system import needs_linux, procfs
 from kvstore.system.files import preallocate
-from kvstore.testing import Cluster, NotInTime, probes, wait_until
+from kvstore.testing import Cluster, probes
 
 SYNC_DELAY_S = (0.02, 0.5)
 END_S = 10.0
@@ -43,7 +37,6 @@ MAX_LARGE_VALUES = 40
 ROOM_BYTES = disk.SIZE_BYTES + (16 << 20)
 """Enough memory for the whole image, so that only the file system can be full."""
 LARGE_BYTES = 1_000_000
-_ATTACH_S = 10.0
 NOISE_WRITERS = 2
 NOISE_BYTES = 1 << 20
 NOISE_PLACES = 32
@@ -97,6 +90,7 @@ class SlowDisk(Fault):
 
     name = "slow-disk"
     may_miss = True
+    _resources = Resource.PROCESSES | Resource.PEER_LINKS
 
     def __init__(self, cluster: Cluster, random: Random) -> None:
         super().__init__(cluster, random)
@@ -155,100 +149,26 @@ class SlowDisk(Fault):
         self._stop.set()
 
 
-class _Syncs:
-    """Delays one member's syncs, or makes them fail with EIO if the delay is 0.
-
-    Attributes:
-        log_alone: only syncs of the log fail (strace cannot distinguish them).
-    """
-
-    def __init__(self, cluster: Cluster, number: int, delay_s: float, log_alone: bool) -> None:
-        member = cluster.members[number]
-        self._shim = shim.Shim(member) if not shim.missing(cluster) else None
-        self.log_alone = log_alone and self._shim is not None
-        if self._shim is not None:
-            self._before = self._shim.sync_hits
-            self._shim.syncs(fail=not delay_s, log_alone=log_alone, delay_s=delay_s)
-            return
-        assert member.process is not None
-        self._trace = member.log_path.with_suffix(".strace")
-        change = f"delay_enter={delay_s * 1e6:.0f}" if delay_s else "error=EIO"
-        self._strace = subprocess.Popen(
-            strace.tracer(member.process.pid, change, self._trace),
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-        )
-        pid = member.process.pid
-
-        def attached() -> bool:  # or it has already ended at its first sync
-            return not member.running or procfs.is_traced(pid)
-
-        try:
-            wait_until(attached, _ATTACH_S, "strace is attached")
-        except NotInTime:
-            self.mend()
-            raise
-
-    @property
-    def hits(self) -> int:
-        if self._shim is not None:
-            return self._shim.sync_hits - self._before
-        lines = _read(self._trace).splitlines()
-        return sum("sync" in line and line.endswith(("(INJECTED)", "(DELAYED)")) for line in lines)
-
-    def mend(self) -> None:
-        if self._shim is not None:
-            self._shim.syncs()
-            return
-        self._strace.send_signal(signal.SIGINT)  # strace detaches from the member
-        try:
-            self._strace.wait(_ATTACH_S)
-        except subprocess.TimeoutExpired:
-            self._strace.kill()  # then the kernel detaches it
-            self._strace.wait()
-
-
-def _read(path: Path) -> str:
-    with contextlib.suppress(OSError):
-        return path.read_text(errors="replace")
-    return ""
-
-
-class SlowSync(Fault):
+class SlowSync(SyncFault):
     """Delay each sync of one member by up to half a second."""
 
     name = "slow-sync"
-
-    @classmethod
-    def prepare(cls, cluster: Cluster, stack: ExitStack) -> None:
-        shim.install(cluster)
-
-    @classmethod
-    def available(cls, cluster: Cluster) -> str:
-        if why := needs_linux("changing a member's syncs"):
-            return why
-        why = shim.missing(cluster)
-        return f"{why}, and there is no strace" if why and not shutil.which("strace") else ""
 
     def delay_s(self) -> float:
         return self.random.uniform(*SYNC_DELAY_S)
 
     def begin(self) -> Done:
-        preloaded = not shim.missing(self.cluster)
-        members = self.cluster.members
-        able = [i for i in self.up() if not preloaded or shim.Shim.has(members[i])]
-        self._victim = self.random.choice(able)
+        self._victim = self.random.choice(self.up())
         self._excuse = Excuse(self.cluster, self._victim)
         delay_s = self.delay_s()
         log_alone = self.random.random() < 0.5
         done = self.hits(self._victim)
-        self._syncs = _Syncs(self.cluster, self._victim, delay_s, log_alone)
+        self._log_alone = self.change_syncs(self._victim, delay_s, log_alone=log_alone)
         done.detail = f"{delay_s:.2f} s each" if delay_s else ""
         return done
 
     def end(self, done: Done) -> None:
-        done.effect = self._syncs.hits
-        self._syncs.mend()
+        done.effect = self.mend_syncs()
 
 
 class FailingSync(SlowSync):
@@ -267,10 +187,10 @@ class FailingSync(SlowSync):
 
     def end(self, done: Done) -> None:
         super().end(done)
-        done.detail = f"{done.effect} failed" + ", of the log alone" * self._syncs.log_alone
+        done.detail = f"{done.effect} failed" + ", of the log alone" * self._log_alone
         if self.ends(self._victim, END_S if done.effect else 0.0):
             self._excuse.ends(done)
-        elif done.effect > (0 if self._syncs.log_alone else MANY_FAILURES):
+        elif done.effect > (0 if self._log_alone else MANY_FAILURES):
             text = f"{done.targets[0]} runs on after {done.effect} failed syncs"
             done.findings.append(Finding("failed syncs survived", text))
         self.start_ended(self._victim)
@@ -281,6 +201,7 @@ class FullDisk(Call):
 
     name = "full-disk"
     ends_members = True
+    _resources = Resource.ALL
     _failed: ClassVar[str] = ""
     """Why the disk could not be created."""
 

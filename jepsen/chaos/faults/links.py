@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import threading
 from abc import abstractmethod
+from collections.abc import Callable, Collection
 from random import Random
 
-from jepsen.chaos.faults.base import Done, Fault
-from kvstore.testing import Cluster, Link
+from jepsen.chaos.faults.base import Done, Fault, Resource, fewer_than_three
+from kvstore.testing import CLIENTS, Cluster, Link
 from kvstore.testing.network import Ability
 
 DELAY_S = 0.1
@@ -25,23 +26,42 @@ FLAP_S = (0.05, 0.5)
 class LinkFault(Fault):
     """A fault on links. Its effect is the number of bytes that they held back."""
 
+    _resources = Resource.PEER_LINKS
+
     @classmethod
     def available(cls, cluster: Cluster) -> str:
-        return "" if cluster.links is not None else "the cluster has no links that can be changed"
+        if cluster.links is None:
+            return "the cluster has no links that can be changed"
+        return super().available(cluster) if cluster.numbers[1:] else "it needs two members"
 
     @abstractmethod
     def change(self) -> Done:
         """Change the links. Called by `begin`."""
 
     def begin(self) -> Done:
-        assert self.cluster.links is not None
-        self._before = sum(self.cluster.links.held().values())
+        self._changed: set[tuple[int, int]] = set()
+        self._before = self._held()
         return self.change()
 
     def end(self, done: Done) -> None:
+        done.effect = self._held() - self._before
+        self.set_links(self._changed, Link.heal)
+
+    def set_links(self, pairs: Collection[tuple[int, int]], change: Callable[[Link], None]) -> None:
+        """Change directed links until `end`, which leaves the links of other faults alone."""
         assert self.cluster.links is not None
-        done.effect = sum(self.cluster.links.held().values()) - self._before
-        self.cluster.heal()
+        self._changed.update(pairs)
+        self.cluster.links.change(pairs, change)
+
+    def _held(self) -> int:
+        assert self.cluster.links is not None
+        on_clients = self._resources is Resource.CLIENT_LINKS
+        held = self.cluster.links.held().items()
+        return sum(count for pair, count in held if (CLIENTS in pair) == on_clients)
+
+    def around(self, *numbers: int) -> list[tuple[int, int]]:
+        """Return the links between some members and all others."""
+        return self.between(list(numbers), [i for i in self.cluster.numbers if i not in numbers])
 
     def between(self, one: list[int], other: list[int]) -> list[tuple[int, int]]:
         return [(a, b) for a in one for b in other] + [(b, a) for a in one for b in other]
@@ -69,7 +89,7 @@ class PartitionHalves(LinkFault):
         members = self.cluster.numbers
         self.random.shuffle(members)
         small = members[: len(members) // 2]
-        self.cluster.partition(small)
+        self.set_links(self.around(*small), cut)
         return Done(self.names(small))
 
 
@@ -80,7 +100,7 @@ class IsolateLeader(LinkFault):
 
     def change(self) -> Done:
         leader = self.leader()
-        self.cluster.partition([leader])
+        self.set_links(self.around(leader), cut)
         return Done(self.names([leader]))
 
 
@@ -90,12 +110,11 @@ class PartitionOneWay(LinkFault):
     name = "partition-one-way"
 
     def change(self) -> Done:
-        assert self.cluster.links is not None
         victim = self.random.choice(self.up())
         others = [i for i in self.cluster.numbers if i != victim]
         deaf = self.random.random() < 0.5
         pairs = [(i, victim) if deaf else (victim, i) for i in others]
-        self.cluster.links.change(pairs, cut)
+        self.set_links(pairs, cut)
         return Done(self.names([victim]), "deaf" if deaf else "mute")
 
 
@@ -104,8 +123,11 @@ class PartitionRing(LinkFault):
 
     name = "partition-ring"
 
+    @classmethod
+    def available(cls, cluster: Cluster) -> str:
+        return fewer_than_three(cluster) or super().available(cluster)
+
     def change(self) -> Done:
-        assert self.cluster.links is not None
         order = self.cluster.numbers
         self.random.shuffle(order)
         count = len(order)
@@ -118,7 +140,7 @@ class PartitionRing(LinkFault):
             for b in order
             if a != b and (a, b) not in neighbours and (b, a) not in neighbours
         ]
-        self.cluster.links.change(missing, cut)
+        self.set_links(missing, cut)
         return Done(self.names(order))
 
 
@@ -127,13 +149,16 @@ class PartitionBridge(LinkFault):
 
     name = "partition-bridge"
 
+    @classmethod
+    def available(cls, cluster: Cluster) -> str:
+        return fewer_than_three(cluster) or super().available(cluster)
+
     def change(self) -> Done:
-        assert self.cluster.links is not None
         order = self.cluster.numbers
         self.random.shuffle(order)
         bridge, rest = order[0], order[1:]
         half = len(rest) // 2
-        self.cluster.links.change(self.between(rest[:half], rest[half:]), cut)
+        self.set_links(self.between(rest[:half], rest[half:]), cut)
         return Done(self.names([bridge]), "the bridge")
 
 
@@ -141,10 +166,9 @@ class AllLinks(LinkFault):
     """A fault that changes all links between members in the same way."""
 
     def change(self) -> Done:
-        assert self.cluster.links is not None
         members = self.cluster.numbers
         pairs = [(a, b) for a in members for b in members if a != b]
-        self.cluster.links.change(pairs, self.change_link)
+        self.set_links(pairs, self.change_link)
         return Done(self.names(members))
 
     @abstractmethod
@@ -178,6 +202,7 @@ class Resets(LinkFault):
     """Reset all connections between a member and the others."""
 
     name = "resets"
+    length = 0.0
 
     def change(self) -> Done:
         assert self.cluster.links is not None
@@ -201,18 +226,16 @@ class FlappingLinks(LinkFault):
 
     def change(self) -> Done:
         victim = self.random.choice(self.up())
-        others = [i for i in self.cluster.numbers if i != victim]
-        self._pairs = self.between([victim], others)
+        self._pairs = self.around(victim)
         self._count = 0
         self._thread = threading.Thread(target=self._flap, name="flapping", daemon=True)
         self._thread.start()
         return Done(self.names([victim]))
 
     def _flap(self) -> None:
-        assert self.cluster.links is not None
         while not self._stop.is_set():
             self._count += 1
-            self.cluster.links.change(self._pairs, cut if self._count % 2 else Link.heal)
+            self.set_links(self._pairs, cut if self._count % 2 else Link.heal)
             self._stop.wait(self.random.uniform(*FLAP_S))
 
     def end(self, done: Done) -> None:

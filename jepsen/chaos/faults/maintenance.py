@@ -7,13 +7,16 @@ import contextlib
 import grpc
 from google.protobuf.message import Message
 
-from jepsen.chaos.faults.base import Done, Fault
+from jepsen.chaos.faults.base import Done, Fault, Resource
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
+from kvstore.testing import Cluster
 
 
 class Call(Fault):
     """A maintenance request while clients write."""
+
+    _resources = Resource.STORE
 
     def call(self, number: int, method: str, request: Message) -> Message | None:
         with contextlib.suppress(grpc.RpcError):
@@ -26,6 +29,10 @@ class MoveLeader(Call):
     """Ask the leader to hand over to another member."""
 
     name = "move-leader"
+
+    @classmethod
+    def available(cls, cluster: Cluster) -> str:
+        return "" if cluster.numbers[1:] else "it needs two members"
 
     def begin(self) -> Done:
         leader = self.leader()
@@ -47,14 +54,16 @@ class Compact(Call):
     name = "compact"
 
     def begin(self) -> Done:
-        number = self.random.choice(self.up())
+        number = self.random.choice(self.up() or self.cluster.numbers)
+        done = Done(self.names([number]))
         with contextlib.suppress(grpc.RpcError):
-            revision = self.cluster.status(number).header.revision - self.random.randrange(200)
-            request = rpc_pb2.CompactionRequest(revision=max(revision, 1))
-            answer = self.call(number, "KV/Compact", request)
-            detail = f"at {request.revision}"
-            return Done(self.names([number]), detail, int(answer is not None))
-        return Done(self.names([number]))
+            for behind in (self.random.randrange(200), 0):  # a client may have compacted further
+                revision = max(self.cluster.status(number).header.revision - behind, 1)
+                done.detail = f"at {revision} {done.detail}".rstrip()
+                if self.call(number, "KV/Compact", rpc_pb2.CompactionRequest(revision=revision)):
+                    done.effect = 1
+                    break
+        return done
 
 
 class Defragment(Call):

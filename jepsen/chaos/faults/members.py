@@ -4,41 +4,33 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterator
 
+import grpc
+
+from jepsen.chaos.faults import changes
 from jepsen.chaos.faults.base import (
     EXIT_S,
-    ChangeStuck,
     Done,
     Fault,
-    all_running,
+    Resource,
     fewer_than_three,
 )
+from jepsen.chaos.faults.syncs import STALL_S, SyncFault
 from jepsen.verdict import Finding
-from kvstore.testing import Cluster, NotInTime, membership
+from kvstore.pb import rpc_pb2
+from kvstore.testing import Cluster, membership
 from kvstore.testing.processes import PROGRAM
 
+IMPATIENT_S = 0.5
+"""How long an operator waits for a change that has no quorum."""
 JOIN_S = 4.0
 """About the time that a member needs to replace itself."""
-
-
-@contextlib.contextmanager
-def _must_complete(cluster: Cluster) -> Iterator[None]:
-    """Raise ChangeStuck for a change that the cluster had every member and the full time for."""
-    began = time.monotonic()
-    try:
-        yield
-    except NotInTime as error:
-        # No member is started during a wait, so one that runs now has run throughout.
-        if all_running(cluster) and time.monotonic() - began >= membership.CHANGE_S:
-            raise ChangeStuck(str(error)) from error
-        raise
 
 
 def _remove(fault: Fault, number: int, done: Done) -> None:
     """Remove a running member, and check that it ends by itself."""
     cluster, member = fault.cluster, fault.cluster.members[number]
-    with _must_complete(cluster):
+    with changes.must_complete(cluster):
         membership.unlist(cluster, number, membership.CHANGE_S)
     try:
         # It may stay while no voter answers, so its time counts only once they serve.
@@ -56,18 +48,13 @@ class AddMember(Fault):
     name = "add-member"
     takes_long = True
     ends_members = True
+    _resources = Resource.PROCESSES
 
     def begin(self) -> Done:
-        with _must_complete(self.cluster):
-            self._added = self.cluster.add_member(learner=True)
-        try:
-            with _must_complete(self.cluster):
-                self.cluster.promote_member(self._added)
-        except Exception:
-            with contextlib.suppress(Exception):  # report the error of the promotion, not this one
-                self.cluster.remove_member(self._added)
-            raise
-        done = self.hits(self._added)  # only now: before its removal it has no reason to end
+        self._added = changes.spare_member(self.cluster)
+        done = Done(self.names([self._added]))
+        changes.replace(self.cluster, self._added, done, learner=True)
+        self.hits(self._added)  # only now: before its removal it has no reason to end
         done.effect = 1
         return done
 
@@ -82,22 +69,21 @@ class RemoveMember(Fault):
     name = "remove-member"
     takes_long = True
     ends_members = True
+    _resources = Resource.PROCESSES
 
     @classmethod
     def available(cls, cluster: Cluster) -> str:
         return fewer_than_three(cluster)
 
     def begin(self) -> Done:
-        leads = self.random.random() < 0.5
-        self._victim = self.leader() if leads else self.random.choice(self.up())
+        self._victim = self.leader_or_any()
         done = self.hits(self._victim)
         _remove(self, self._victim, done)
         done.effect = 1
         return done
 
     def end(self, done: Done) -> None:
-        with _must_complete(self.cluster):
-            self.cluster.replace_member(self._victim)
+        changes.replace(self.cluster, self._victim, done)
         done.effect += 1
 
 
@@ -106,6 +92,7 @@ class ReplaceMember(Fault):
 
     name = "replace-member"
     ends_members = True
+    _resources = Resource.PROCESSES
 
     @classmethod
     def available(cls, cluster: Cluster) -> str:
@@ -120,12 +107,52 @@ class ReplaceMember(Fault):
 
     def end(self, done: Done) -> None:
         learner = self.random.random() < 0.5
-        with _must_complete(self.cluster):
-            self.cluster.replace_member(self._victim, learner=learner)
-            if learner:
-                self.cluster.promote_member(self._victim)
+        changes.replace(self.cluster, self._victim, done, learner=learner)
         done.detail = "first a learner" if learner else "a voter at once"
         done.effect += 1
+
+
+class ReplaceFailing(SyncFault):
+    """Add a voter, and remove a follower whose disk hangs, before the new voter has started.
+
+    The follower never returns. The other members are a quorum, so they must serve.
+    """
+
+    name = "replace-failing"
+    ends_members = True
+    length = 0.0
+    _resources = Resource.PROCESSES | Resource.PEER_LINKS
+
+    @classmethod
+    def available(cls, cluster: Cluster) -> str:
+        return fewer_than_three(cluster) or super().available(cluster)
+
+    def begin(self) -> Done:
+        cluster, leader = self.cluster, self.leader()
+        # `FullDisk` still needs the one member that has a disk of its own.
+        plain = [i for i in self.up() if cluster.members[i].data_dir.parent == cluster.directory]
+        self._victim = self.random.choice([i for i in plain if i != leader])
+        self._new = changes.spare_member(cluster)
+        victim_id = cluster.status(self._victim, membership.CHANGE_S).header.member_id
+        with changes.must_complete(cluster):
+            membership.add(cluster, self._new, False, membership.CHANGE_S)
+        done = self.hits(self._victim)
+        done.detail = f"by {cluster.members[self._new].name}"
+        self.change_syncs(self._victim, STALL_S)
+        with contextlib.suppress(grpc.RpcError):
+            removal = rpc_pb2.MemberRemoveRequest(ID=victim_id)
+            cluster._admin.call(leader, "Cluster/MemberRemove", removal, IMPATIENT_S)
+        cluster.members[self._victim].removed = True
+        return done
+
+    def end(self, done: Done) -> None:
+        try:
+            with changes.must_complete(self.cluster):
+                changes.start_new(self.cluster, self._new, done)
+                membership.unlist(self.cluster, self._victim, membership.CHANGE_S)
+        finally:
+            done.effect = self.mend_syncs()
+            self.cluster.members[self._victim].kill()
 
 
 class Rejoin(Fault):

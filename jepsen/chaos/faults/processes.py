@@ -7,7 +7,7 @@ import signal
 from abc import abstractmethod
 from typing import Final
 
-from jepsen.chaos.faults.base import EXIT_S, Done, Fault
+from jepsen.chaos.faults.base import EXIT_S, Done, Fault, Resource
 from jepsen.verdict import Finding
 from kvstore.testing import NotInTime
 
@@ -19,6 +19,7 @@ class Kill(Fault):
     """SIGKILL members, then start them again."""
 
     ends_members = True
+    _resources = Resource.PROCESSES
 
     @abstractmethod
     def victims(self) -> list[int]:
@@ -76,6 +77,7 @@ class Terminate(Fault):
 
     name = "terminate"
     ends_members = True
+    _resources = Resource.PROCESSES
 
     def begin(self) -> Done:
         self._victim = self.random.choice(self.up())
@@ -101,6 +103,7 @@ class Pause(Fault):
     """SIGSTOP a minority of the members, then SIGCONT."""
 
     name = "pause"
+    _resources = Resource.PROCESSES
 
     def victims(self) -> list[int]:
         first, *others = self.minority()

@@ -22,6 +22,8 @@
 #include <time.h>
 #include <unistd.h>
 
+#define STEP_US 5000 /* a delayed sync goes on this soon after its fault has ended */
+
 struct page {
     uint32_t sync_fails;    /* 1: all syncs return EIO; 2: only syncs of the log do */
     uint32_t sync_delay_us; /* delay before each sync */
@@ -30,6 +32,8 @@ struct page {
     int64_t drift_from_ns;  /* real time when the drift began */
     double drift;           /* seconds gained per second since then */
     uint64_t clock_hits;    /* reads of a wrong clock */
+    uint32_t saw_sync;      /* the program's syncs pass through this library */
+    uint32_t saw_clock;     /* so do its reads of the wall clock */
 };
 
 static volatile struct page none, *page = &none;
@@ -56,6 +60,7 @@ __attribute__((constructor)) static void map_page(void)
     void *at = mmap(NULL, sizeof *page, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     if (at != MAP_FAILED)
         page = at;
+    page->saw_clock = 0; /* a wrapper script may have read it */
     close(fd);
 }
 
@@ -74,8 +79,9 @@ static int sync_fails(int fd)
     int fails = which == 1 || (which == 2 && of_the_log(fd));
     if (delay_us || fails)
         __atomic_fetch_add(&page->sync_hits, 1, __ATOMIC_RELAXED);
-    if (delay_us)
-        usleep(delay_us);
+    page->saw_sync = 1;
+    for (uint32_t slept_us = 0; slept_us < delay_us && page->sync_delay_us; slept_us += STEP_US)
+        usleep(STEP_US);
     if (fails)
         errno = EIO;
     return fails;
@@ -114,6 +120,7 @@ static int64_t wall_ns(const struct timespec *real)
     int64_t now = real->tv_sec * 1000000000LL + real->tv_nsec;
     double drift = page->drift;
     int64_t off = page->clock_ns;
+    page->saw_clock = 1;
     if (drift != 0)
         off += (int64_t)((double)(now - page->drift_from_ns) * drift);
     if (off)

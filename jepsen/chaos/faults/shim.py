@@ -13,9 +13,9 @@ import shutil
 import subprocess
 import time
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 
-from kvstore.system import needs_linux, procfs
+from kvstore.system import needs_linux
 from kvstore.testing import Cluster, Member
 
 _SOURCE: Final = Path(__file__).with_name("shim.c")
@@ -33,6 +33,8 @@ class _Page(ctypes.Structure):
         ("drift_from_ns", ctypes.c_int64),
         ("drift", ctypes.c_double),
         ("clock_hits", ctypes.c_uint64),
+        ("saw_sync", ctypes.c_uint32),
+        ("saw_clock", ctypes.c_uint32),
     )
 
 
@@ -47,21 +49,35 @@ def install(cluster: Cluster) -> None:
     if subprocess.run(command, capture_output=True, check=False).returncode:
         return
     for member in cluster.members:
-        page = folder / f"{member.name}.page"
-        page.write_bytes(bytes(mmap.PAGESIZE))
-        member.environment["LD_PRELOAD"] = str(library)
-        member.environment[_VARIABLE] = str(page)
+        _preload(member, str(library))
 
 
-def missing(cluster: Cluster) -> str:
-    """Return why the running members lack the library, "" if they have it."""
+def copy_to(member: Member, founder: Member) -> None:
+    """Make a member that is added later start with the library, if the founders do."""
+    if Shim.has(founder):
+        _preload(member, founder.environment["LD_PRELOAD"])
+
+
+def _preload(member: Member, library: str) -> None:
+    page = member.log_path.with_suffix(".page")
+    page.write_bytes(bytes(mmap.PAGESIZE))
+    member.environment |= {"LD_PRELOAD": library, _VARIABLE: str(page)}
+
+
+def missing(cluster: Cluster, calls: Literal["sync", "clock"]) -> str:
+    """Return why the library cannot change such calls of the running members, "" if it can.
+
+    A program may load the library and still call the kernel directly, as Go programs do.
+    """
     if why := needs_linux(_WHAT):
         return why
     if shutil.which("cc") is None:
         return "there is no C compiler (cc)"
-    process = cluster.members[0].process
-    if process is None or not procfs.has_loaded(process.pid, _LIBRARY):
-        return "the program takes no preloaded library"
+    member = cluster.members[0]
+    if not Shim.has(member):
+        return "the C compiler could not build the library that is preloaded"
+    if not getattr(Shim(member)._page, f"saw_{calls}"):
+        return f"the server's {calls} calls do not pass through a preloaded library"
     return ""
 
 
@@ -75,7 +91,7 @@ class Shim:
 
     @staticmethod
     def has(member: Member) -> bool:
-        """Return whether a member starts with the library. Members added later do not."""
+        """Return whether a member starts with the library."""
         return _VARIABLE in member.environment
 
     def syncs(self, *, fail: bool = False, log_alone: bool = False, delay_s: float = 0.0) -> None:

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from jepsen.chaos.faults.base import Done
+from jepsen.chaos.faults.base import Done, Resource
 from jepsen.chaos.faults.maintenance import Call
 from jepsen.verdict import Finding
 from kvstore.client import Rpcs
@@ -43,6 +43,8 @@ class SnapshotRestore(Call):
     """Restore a snapshot of one member next to the cluster, and compare the two."""
 
     name = "snapshot-restore"
+    _resources = Resource.ALL
+    _needs_history = True
 
     def begin(self) -> Done:
         number = self.random.choice(self.up())

@@ -1,0 +1,99 @@
+"""Check that all members hold the same data and member list (JEP-11).
+
+A compaction or a snapshot can erase a difference, so a run compares after each round of faults.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from jepsen.chaos.client import Connection, Failed
+from jepsen.verdict import Finding, Verdict
+from kvstore.api import errors
+from kvstore.testing.recording.records import Validity
+
+ATTEMPTS: Final = 10
+"""A compaction or a change that is under way makes members differ for a moment."""
+PAUSE_S: Final = 0.3
+_KEY: Final = b"chaos/probe"
+
+_State = dict[str, object]
+
+
+class Agreement:
+    """The comparisons of one run."""
+
+    def __init__(self) -> None:
+        self.verdict = Verdict("hashes", Validity.UNKNOWN)
+
+    async def compare(self, connections: Sequence[Connection], when: str) -> list[str]:
+        """Compare the members, and return the names of those that differ from the majority."""
+        verdict, problem = self.verdict, ""
+        differences: list[dict[str, _State]] = []
+        for attempt in range(1, ATTEMPTS + 1):
+            try:
+                states = await _states(connections, timeout_s=attempt)
+            except Failed as failure:
+                problem = f"the members could not be compared {when}: {failure}"
+            else:
+                if not _outliers(states):
+                    verdict.checked += len(states)
+                    self._conclude(Validity.VALID)
+                    return []
+                differences.append(states)
+            await asyncio.sleep(PAUSE_S)
+        if 2 * len(differences) < ATTEMPTS:
+            self._conclude(Validity.UNKNOWN, problem)
+            return []
+        verdict.add([Finding("members differ", f"{when}, {_describe(differences[-1])}")])
+        return _outliers(differences[-1])
+
+    def _conclude(self, validity: Validity, note: str = "") -> None:
+        if not self.verdict.findings:
+            self.verdict.validity, self.verdict.note = validity, note
+
+
+async def _states(connections: Sequence[Connection], timeout_s: float) -> dict[str, _State]:
+    # Members that have diverged may be at different revisions, but all have reached the lowest.
+    revision = min([await _catch_up(connection, timeout_s) for connection in connections])
+    return {each.name: await _state(each, revision, timeout_s) for each in connections}
+
+
+async def _catch_up(connection: Connection, timeout_s: float) -> int:
+    """Return a new revision. At that of a compaction, hashes may rightly differ (MNT-23)."""
+    try:
+        answer = await connection.call("put", timeout_s, key=_KEY)
+    except Failed as failure:
+        if not str(failure).endswith(errors.NO_SPACE.message):
+            raise
+        answer = await connection.call("range", timeout_s, key=_KEY)
+    return int(answer.header.revision)
+
+
+async def _state(connection: Connection, revision: int, timeout_s: float) -> _State:
+    hashed = await connection.call("hash_kv", timeout_s, revision=revision)
+    keys = await connection.call(
+        "range", timeout_s, key=b"\0", range_end=b"\0", revision=revision, count_only=True
+    )
+    listed = await connection.call("member_list", timeout_s)
+    members = sorted(f"{each.ID:x}{' (learner)' * each.isLearner}" for each in listed.members)
+    return {
+        "compact revision": max(hashed.compact_revision, 0),
+        f"hash at revision {revision}": hashed.hash,
+        f"number of keys at revision {revision}": keys.count,
+        "member list": " ".join(members),
+    }
+
+
+def _outliers(states: Mapping[str, _State]) -> list[str]:
+    [(usual, _)] = Counter(map(str, states.values())).most_common(1)
+    return [name for name, state in states.items() if str(state) != usual]
+
+
+def _describe(states: Mapping[str, _State]) -> str:
+    first, *others = states.values()
+    what = next(name for name in first if any(other[name] != first[name] for other in others))
+    return f"the {what} is " + ", ".join(f"{state[what]} on {n}" for n, state in states.items())

@@ -1,0 +1,154 @@
+"""Episodes in which a follower falls so far behind that it needs a snapshot."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import time
+from collections.abc import Callable
+from random import Random
+from typing import Final
+
+import grpc
+
+from jepsen.chaos import tuning
+from jepsen.chaos.faults import changes
+from jepsen.chaos.faults.base import Done, Resource, fewer_than_three
+from jepsen.chaos.faults.links import LinkFault, cut
+from jepsen.client import PIPELINE
+from kvstore.client import Rpcs
+from kvstore.pb import rpc_pb2
+from kvstore.testing import Cluster, NotInTime, membership, probes, wait_until
+
+AWAY_S: Final = 7.0
+"""Longer than a member lets a request wait, so clients also see its time-outs."""
+FORGOTTEN_S: Final = 1.5
+"""A leader may keep its log for a follower that it has heard from within this time."""
+COMMIT_S: Final = 0.3
+"""Time in which a member writes to its database what it has applied."""
+INSTALL_S: Final = 0.03
+"""Mean time from the first byte of a snapshot to the kill."""
+FLOOD_S: Final = 60.0
+RECEIPT_S: Final = 10.0
+MAX_ENTRIES: Final = 20_000
+_ETCD_DEFAULTS: Final = {"snapshot-count": 100_000, "snapshot-catchup-entries": 5_000}
+_RECEIVED: Final = re.compile(rb"^etcd_network_snapshot_receive_success\S* (\S+)", re.MULTILINE)
+
+
+def _kept_entries(cluster: Cluster) -> int:
+    """Return how many entries a member's log holds at most."""
+    given = {name: tuning.setting(name, cluster.flags) or "" for name in _ETCD_DEFAULTS}
+    return sum(int(text) if text.isdigit() else _ETCD_DEFAULTS[n] for n, text in given.items())
+
+
+class _Episode(LinkFault):
+    """Cuts a follower off from its peers. Its clients and their watches stay."""
+
+    takes_long = True
+    length = 0.0
+    _resources = Resource.ALL
+
+    @classmethod
+    def available(cls, cluster: Cluster) -> str:
+        if _kept_entries(cluster) > MAX_ENTRIES:
+            return "it needs a lower --snapshot-count"
+        return fewer_than_three(cluster) or super().available(cluster)
+
+    def change(self) -> Done:
+        self._leader = self.leader()
+        self.victim = self.random.choice([i for i in self.up() if i != self._leader])
+        self._received = self._snapshots()
+        self.set_links(self.around(self.victim), cut)
+        self._began = time.monotonic()
+        return self.hits(self.victim)
+
+    def leave_behind(self, done: Done, away_s: float) -> None:
+        """Write until the others have dropped what the follower lacks, and then heal its links."""
+        put = Rpcs(self.cluster.channel(self._leader))["KV/Put"]
+        request, missing = rpc_pb2.PutRequest(key=b"chaos/flood"), _kept_entries(self.cluster)
+        while missing > -PIPELINE and time.monotonic() < self._began + FLOOD_S:
+            calls = [put.future(request, timeout=RECEIPT_S) for _ in range(PIPELINE)]
+            missing -= sum(call.exception() is None for call in calls)
+            if self.stopped() or not self.cluster.members[self._leader].running:
+                break
+        time.sleep(max(COMMIT_S, self._began + away_s - time.monotonic()))
+        assert self.cluster.links is not None
+        for member, dialer in self.around(self.victim):  # or the entries that wait would arrive
+            self.cluster.links.reset(member, dialer)
+        LinkFault.end(self, done)
+
+    def has_snapshot(self) -> bool:
+        return self._snapshots() > self._received
+
+    def _snapshots(self) -> float:
+        return sum(map(float, _RECEIVED.findall(probes.metrics(self.cluster, self.victim))))
+
+
+class LagFollower(_Episode):
+    """Cut a follower off until it needs a snapshot, and change the members meanwhile."""
+
+    name = "lag-follower"
+
+    def __init__(self, cluster: Cluster, random: Random) -> None:
+        super().__init__(cluster, random)
+        # A compaction ends the follower's watches. Without one, they must go on after the snapshot.
+        self._needs_history = random.random() < 0.75
+
+    def end(self, done: Done) -> None:
+        learner = changes.spare_member(self.cluster)
+        url = self.cluster.members[learner].peer_url
+        with contextlib.suppress(grpc.RpcError):  # a strict cluster refuses while one is cut off
+            add = Rpcs(self.cluster.channel(self._leader))["Cluster/MemberAdd"]
+            add(rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True), timeout=RECEIPT_S)
+        self.leave_behind(done, AWAY_S)
+        done.effect = int(_comes(self.has_snapshot))
+        with changes.must_complete(self.cluster):
+            self.cluster.wait_ready(timeout_s=membership.CHANGE_S)
+            membership.unlist(self.cluster, learner, membership.CHANGE_S)
+
+
+class KillInSnapshot(_Episode):
+    """SIGKILL a follower while it receives or installs a snapshot, then start it."""
+
+    name = "kill-in-snapshot"
+    ends_members = True
+
+    def end(self, done: Done) -> None:
+        folder = self.cluster.members[self.victim].data_dir / "member" / "snap"
+        time.sleep(COMMIT_S)  # until it has stored what it got before the cut
+        before = set(folder.glob("*"))
+        self.leave_behind(done, FORGOTTEN_S)
+        done.effect = int(_comes(lambda: bool(set(folder.glob("*")) - before), poll_s=0.001))
+        time.sleep(self.random.expovariate(1 / INSTALL_S))
+        self.cluster.kill(self.victim)
+        self.start_ended(self.victim)
+
+
+class DefragmentInSnapshot(_Episode):
+    """Defragment a follower again and again while a snapshot arrives, then kill and start it."""
+
+    name = "defragment-in-snapshot"
+    ends_members = True
+
+    def end(self, done: Done) -> None:
+        rpcs = Rpcs(self.cluster.channel(self.victim))
+
+        def has_caught_up() -> bool:
+            with contextlib.suppress(grpc.RpcError):
+                rpcs["Maintenance/Defragment"](rpc_pb2.DefragmentRequest(), timeout=RECEIPT_S)
+                return bool(self.cluster.status(self.victim).header.revision >= ahead)
+            return not self.cluster.members[self.victim].running
+
+        ahead = self.cluster.status(self._leader, RECEIPT_S).header.revision + PIPELINE
+        self.leave_behind(done, FORGOTTEN_S)
+        done.effect = int(_comes(has_caught_up, poll_s=0.0) and self.has_snapshot())
+        self.serves_or_ends(self.victim, RECEIPT_S)
+        time.sleep(COMMIT_S)
+        self.cluster.kill(self.victim)  # only a start shows what its files hold
+        self.start_ended(self.victim)
+
+
+def _comes(condition: Callable[[], bool], poll_s: float = 0.1) -> bool:
+    with contextlib.suppress(NotInTime):
+        return wait_until(condition, RECEIPT_S, "a snapshot arrives", poll_s)
+    return False

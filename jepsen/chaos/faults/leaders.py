@@ -1,0 +1,89 @@
+"""Episodes in which a leader is replaced, and does not know it."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from typing import Final
+
+from jepsen.chaos.faults.base import LEADER_S, Done, Resource, fewer_than_three
+from jepsen.chaos.faults.links import LinkFault, cannot_delay, cut, slow
+from jepsen.chaos.faults.syncs import STALL_S, SyncFault
+from kvstore.testing import Cluster, Link, NotInTime, probes, wait_until
+
+STALLED_S: Final = 5.0
+"""Longer than the workloads' leases, so they expire by the old leader's clock."""
+ELECTION_S: Final = 1.2
+STEP_S: Final = (0.05, 0.3)
+"""Shortest and longest time between two steps of `WakeLeader`."""
+
+
+class _Episode(LinkFault):
+    _resources = Resource.PROCESSES | Resource.PEER_LINKS
+
+    @classmethod
+    def available(cls, cluster: Cluster) -> str:
+        return fewer_than_three(cluster) or super().available(cluster)
+
+    def is_replaced(self, leader: int, timeout_s: float) -> bool:
+        """Wait until another member leads."""
+        others = [i for i in self.up() if i != leader]
+        with contextlib.suppress(NotInTime):
+            return wait_until(
+                lambda: any(probes.claims_to_lead(self.cluster, i) for i in others),
+                timeout_s,
+                "another member leads",
+            )
+        return False
+
+
+class StallLeader(_Episode, SyncFault):
+    """Stall the leader's syncs for longer than leases last, while another member takes over."""
+
+    name = "stall-leader"
+    takes_long = True
+    length = 0.0
+
+    def change(self) -> Done:
+        self._leader = self.leader()
+        self._ends_at = time.monotonic() + STALLED_S
+        self.change_syncs(self._leader, STALL_S)
+        return Done(self.names([self._leader]))
+
+    def end(self, done: Done) -> None:
+        if not self.is_replaced(self._leader, ELECTION_S):  # it may still send heartbeats
+            self.set_links(self.around(self._leader), cut)
+            self.is_replaced(self._leader, LEADER_S)
+            done.detail = "cut off for an election"
+        super().end(done)
+        time.sleep(max(0.0, self._ends_at - time.monotonic()))
+        done.effect = self.mend_syncs()
+
+
+class WakeLeader(_Episode):
+    """Pause the leader until another has taken over; it wakes to old messages, link by link."""
+
+    name = "wake-leader"
+    length = 0.5
+
+    def change(self) -> Done:
+        self._leader = self.leader()
+        self._pairs = self.around(self._leader)
+        self.random.shuffle(self._pairs)
+        if not cannot_delay(self.cluster):  # so that messages are in flight at the pause
+            self.set_links(self._pairs[: self.random.randint(1, len(self._pairs))], slow)
+        self._rest()
+        self.set_links(self._pairs, cut)
+        self.cluster.pause(self._leader)
+        self.is_replaced(self._leader, LEADER_S)
+        return Done(self.names([self._leader]))
+
+    def end(self, done: Done) -> None:
+        self.cluster.resume(self._leader)
+        for pair in self.random.sample(self._pairs, len(self._pairs)):
+            self._rest()
+            self.set_links([pair], Link.heal)
+        super().end(done)
+
+    def _rest(self) -> None:
+        time.sleep(self.random.uniform(*STEP_S))

@@ -1,0 +1,141 @@
+"""The clients of a test of the server, and the members that they ask.
+
+A client does not wait for a silent member. It leaves its call open there, because a late answer may
+be wrong, and goes on elsewhere under another number: a number has one operation at a time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterator, Sequence
+from random import Random
+from typing import Final
+
+from jepsen.chaos.client import Connection, Failed
+from jepsen.verdict import Verdict
+from jepsen.workloads import Workload
+from kvstore.testing import Cluster
+from kvstore.testing.recording.records import Validity
+
+FINISH_S: Final = 1.0
+"""Time for the operations that are open at the end. The outcome of slower ones is unknown."""
+SILENT_S: Final = 0.3
+"""A member is silent while it takes longer for a linearizable read."""
+POLL_S: Final = 0.1
+NUMBERS: Final = 3
+"""Numbers of one client, and so the most operations that it has open."""
+ASKS_ANY_MEMBER: Final = 0.15
+"""Share of the steps that may go to a silent member, which is where stale answers come from."""
+
+
+class Load:
+    """Runs the steps of workloads.
+
+    Attributes:
+        connections: to the current voters. The list changes in place.
+    """
+
+    def __init__(self, cluster: Cluster, workloads: Sequence[Workload]) -> None:
+        self.connections: list[Connection] = []
+        self._cluster = cluster
+        self._workloads = workloads
+        self._by_name: dict[str, Connection] = {}
+        self._probes: list[asyncio.Task[None]] = []
+        self._clients: list[asyncio.Task[None]] = []
+        self._steps: dict[int, asyncio.Task[None]] = {}
+        self._errors: dict[str, str] = {}
+
+    def follow_members(self) -> None:
+        """Update `connections`. Old ones stay open, as a client may still be using them."""
+        voters = [m for m in self._cluster.members if not (m.removed or m.learner)]
+        for member in voters:
+            if member.name not in self._by_name:
+                self._by_name[member.name] = new = Connection(member.name, member.endpoint)
+                self._probes.append(asyncio.create_task(self._probe(new)))
+        self.connections[:] = [self._by_name[member.name] for member in voters]
+
+    async def start(self, seed: int, clients: int, rate: float) -> None:
+        """Start `clients` for each workload. Raises Failed if a workload cannot be prepared."""
+        self.follow_members()
+        for workload in self._workloads:
+            await workload.begin(self.connections)
+        total = clients * len(self._workloads)
+        for first in range(total):
+            workload, random = self._workloads[first // clients], Random(f"{seed}/client/{first}")
+            numbers = range(first, NUMBERS * total, total)
+            self._clients.append(asyncio.create_task(self._client(workload, numbers, random, rate)))
+
+    def allow_compactions(self, allowed: bool) -> None:
+        for workload in self._workloads:
+            workload.may_compact = allowed
+
+    async def finish(self) -> list[Verdict]:
+        """Wait for the open operations, and let the workloads take their last reads."""
+        await _cancel(self._clients)
+        if self._steps:
+            await asyncio.wait(self._steps.values(), timeout=FINISH_S)
+        await _cancel(list(self._steps.values()))
+        await asyncio.gather(*map(self._end, self._workloads))
+        note = "; ".join(self._errors.values())
+        return [Verdict("clients", Validity.UNKNOWN, note=note)] if note else []
+
+    async def close(self) -> None:
+        """End everything. Open operations record how far they came."""
+        await _cancel([*self._clients, *self._steps.values(), *self._probes])
+        for workload in self._workloads:
+            await workload.stop()
+        for connection in self._by_name.values():
+            await connection.close()
+
+    async def _probe(self, connection: Connection) -> None:
+        while True:
+            if connection in self.connections:
+                try:
+                    await connection.call("range", SILENT_S, key=b"health")
+                    connection.silent = False
+                except Failed:
+                    connection.silent = True
+            await asyncio.sleep(POLL_S)
+
+    async def _client(
+        self, workload: Workload, numbers: range, random: Random, rate: float
+    ) -> None:
+        loop = asyncio.get_running_loop()
+        due = loop.time()
+        while True:
+            free = [n for n in numbers if n not in self._steps or self._steps[n].done()]
+            choices = [each for each in self.connections if not each.silent]
+            # The last number is kept for the members that answer.
+            if len(free) > 1 and random.random() < ASKS_ANY_MEMBER:
+                choices = self.connections
+            if free and choices:
+                connection = random.choice(choices)
+                step = asyncio.create_task(self._step(workload, free[0], connection))
+                self._steps[free[0]] = step
+                while not (step.done() or connection.silent):
+                    await asyncio.wait([step], timeout=POLL_S)
+            due = max(due + random.expovariate(rate), loop.time() - POLL_S)
+            await asyncio.sleep(due - loop.time())
+
+    async def _step(self, workload: Workload, number: int, connection: Connection) -> None:
+        with self._noting_errors(workload):
+            await workload.step(number, connection)
+
+    async def _end(self, workload: Workload) -> None:
+        with self._noting_errors(workload), contextlib.suppress(Failed):
+            await workload.end(self.connections)
+
+    @contextlib.contextmanager
+    def _noting_errors(self, workload: Workload) -> Iterator[None]:
+        """A broken server's answer may trip a client. The other findings must survive that."""
+        try:
+            yield
+        except Exception as error:
+            self._errors.setdefault(workload.name, f"a client of {workload.name} raised {error!r}")
+
+
+async def _cancel(tasks: Sequence[asyncio.Task[None]]) -> None:
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)

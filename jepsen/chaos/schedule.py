@@ -1,0 +1,55 @@
+"""Draw which faults come when, in a test of the server.
+
+Faults come in rounds. Those of one round overlap, and share no `Resource`. After each round the
+cluster must be whole again, so a correct server survives any schedule.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from random import Random
+from typing import Final
+
+from jepsen.chaos.faults.base import Fault, Resource
+
+Round = list[type[Fault]]
+
+_OVERLAP_SHARES: Final = {
+    Resource.PEER_LINKS: 0.5,
+    Resource.CLIENT_LINKS: 0.25,
+    Resource.STORE: 0.5,
+}
+"""Share of the rounds that get a further fault on a resource, if it is free. With more, clients
+would rarely get an answer, and only answers can be wrong."""
+_REQUIRED_IN_A_ROW: Final = 3
+
+
+def rounds(
+    kinds: Sequence[type[Fault]], random: Random, required: Collection[str], *, overlap: bool
+) -> Iterator[Round]:
+    """Yield rounds for ever. Every kind comes in each pass, and the `required` ones come early."""
+    while kinds:
+        waiting = _order(kinds, random, required)
+        while waiting:
+            chosen = [waiting.pop(0)]
+            for resource, share in _OVERLAP_SHARES.items() if overlap else ():
+                if resource in chosen[0]._resources or random.random() >= share:
+                    continue
+                candidates = [*waiting, *random.sample(kinds, len(kinds))]
+                chosen += [k for k in candidates if k._resources == resource and not k.takes_long][
+                    :1
+                ]
+            waiting = [kind for kind in waiting if kind not in chosen[1:]]
+            yield sorted(chosen, key=lambda kind: kind._resources.value)
+
+
+def _order(kinds: Sequence[type[Fault]], random: Random, required: Collection[str]) -> Round:
+    shuffled = random.sample(kinds, len(kinds))
+    early = [kind for kind in shuffled if kind.name in required]
+    others = [kind for kind in shuffled if kind.name not in required]
+    order: Round = []
+    for start in range(0, len(early), _REQUIRED_IN_A_ROW):
+        order += early[start : start + _REQUIRED_IN_A_ROW]
+        if others and not others[-1].takes_long:
+            order.append(others.pop())
+    return order + others
