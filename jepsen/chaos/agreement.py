@@ -33,11 +33,13 @@ class Agreement:
         """Compare the members, and return the names of those that differ from the majority."""
         verdict, problem = self.verdict, ""
         differences: list[dict[str, _State]] = []
+        terms: set[int | None] = set()
         for attempt in range(1, ATTEMPTS + 1):
             try:
                 states = await _states(connections, timeout_s=attempt)
             except Failed as failure:
                 problem = f"the members could not be compared {when}: {failure}"
+                terms.update([await _term(connection) for connection in connections])
             else:
                 if not _outliers(states):
                     verdict.checked += len(states)
@@ -45,6 +47,9 @@ class Agreement:
                     return []
                 differences.append(states)
             await asyncio.sleep(PAUSE_S)
+        # A starved machine shows as elections or silence. Under one leader, requests must succeed.
+        if not differences and len(terms) == 1 and None not in terms:
+            verdict.add([Finding("requests fail without a fault", problem)])
         if 2 * len(differences) < ATTEMPTS:
             self._conclude(Validity.UNKNOWN, problem)
             return []
@@ -54,6 +59,14 @@ class Agreement:
     def _conclude(self, validity: Validity, note: str = "") -> None:
         if not self.verdict.findings:
             self.verdict.validity, self.verdict.note = validity, note
+
+
+async def _term(connection: Connection) -> int | None:
+    """Return the term in which a member answers a linearizable read promptly, if it does."""
+    try:
+        return int((await connection.call("range", 1.0, key=_KEY)).header.raft_term)
+    except Failed:
+        return None
 
 
 async def _states(connections: Sequence[Connection], timeout_s: float) -> dict[str, _State]:

@@ -94,6 +94,7 @@ class Nemesis:
         left_out: fault -> why it cannot be injected here.
         errors: fault -> why it last failed to begin or end.
         unfinished: the first fault that failed and did not merely miss, with the cause.
+        is_down: the last wait for the members has run out of time.
         stop: set it to end the current fault early.
     """
 
@@ -114,6 +115,7 @@ class Nemesis:
         self.left_out: dict[str, str] = {}
         self.errors: dict[str, str] = {}
         self.unfinished = ""
+        self.is_down = False
         self.stop = asyncio.Event()
         self._cluster = cluster
         self._recorder = recorder
@@ -203,12 +205,21 @@ class Nemesis:
     async def _await_service(self, after: str) -> None:
         """Wait until the members serve. Record an outage now, as the next fault might mend it."""
         try:
-            await asyncio.to_thread(self._cluster.wait_ready, timeout_s=RECOVERY_S)
+            await asyncio.to_thread(self._wait_ready)
         except (NotInTime, MemberEnded) as error:
             if all_running(self._cluster):  # else `_look_for_ends` reports the cause
                 text = f"after {after}, {error}"
                 self.outages.append(Finding(NO_RECOVERY, text))
                 self._progress.say(f"           {NO_RECOVERY} {text}")
+
+    def _wait_ready(self) -> None:
+        """A cluster that has had the full time does not get it again for the same outage."""
+        try:
+            self._cluster.wait_ready(timeout_s=REPAIR_S if self.is_down else RECOVERY_S)
+        except NotInTime:
+            self.is_down = True
+            raise
+        self.is_down = False
 
     async def _hold(self, fault: Fault, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
@@ -224,7 +235,7 @@ class Nemesis:
         await asyncio.to_thread(self._heal)
         findings = list(self.outages)
         try:
-            await asyncio.to_thread(self._cluster.wait_ready, timeout_s=RECOVERY_S)
+            await asyncio.to_thread(self._wait_ready)
         except (NotInTime, MemberEnded) as error:
             findings.append(Finding(NO_RECOVERY, str(error)))
         if findings:
@@ -255,6 +266,7 @@ class Nemesis:
                 changes.replace(cluster, number, done)
         except _NOT_DONE:
             return False
+        self.is_down = False
         return True
 
     def _failed(self, fault: Fault, done: Done, error: Exception) -> None:
@@ -264,6 +276,7 @@ class Nemesis:
             done.findings.append(Finding(ENDED, str(error)))
         elif isinstance(error, ChangeStuck):
             done.findings.append(Finding("membership change stuck", str(error)))
+            self.is_down = True
         why = str(error).partition("\n")[0]
         if isinstance(error, grpc.Call):
             login = "; give root the password 'root', or use --user" if _no_root(error) else ""

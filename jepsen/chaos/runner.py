@@ -162,6 +162,8 @@ class _Run:
             await self._await_enough_operations()
         self.progress.phase("healing")
         verdicts = await self.nemesis.recover()
+        if self.nemesis.is_down or not all_running(self.cluster):  # last reads would only time out
+            return [*verdicts, self.agreement.verdict]
         self.progress.phase("final reads")
         self.load.allow_compactions(False)
         verdicts += await self.load.finish()
@@ -187,10 +189,9 @@ class _Run:
         """Inject faults, and compare the members. Returns whether more faults may follow."""
         nemesis, faults = self.nemesis, [self._draw(kind) for kind in kinds]
         faults[0] = faults[0]._replace(delay_s=0.0)
-        outages = len(nemesis.outages)
         self.load.allow_compactions(not any(each.fault._needs_history for each in faults))
         await nemesis.inject_together(faults)
-        serves = all_running(self.cluster) and len(nemesis.outages) == outages
+        serves = all_running(self.cluster) and not nemesis.is_down
         differing: list[str] = []
         if serves:
             self.load.allow_compactions(False)

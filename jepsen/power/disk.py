@@ -109,7 +109,9 @@ class Disk:
 class PowerDisk(Disk):
     """A disk whose power can be cut, and which can be starved."""
 
-    def __init__(self, directory: Path, name: str, room_bytes: int = ROOM_BYTES) -> None:
+    def __init__(
+        self, directory: Path, name: str, room_bytes: int = ROOM_BYTES, size_bytes: int = SIZE_BYTES
+    ) -> None:
         """Create the image and mount it. Raises DiskError.
 
         Args:
@@ -121,7 +123,7 @@ class PowerDisk(Disk):
         self._room.mkdir(parents=True)
         _run("mount", "-t", "tmpfs", "-o", f"size={room_bytes}", "none", str(self._room))
         try:
-            super().__init__(directory / name, self._room / "image")
+            super().__init__(directory / name, self._room / "image", size_bytes)
         except BaseException:
             _run("umount", "--lazy", str(self._room))
             raise

@@ -28,7 +28,7 @@ BURST_BYTES: Final = 2_400_000
 """Of all values of a burst, about."""
 BYTES_PER_S: Final = 100_000
 """Mean rate of all clients' bursts: members keep each value until a compaction, and one of them may
-have a disk of 256 MB."""
+have a disk of 1 GB."""
 OVERWRITTEN: Final = 100
 """So many of the last keys get further values."""
 READ_EVERY: Final = 500

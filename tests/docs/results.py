@@ -11,6 +11,7 @@ from jepsen.mutants import cli as mutants
 from jepsen.mutants import registry
 from jepsen.mutants.find import Outcome
 from jepsen.sim import ledger
+from tests.bench.chaos import ledger as chaos
 from tests.scenarios import report as scenarios
 
 ROOT = Path(__file__).parents[2]
@@ -22,6 +23,7 @@ def render() -> str:
     outcomes = {fields["mutant"]: Outcome(**fields) for fields in recorded}
     tables = {
         "simulated": ledger.table(ledger.read(ROOT / DOCUMENT.with_name("simulated.tsv"))),
+        "chaos": chaos.table(chaos.read(ROOT / chaos.PATH)),
         "hunts": hunts.table(hunts.read(ROOT / hunts.RESULTS)),
         "mutants": mutants.table(registry.mutants(), outcomes),
         "scenarios": scenarios.table(),

@@ -69,7 +69,7 @@ class NoLeader(NotInTime):
 
 
 class ChangeStuck(NotInTime):
-    """A membership change ran out of time although every member was running."""
+    """A membership change ran out of time although a majority was running."""
 
 
 class Fault(ABC):

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from jepsen.chaos.faults import shim
-from jepsen.chaos.faults.base import ChangeStuck, Done, Excuse, all_running
+from jepsen.chaos.faults.base import ChangeStuck, Done, Excuse
 from kvstore.testing import Cluster, MemberEnded, NotInTime, membership
 
 JOIN_ATTEMPTS: Final = 5
@@ -18,13 +18,14 @@ _CRASH: Final = re.compile(r"Traceback \(most recent|^goroutine \d+ ", re.MULTIL
 
 @contextlib.contextmanager
 def must_complete(cluster: Cluster) -> Iterator[None]:
-    """Raise ChangeStuck for a change that the cluster had every member and the full time for."""
+    """Raise ChangeStuck for a change that the cluster had a quorum and the full time for."""
     began = time.monotonic()
     try:
         yield
     except NotInTime as error:
         # No member is started during a wait, so one that runs now has run throughout.
-        if all_running(cluster) and time.monotonic() - began >= membership.CHANGE_S:
+        running = sum(cluster.members[i].running for i in cluster.numbers)
+        if 2 * running > len(cluster.numbers) and time.monotonic() - began >= membership.CHANGE_S:
             raise ChangeStuck(str(error)) from error
         raise
 

@@ -34,7 +34,7 @@ class WallClock(Fault):
 
     @classmethod
     def available(cls, cluster: Cluster) -> str:
-        return shim.missing(cluster, "clock")
+        return shim.missing(cluster)
 
     def begin(self) -> Done:
         victim = self.leader_or_any()  # leases depend on the leader

@@ -34,7 +34,9 @@ MANY_FAILURES = 50
 """Failed syncs that a member cannot have survived by chance. A few syncs may fail without harm
 (copies of the backend), but none of the log."""
 MAX_LARGE_VALUES = 40
-ROOM_BYTES = disk.SIZE_BYTES + (16 << 20)
+DISK_BYTES = 1 << 30
+"""The disk must not fill up by itself, and etcd keeps up to six log files of 64 MB."""
+ROOM_BYTES = DISK_BYTES + (16 << 20)
 """Enough memory for the whole image, so that only the file system can be full."""
 LARGE_BYTES = 1_000_000
 NOISE_WRITERS = 2
@@ -212,7 +214,9 @@ class FullDisk(Call):
         member = cluster.members[-1]
         cls._failed = ""
         try:
-            made = disk.PowerDisk(cluster.directory.resolve(), f"{member.name}.disk", ROOM_BYTES)
+            made = disk.PowerDisk(
+                cluster.directory.resolve(), f"{member.name}.disk", ROOM_BYTES, DISK_BYTES
+            )
         except (disk.DiskError, OSError) as error:
             cls._failed = str(error)
             return

@@ -33,7 +33,6 @@ struct page {
     double drift;           /* seconds gained per second since then */
     uint64_t clock_hits;    /* reads of a wrong clock */
     uint32_t saw_sync;      /* the program's syncs pass through this library */
-    uint32_t saw_clock;     /* so do its reads of the wall clock */
 };
 
 static volatile struct page none, *page = &none;
@@ -60,7 +59,6 @@ __attribute__((constructor)) static void map_page(void)
     void *at = mmap(NULL, sizeof *page, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     if (at != MAP_FAILED)
         page = at;
-    page->saw_clock = 0; /* a wrapper script may have read it */
     close(fd);
 }
 
@@ -120,7 +118,6 @@ static int64_t wall_ns(const struct timespec *real)
     int64_t now = real->tv_sec * 1000000000LL + real->tv_nsec;
     double drift = page->drift;
     int64_t off = page->clock_ns;
-    page->saw_clock = 1;
     if (drift != 0)
         off += (int64_t)((double)(now - page->drift_from_ns) * drift);
     if (off)

@@ -13,7 +13,7 @@ import shutil
 import subprocess
 import time
 from pathlib import Path
-from typing import Final, Literal
+from typing import Final
 
 from kvstore.system import needs_linux
 from kvstore.testing import Cluster, Member
@@ -34,7 +34,6 @@ class _Page(ctypes.Structure):
         ("drift", ctypes.c_double),
         ("clock_hits", ctypes.c_uint64),
         ("saw_sync", ctypes.c_uint32),
-        ("saw_clock", ctypes.c_uint32),
     )
 
 
@@ -64,10 +63,11 @@ def _preload(member: Member, library: str) -> None:
     member.environment |= {"LD_PRELOAD": library, _VARIABLE: str(page)}
 
 
-def missing(cluster: Cluster, calls: Literal["sync", "clock"]) -> str:
-    """Return why the library cannot change such calls of the running members, "" if it can.
+def missing(cluster: Cluster) -> str:
+    """Return why the library cannot affect the running members, "" if it can.
 
-    A program may load the library and still call the kernel directly, as Go programs do.
+    A program may load the library and still call the kernel directly, as Go programs do. Its syncs
+    tell: every server makes some at its start, and no wrapper script does.
     """
     if why := needs_linux(_WHAT):
         return why
@@ -76,8 +76,8 @@ def missing(cluster: Cluster, calls: Literal["sync", "clock"]) -> str:
     member = cluster.members[0]
     if not Shim.has(member):
         return "the C compiler could not build the library that is preloaded"
-    if not getattr(Shim(member)._page, f"saw_{calls}"):
-        return f"the server's {calls} calls do not pass through a preloaded library"
+    if not Shim(member)._page.saw_sync:
+        return "the server's system calls do not pass through a preloaded library"
     return ""
 
 

@@ -42,7 +42,7 @@ class SyncFault(Fault):
     def available(cls, cluster: Cluster) -> str:
         if why := needs_linux("changing a member's syncs"):
             return why
-        if not (why := shim.missing(cluster, "sync")):
+        if not (why := shim.missing(cluster)):
             return ""
         if not shutil.which("strace"):
             return f"{why}, and there is no strace"
@@ -91,7 +91,7 @@ class _Syncs:
 
     def __init__(self, cluster: Cluster, number: int, delay_s: float, log_alone: bool) -> None:
         member = cluster.members[number]
-        self._shim = shim.Shim(member) if not shim.missing(cluster, "sync") else None
+        self._shim = shim.Shim(member) if not shim.missing(cluster) else None
         self.log_alone = log_alone and self._shim is not None
         if self._shim is not None:
             self._before = self._shim.sync_hits

@@ -12,21 +12,23 @@ import signal
 import sys
 from dataclasses import replace
 from pathlib import Path
-from random import Random
 from typing import Final
 
+from jepsen.chaos import tuning
 from jepsen.chaos.faults import FAULTS
-from jepsen.chaos.runner import Plan, Result, run, shuffled
+from jepsen.chaos.invocation import ask
+from jepsen.chaos.runner import Plan, Result, run
 from kvstore.cli.main import GC_OBJECTS
+from kvstore.testing.processes import PROGRAM
 
 MIX: Final = Plan(
     seed=4,
-    faults=tuple(kind.name for kind in shuffled(list(FAULTS.values()), Random(4))),
-    in_order=True,
+    overlap=True,
+    required=tuple(FAULTS),
     # Short faults, and a rate that leaves two cores some air: it is the faults that should make
     # members slow, not the load.
-    fault_s=2.5,
-    pause_s=1.0,
+    fault_s=1.2,
+    pause_s=0.5,
     clients=2,
     rate=6.0,
 )
@@ -45,7 +47,8 @@ def main() -> None:
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGINT)
     gc.set_threshold(GC_OBJECTS)  # as in `kvstore chaos`
     directory, said = Path(sys.argv[1]), list[str]()
-    result = run(replace(MIX, directory=directory / "run"), said.append)
+    flags = tuning.flags(ask(PROGRAM, "--help"), ())
+    result = run(replace(MIX, flags=flags, directory=directory / "run"), said.append)
     (directory / RESULT).write_bytes(pickle.dumps((result, said)))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import subprocess
 import sys
 import tempfile
@@ -156,7 +157,7 @@ def test_a_run_says_that_it_did_not_find_the_mutant(tmp_path: Path) -> None:
     )
     assert done.returncode != 1, done.stdout + done.stderr
     assert "mutant log-not-synced: NOT found" in done.stdout
-    assert f"judge again: python -m jepsen check {tmp_path}\n" in done.stdout
+    assert f"judge again: {shlex.quote(sys.executable)} -m jepsen check {tmp_path}\n" in done.stdout
 
 
 def test_the_help_says_what_each_line_of_the_summary_means() -> None:

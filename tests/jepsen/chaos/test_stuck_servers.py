@@ -111,7 +111,8 @@ def test_an_outage_after_a_fault_is_invalid_even_if_a_later_fault_mends_it(
         cluster.start()
         (verdict,) = asyncio.run(hang_and_mend(cluster))
     assert verdict.validity is Validity.INVALID
-    assert [each.text for each in verdict.findings] == ["after pause, not within 0 s: m0 serves"]
+    (finding,) = verdict.findings
+    assert finding.text.startswith("after pause, m0 did not serve within ")
 
 
 def test_a_program_that_fails_after_an_outage_is_not_blamed(

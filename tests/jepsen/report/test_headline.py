@@ -12,8 +12,8 @@ from jepsen.chaos.server_command import mutant_outcome
 from jepsen.checkers import linearizable, monotonic, revisions
 from jepsen.history import Outcome
 from jepsen.mutants.registry import Chaos, mutants
-from jepsen.report import headline
-from jepsen.verdict import Finding, Verdict
+from jepsen.report import glossary, headline
+from jepsen.verdict import Finding, Findings, Verdict
 from kvstore.testing.recording.records import Fault, Validity
 from tests.jepsen.reports import MS, register, stale_read
 
@@ -83,3 +83,20 @@ def test_an_invalid_run_has_found_any_mutant_and_a_valid_one_none() -> None:
         usual = "linearizable: not linearizable" in mutant.told_by
         assert ("but not" in outcome) == (isinstance(mutant.hunt, Chaos) and not usual)
         assert mutant_outcome(VALID, mutant).startswith("NOT found")
+
+
+def test_a_frequent_kind_of_finding_hides_no_other() -> None:
+    found = Findings()
+    found += [*[Finding("noisy", "again")] * 1000, Finding("rare", "once")]
+    assert "    rare: once\n" in summary([found.verdict("watch", 1)])
+
+
+def test_the_summary_says_in_words_which_guarantees_held() -> None:
+    printed = summary([*VALID, monotonic.check(stale_read())])
+    assert f"checked  {glossary.CHECKS['set']}" in printed
+    assert f"NOT TRUE: {glossary.CHECKS['monotonic']}" in printed
+
+
+def test_a_timeout_is_not_called_a_broken_connection() -> None:
+    timeout = "DEADLINE_EXCEEDED: Stream removed (Deadline Exceeded)"
+    assert glossary.error(timeout) == "No answer came in time"

@@ -12,7 +12,6 @@ import grpc
 import pytest
 
 from jepsen.chaos.faults import FAULTS, Done, Fault
-from jepsen.chaos.runner import shuffled
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, Member, wait_until
@@ -219,11 +218,3 @@ def test_a_snapshot_taken_under_load_is_restored_with_all_that_was_acknowledged(
     assert done.checked == 1
     assert "same hash" in done.detail
     ends(broken, fault, done)
-
-
-def test_any_ten_faults_of_the_default_mix_include_at_most_one_long_one():
-    for seed in range(200):
-        order = shuffled(list(FAULTS.values()), Random(seed))
-        assert sorted(kind.name for kind in order) == sorted(FAULTS)
-        for start in range(len(order)):
-            assert sum(kind.takes_long for kind in order[start : start + 10]) <= 1

@@ -1,0 +1,40 @@
+"""The bugs that chaos should find: etcd's by their symptoms, and mutants."""
+
+from __future__ import annotations
+
+import re
+
+from jepsen.mutants.registry import mutants
+
+SYMPTOMS = {}
+"""etcd's issue -> the finding that has the symptom which its hunt shows (model-labelled)."""
+
+HIDDEN_TOPICS = {"users", "identity", "rollbacks"}
+"""These need a login, or an operator's mistake."""
+NEEDS_POWER_CUT = r"not-synced|before-(it-is|they-are)-durable"
+CHANGES_NO_ANSWER = {
+    "a leader that lives stays",
+    "an iteration keeps its budget",
+    "physical compaction",
+    "what a compaction leaves",
+    "a planned stop",
+}
+"""Invariants of the simulator about cost and delay, which no guarantee bounds."""
+
+
+def attribute(findings):
+    """Return the known bugs whose symptoms are among the printed findings."""
+    return [
+        bug for bug, symptom in SYMPTOMS.items() if any(re.search(symptom, f) for f in findings)
+    ]
+
+
+def revealable_mutants():
+    """Return the names of the mutants that a client or a kill can reveal."""
+    return [
+        name
+        for name, mutant in mutants().items()
+        if mutant.topic not in HIDDEN_TOPICS
+        and not re.search(NEEDS_POWER_CUT, name)
+        and mutant.told_by[0] not in CHANGES_NO_ANSWER
+    ]

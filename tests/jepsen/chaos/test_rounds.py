@@ -1,0 +1,190 @@
+"""What a test of the server does around its faults, on real processes."""
+
+import asyncio
+import os
+import sys
+from random import Random
+
+import pytest
+
+from jepsen.chaos import agreement
+from jepsen.chaos.client import Connection
+from jepsen.chaos.faults import FAULTS, Done, Fault
+from jepsen.chaos.faults.processes import Pause
+from jepsen.chaos.load import Load
+from jepsen.chaos.nemesis import start_cluster
+from jepsen.chaos.recorder import Recorder
+from jepsen.chaos.runner import Plan, run
+from jepsen.chaos.server_command import summary
+from jepsen.history import Outcome
+from jepsen.mutants.launch import program
+from jepsen.workloads import WORKLOADS
+from kvstore.testing import CLIENTS, Cluster, NotInTime, membership
+from kvstore.testing.processes import PROGRAM
+from kvstore.testing.recording import records
+from kvstore.testing.recording.records import Validity
+from tests.harness.etcdctl import distro_binary
+from tests.harness.linux import only_on_linux
+from tests.jepsen.programs import chaos_here
+
+pytestmark = pytest.mark.medium
+
+ON_LINUX = only_on_linux("looking into another process")
+DEADLINE_S = 60
+QUICK = ("--snapshot-count=50", "--snapshot-catchup-entries=50", "--strict-reconfig-check=false")
+
+
+def run_in_order(directory, *faults, **options):
+    times = {"fault_s": 0.1, "pause_s": 0.5, "in_order": True}
+    return run(Plan(1, ("register",), faults, flags=QUICK, directory=directory, **times, **options))
+
+
+def effects(result):
+    return [(r.name, r.effect > 0) for r in result.records if isinstance(r, records.Fault)]
+
+
+def kinds_of_findings(result):
+    return {finding.kind for verdict in result.verdicts for finding in verdict.findings}
+
+
+@pytest.mark.long
+@ON_LINUX
+@pytest.mark.parametrize(
+    "name",
+    [name for name in FAULTS if "-in-" in name]
+    + ["lag-follower", "stall-leader", "wake-leader", "replace-failing"],
+)
+def test_an_aimed_fault_hits_and_a_correct_server_survives_it(name, tmp_path):
+    result = run_in_order(tmp_path, name)
+    assert not kinds_of_findings(result), summary(result)
+    assert effects(result) == [(name, True)]
+
+
+@pytest.mark.long
+@ON_LINUX
+def test_a_new_voter_that_is_never_admitted_beside_a_hanging_disk_is_found(tmp_path, monkeypatch):
+    monkeypatch.setattr(membership, "CHANGE_S", 10.0)
+    monkeypatch.setattr("jepsen.chaos.nemesis.REPAIR_S", 0.5)
+    result = run_in_order(tmp_path, "replace-failing", program=program("no-provisional-members"))
+    assert "membership change stuck" in kinds_of_findings(result), summary(result)
+
+
+def test_a_member_that_cannot_start_is_reported_and_replaced_and_faults_go_on(
+    tmp_path, monkeypatch
+):
+    class Wreck(Fault):
+        name = "wreck"
+
+        def begin(self):
+            self.cluster.kill(0)
+            (self.cluster.members[0].data_dir / "member/snap/db").write_bytes(b"no database")
+            return Done([], effect=1)
+
+    monkeypatch.setitem(FAULTS, Wreck.name, Wreck)
+    result = run_in_order(tmp_path, "wreck", "compact")
+    assert "a member ended by itself" in kinds_of_findings(result)
+    assert "no recovery" not in kinds_of_findings(result)
+    assert effects(result) == [("wreck", True), ("compact", True)]
+
+
+def test_members_at_different_revisions_differ_and_the_minority_is_named(tmp_path, monkeypatch):
+    async def compare(*clusters):
+        comparisons = agreement.Agreement()
+        connections = [Connection(f"m{n}", c.endpoints[0]) for n, c in enumerate(clusters)]
+        differing = await comparisons.compare(connections, "now")
+        for connection in connections:
+            await connection.close()
+        return differing, comparisons.verdict
+
+    monkeypatch.setattr(agreement, "PAUSE_S", 0)
+    with Cluster(1, tmp_path / "a") as one, Cluster(1, tmp_path / "b") as other:
+        one.start()
+        other.start()
+        other.client().put("only", "here")
+        assert asyncio.run(compare(one, one))[1].validity is Validity.VALID
+        differing, verdict = asyncio.run(compare(one, other, one))
+    assert differing == ["m1"]
+    assert verdict.findings[0].text.startswith("now, the hash at revision ")
+
+
+def test_clients_go_on_while_their_calls_to_a_silent_member_stay_open(tmp_path):
+    class Waits(WORKLOADS["register"]):
+        async def step(self, client, connection):
+            if connection.name == paused:
+                waiting.append(client)
+                await asyncio.Event().wait()
+            assert client not in waiting
+            await super().step(client, connection)
+
+    async def work():
+        load = Load(cluster, [Waits(recorder, Random(1))])
+        await load.start(seed=1, clients=1, rate=1000)
+        try:
+            async with asyncio.timeout(DEADLINE_S):
+                while sum(op.outcome is Outcome.OK for op in recorder.ops()) < 200:
+                    await asyncio.sleep(0.05)
+            cluster.heal(members=True)
+            return await load.finish()
+        finally:
+            await load.close()
+
+    recorder, waiting = Recorder(), []
+    with Cluster(3, tmp_path) as cluster:
+        cluster.start()
+        [paused] = cluster.pause("follower").targets
+        assert asyncio.run(work()) == []
+    assert waiting
+
+
+def test_the_end_of_a_fault_on_links_leaves_the_links_of_another_alone(tmp_path):
+    with Cluster(3, tmp_path, client_links=True) as cluster:
+        cluster.start()
+        FAULTS["client-mute"](cluster, Random(1)).begin()
+        partition = FAULTS["partition-halves"](cluster, Random(1))
+        partition.end(partition.begin())
+        assert [to for _, to in cluster.links.cuts()] == [CLIENTS]
+
+
+@ON_LINUX
+def test_a_server_that_loads_the_library_but_bypasses_it_gets_no_clock_fault(tmp_path):
+    """The shell loads the library and reads the clock. etcd calls the kernel directly."""
+    etcd = os.environ.get("ETCD_BIN") or distro_binary("etcd")
+    kind = FAULTS["clock-drift"]
+    with start_cluster(
+        1, tmp_path / "a", [kind], program=("bash", "-c", '"$0" "$@"; :', etcd)
+    ) as c:
+        assert "do not pass through" in kind.available(c)
+    with start_cluster(1, tmp_path / "b", [kind]) as cluster:
+        assert kind.available(cluster) == ""
+
+
+@ON_LINUX
+def test_a_start_that_computes_gets_more_time_than_one_that_hangs(tmp_path):
+    slow = "import os, sys, time\nend = time.time() + 5\nwhile time.time() < end: pass\n"
+    slow += "os.execv(sys.argv[1], sys.argv[1:])"
+    with Cluster(1, tmp_path / "a", program=(sys.executable, "-c", slow, *PROGRAM)) as cluster:
+        cluster.start(timeout_s=4)
+    with (
+        Cluster(1, tmp_path / "b", program=("sh", "-c", "exec sleep 600")) as cluster,
+        pytest.raises(NotInTime, match="m0 did not serve within"),
+    ):
+        cluster.start(timeout_s=0.5)
+
+
+def test_runs_repeat_with_further_seeds_until_one_fails(tmp_path, monkeypatch):
+    class CrashesLater(Pause):
+        def end(self, done):
+            super().end(done)
+            if "seed-8" in self.cluster.directory.parts:
+                self.cluster.kill(0)
+
+    monkeypatch.setitem(FAULTS, "pause", CrashesLater)
+    options = "--seed=7 --size=1 --workloads=set --rate=200 --faults=pause,resets --every-fault"
+    times = "--seconds=0.1 --fault-seconds=0.1 --until-failure=3"
+    code, output = chaos_here(tmp_path, *options.split(), *times.split())
+    assert code == 1, output
+    assert "No failure in 1 run (0 unknown)." in output
+    assert "Faults that cannot work here: resets." in output
+    assert "chaos --seed=8 --size=1" in output
+    assert "--until-failure" not in output
+    assert [path.parent.name for path in tmp_path.glob("*/members")] == ["seed-8"]
