@@ -1,0 +1,210 @@
+"""Check that each answer of the KV service is exactly that of the `model`.
+
+Workload ``requests``, key: a prefix that gets one request at a time, so that its state is known
+until a write has an unknown outcome. f: one of `KINDS`; value: the request; result: ``[header
+revision, response]``. Messages are in the form of `to_json`. A read names either `FUTURE` or a
+revision that is not above those that its prefix has seen.
+
+Operations of any workload with f ``compact`` and a revision as value tell what was compacted.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
+
+from google.protobuf.message import Message
+
+from jepsen.checkers.leases import NS_PER_S
+from jepsen.checkers.model import Model
+from jepsen.history import Op, Outcome
+from jepsen.verdict import Finding, Findings, Verdict
+from kvstore.api.errors import COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND
+from kvstore.pb import rpc_pb2
+from kvstore.pb.kv_pb2 import KeyValue
+from kvstore.testing.recording.records import Validity
+
+REQUESTS: Final = "requests"
+KINDS: Final[dict[str, Any]] = {
+    "range": rpc_pb2.RangeRequest,
+    "stream": rpc_pb2.RangeRequest,
+    "put": rpc_pb2.PutRequest,
+    "delete": rpc_pb2.DeleteRangeRequest,
+    "txn": rpc_pb2.TxnRequest,
+    "grant": rpc_pb2.LeaseGrantRequest,
+    "revoke": rpc_pb2.LeaseRevokeRequest,
+}
+FUTURE: Final = 1 << 50
+"""A revision that no run reaches."""
+TTL_S: Final = 120
+"""Nobody renews the leases, so a prefix is judged for only half as long after its first grant."""
+_REFUSALS: Final = tuple(e.message for e in (COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND))
+"""The errors that depend on the state. Faults explain the others."""
+
+
+def to_json(value: Any) -> Any:
+    """Return a message as a JSON value, without headers and without the fields that are not set."""
+    if isinstance(value, Message):
+        fields = {f.name: to_json(each) for f, each in value.ListFields() if f.name != "header"}
+        if isinstance(value, KeyValue) and not value.value:
+            fields.pop("lease", None)  # with keys_only, it depends on the version (RNG-23)
+        return fields
+    if isinstance(value, bytes):
+        return value.decode("latin-1")
+    return value if isinstance(value, int | str) else [*map(to_json, value)]
+
+
+def _from_json(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _from_json(each) for name, each in value.items()}
+    if isinstance(value, list):
+        return [*map(_from_json, value)]
+    return value.encode("latin-1") if isinstance(value, str) else value
+
+
+class Prefix:
+    """The keys and leases of one prefix, as its operations so far must have left them.
+
+    Attributes:
+        known: false after a finding, a write with an unknown outcome, or half of `TTL_S`.
+        revision: the newest one that an answer had.
+        changes: the revisions at which the keys changed, after that of the empty store.
+    """
+
+    def __init__(self) -> None:
+        self.known = True
+        self.revision = 1
+        self.changes = [1]
+        self.leases: list[int] = []
+        self.revoked: list[int] = []
+        self._states: list[dict[bytes, KeyValue]] = [{}]
+        self._last_write: list[Op] = []
+        self._known_until = math.inf
+
+    @property
+    def live(self) -> dict[bytes, KeyValue]:
+        """The keys that exist now."""
+        return self._states[-1]
+
+    def range_at(self, start: bytes, end: bytes, revision: int) -> list[KeyValue]:
+        """Return the live keys of [start, end) at a revision, ascending."""
+        state = self._states[bisect_right(self.changes, revision, lo=1) - 1]
+        return [kv for key, kv in state.items() if start <= key < end]
+
+    def take(self, op: Op) -> Finding | None:
+        """Judge the next operation, and apply it."""
+        if op.end > self._known_until:
+            self.known = False
+            return None
+        if op.outcome is Outcome.INFO:
+            # Nobody uses a lease whose grant was not acknowledged.
+            self.known = op.f in ("range", "stream", "grant")
+            return None
+        request = KINDS[op.f](**_from_json(op.value))
+        taken = [*Model(self, self.revision, 0).taken(request)]
+        due = [error for each in taken for error in self._refusals(each)]
+        if op.outcome is Outcome.FAIL:
+            if op.f == "stream" or any(getattr(each, "revision", 0) for each in taken):
+                due.append(COMPACTED.message)  # a compaction can also overtake a stream (RST-06)
+            error = op.error.partition(": ")[2]
+            if error in _REFUSALS and error not in due:
+                return self._finding("wrongly refused", op, f'was refused with "{error}"')
+            return None
+        if due:
+            return self._finding("wrongly accepted", op, f'was not refused with "{due[0]}"')
+        return self._apply(op, request)
+
+    def _refusals(self, request: Any) -> Iterator[str]:
+        """Yield the errors that a single request deserves. Any one of them is right."""
+        match request:
+            case rpc_pb2.PutRequest():
+                if request.lease and request.lease not in self.leases:
+                    yield LEASE_NOT_FOUND.message
+                if (request.ignore_value or request.ignore_lease) and request.key not in self.live:
+                    yield KEY_NOT_FOUND.message
+            case rpc_pb2.LeaseRevokeRequest() if request.ID not in self.leases:
+                yield LEASE_NOT_FOUND.message
+            case rpc_pb2.RangeRequest() if request.revision == FUTURE:
+                yield FUTURE_REV.message
+
+    def _apply(self, op: Op, request: Any) -> Finding | None:
+        if op.f == "grant":
+            self.leases.append(request.ID)
+            self._known_until = min(self._known_until, op.start + request.TTL * NS_PER_S / 2)
+            return None
+        revision, answer = op.result
+        local = op.value.get("serializable", False)
+        model = Model(self, revision if local else self.revision, revision)
+        if op.f == "revoke":
+            self.leases.remove(request.ID)
+            self.revoked.append(request.ID)
+            model.written = {key: None for key, kv in self.live.items() if kv.lease == request.ID}
+            expected = {}
+        else:
+            expected = to_json(model.answer(request))
+        if not local and revision < self.revision + bool(model.written):
+            text = f"was answered at revision {revision}, after an answer at {self.revision}"
+            return self._finding("stale answer", op, text)
+        if answer != expected:
+            return self._finding("wrong answer", op, _difference(answer, expected, "response"))
+        if not local:
+            self.revision = revision
+        if model.written:
+            state = sorted({**self.live, **model.written}.items())
+            self._states.append({key: kv for key, kv in state if kv is not None})
+            self.changes.append(revision)
+            self._last_write = [op]
+        return None
+
+    def _finding(self, kind: str, op: Op, text: str) -> Finding:
+        self.known = False
+        return Finding(kind, f"a {op.f} request under {op.key} {text}", [*self._last_write, op])
+
+
+def _difference(got: Any, expected: Any, path: str) -> str:
+    """Describe the first field in which two unequal messages differ."""
+    if isinstance(got, dict) and isinstance(expected, dict):
+        names = ("succeeded", "count", *expected, *got)  # the first two explain the others
+        name = next(name for name in names if got.get(name) != expected.get(name))
+        return _difference(got.get(name), expected.get(name), f"{path}.{name}")
+    if isinstance(got, list) and isinstance(expected, list) and len(got) == len(expected):
+        index = next(index for index, each in enumerate(got) if each != expected[index])
+        return _difference(got[index], expected[index], f"{path}[{index}]")
+    return f"got {got or 'nothing'!s:.200} as {path}, instead of {expected or 'nothing'!s:.200}"
+
+
+def check_requests(ops: Iterable[Op]) -> Verdict:
+    """Check workload ``requests``."""
+    ordered = sorted(ops, key=lambda op: op.start)
+    judged = [op for op in ordered if op.workload == REQUESTS]
+    prefixes: dict[str, Prefix] = defaultdict(Prefix)
+    findings = Findings()
+    for op in judged:
+        if prefixes[op.key].known and (finding := prefixes[op.key].take(op)):
+            findings.append(finding)
+    findings += _below_compactions(ordered)
+    if not findings and all(op.outcome is not Outcome.OK for op in judged):
+        return Verdict(REQUESTS, Validity.UNKNOWN, note="no request succeeded")
+    return findings.verdict(REQUESTS, len(judged))
+
+
+def _below_compactions(ops: Sequence[Op]) -> Iterator[Finding]:
+    """Once a revision is known to be compacted, no read at or below it is answered (RNG-10)."""
+    proofs: list[tuple[int, int, int]] = []  # end, a compacted revision, index
+    compacted = witness = 0
+    for index, op in enumerate(ops):
+        while proofs and proofs[0][0] < op.start:
+            compacted, witness = max((compacted, witness), heapq.heappop(proofs)[1:])
+        if op.f == "compact" and op.outcome is Outcome.OK and isinstance(op.value, int):
+            heapq.heappush(proofs, (op.end, op.value - 1, index))
+        if op.workload != REQUESTS or not (revision := op.value.get("revision")):
+            continue
+        if op.error.endswith(COMPACTED.message):
+            heapq.heappush(proofs, (op.end, revision, index))
+        elif op.outcome is Outcome.OK and revision <= compacted:
+            text = f"revision {revision} was read after all up to {compacted} had been compacted"
+            yield Finding("read below a compaction", text, [ops[witness], op])

@@ -1,0 +1,130 @@
+"""Drawn requests over the whole KV service; see `checkers.requests`.
+
+A step takes a prefix out of its list while it uses it, so each gets one request at a time. A prefix
+is first written, then only read while faults pass over it, and at last cleared: its leases are
+revoked and its keys deleted. It is given up as soon as its state is unknown.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+from random import Random
+from typing import Any, Final
+
+import grpc
+
+from jepsen.chaos.client import TIMEOUT_S, Connection, Failed, failed
+from jepsen.chaos.recorder import Recorder, blank
+from jepsen.checkers.requests import KINDS, REQUESTS, check_requests, to_json
+from jepsen.history import Op, Outcome
+from jepsen.verdict import Verdict
+from jepsen.workloads.base import Workload
+from jepsen.workloads.request_draws import Draws, Request
+from kvstore.pb.rpc_pb2 import RangeRequest, RangeResponse
+
+CHANGES: Final = 25
+"""Changes after which a prefix rests."""
+RESTING: Final = 5
+"""If more prefixes rest, the oldest is cleared."""
+REREADS: Final = 0.1
+"""Share of the steps that read a resting prefix."""
+LAST_CLIENT: Final = 1000
+"""The first of the client numbers of `end`."""
+
+
+class Requests(Workload):
+    """Clients send drawn requests of every kind, and each answer must be that of a model."""
+
+    name = REQUESTS
+    min_ops = 10
+
+    def __init__(self, recorder: Recorder, random: Random) -> None:
+        super().__init__(recorder, random)
+        self._active: list[Draws] = []
+        self._resting: list[Draws] = []
+        self._has_streams = True
+
+    async def step(self, client: int, connection: Connection) -> None:
+        if len(self._resting) > RESTING:
+            draws = self._resting.pop(0)
+            if await self._clear(client, connection, draws):
+                return
+        elif self._resting and self.random.random() < REREADS:
+            draws = self._resting.pop(self.random.randrange(len(self._resting)))
+            await self._ask(client, connection, draws, draws.read())
+        else:
+            if not self._active:
+                self._active.append(Draws(self.random, is_kvstore=self.is_kvstore))
+            draws = self._active.pop()
+            await self._ask(client, connection, draws, draws.request())
+        if draws.state.known:
+            (self._resting if len(draws.state.changes) > CHANGES else self._active).append(draws)
+            self._resting.sort(key=lambda each: each.state.changes[-1])
+
+    async def end(self, connections: Sequence[Connection]) -> None:
+        async def finish(client: int, draws: Draws) -> None:
+            for lease in [*draws.state.leases]:
+                connection = self.random.choice(connections)
+                await self._ask(client, connection, draws, ("revoke", {"ID": lease}))
+            for connection in [*connections]:
+                await self._ask(client, connection, draws, ("range", draws.whole))
+
+        left, self._active, self._resting = self._active + self._resting, [], []
+        await asyncio.gather(*(finish(*each) for each in enumerate(left, LAST_CLIENT)))
+
+    def judge(self, ops: Sequence[Op]) -> list[Verdict]:
+        return [check_requests(ops)]
+
+    async def _clear(self, client: int, connection: Connection, draws: Draws) -> bool:
+        """Revoke a lease, or delete the keys if none is left. Returns whether all is gone."""
+        ask = partial(self._ask, client, connection, draws)
+        if not draws.state.leases:
+            return await ask(("delete", draws.whole | {"prev_kv": True}))
+        if await ask(("revoke", {"ID": draws.state.leases[0]})):
+            # No key may have gone before the revision of the revocation.
+            await ask(("range", draws.whole | {"revision": draws.state.revision - 1}))
+        return False
+
+    async def _ask(self, client: int, connection: Connection, draws: Draws, drawn: Request) -> bool:
+        """Send a request unless the state is unknown. Returns whether it succeeded."""
+        if not draws.state.known:
+            return False
+        kind, fields = drawn
+        if kind == "stream" and not self._has_streams:
+            kind = "range"
+        request = KINDS[kind](**fields)
+        op = blank(client, self.name, kind, draws.prefix, to_json(request), connection.name)
+        await self.recorder.op(op, partial(_send, connection, request))
+        if kind == "stream" and op.error.startswith("UNIMPLEMENTED"):
+            self._has_streams = False
+        draws.state.take(op)
+        return op.outcome is Outcome.OK
+
+
+async def _send(connection: Connection, request: Any, op: Op) -> None:
+    if op.f == "stream":
+        response = await _stream(connection, request)
+    else:
+        response = await connection.send(op.f, request)
+    op.result = [response.header.revision, to_json(response)]
+    if not op.value.get("serializable"):
+        op.revision = response.header.revision
+
+
+async def _stream(connection: Connection, request: RangeRequest) -> RangeResponse:
+    """Return the merged parts of a RangeStream, which equal the response of Range (RST-03)."""
+    merged = RangeResponse()
+    call = connection.rpcs["KV/RangeStream"](request)
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            async for part in call:
+                merged.MergeFrom(part.range_response)
+    except grpc.RpcError as error:
+        raise failed(error) from None
+    except TimeoutError:
+        raise Failed(Outcome.INFO, "the stream timed out") from None
+    finally:
+        call.cancel()
+    return merged
