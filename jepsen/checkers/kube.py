@@ -28,6 +28,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from jepsen.checkers import watch
+from jepsen.checkers.compactions import Compaction
 from jepsen.checkers.revisions import real_time
 from jepsen.checkers.watch import DELETE, PUT, Event, Known, Reference
 from jepsen.history import Op, Outcome
@@ -44,7 +45,7 @@ _Objects = dict[str, tuple[int, Any]]
 """Key -> (mod_revision, value)."""
 
 
-def check(ops: Iterable[Op], *, compactions: Sequence[int] | None = None) -> Verdict:
+def check(ops: Iterable[Op], *, compactions: Sequence[Compaction] | None = None) -> Verdict:
     """Check workload ``kube``. For `compactions` see `watch.check`."""
     judged = [op for op in ops if op.workload == CHECKER]
     lists = [op for op in judged if op.f == "list" and op.outcome is Outcome.OK]

@@ -7,12 +7,12 @@ Watchers: f ``watch``, one operation for the life of each stream. Its key is the
 ``[start_revision]``, its result the list of responses in order, each ``[header revision, [event,
 ...]]``; a response without events is progress. An event is ``[revision, "PUT" or "DELETE", key,
 value, version, create_revision, previous value or null]`` (a DELETE has value null, version and
-create_revision 0).
+create_revision 0). A second item of the value, if there is one, has fields of `Details`.
 
 The reference combines the responses to writers with the events of all watchers. If two of these
 differ, that is a finding, whichever is right. Rules:
 
-    filter      every event is in the watched range, and not before the start
+    filter      every event is in the watched range, not filtered out, and not before the start
     ordered     revisions never decrease, within a stream and across resumptions
     unique      no event appears twice
     atomic      all events of a revision are in one response
@@ -35,6 +35,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from jepsen.checkers.compactions import Compaction, Compactions
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
 from kvstore.testing.recording.records import Validity
@@ -58,6 +59,36 @@ class Event(NamedTuple):
     def __str__(self) -> str:
         what = self.key if self.value is None else f"{self.key} = {self.value}"
         return f"{self.kind} {what} at {self.revision}"
+
+
+@dataclass
+class Details:
+    """What a watch asked for, and how it fared."""
+
+    end: str | None = None
+    """The end of the range. Without one, the key is a prefix."""
+    filters: list[str] = field(default_factory=list)
+    """The kinds of events that are left out."""
+    prev_kv: bool = True
+    slow: bool = False
+    """Whether the client read slowly on purpose."""
+    is_kvstore: bool = False
+    created: int = 0
+    """The revision in the reply to the creation, if it was recorded."""
+    times: list[int] = field(default_factory=list)
+    """When each response was read. Without them, the end of the watch counts."""
+    refusal: str | None = None
+    """The server's reason, if it did not create the watch."""
+    cancel_sent: bool = False
+    compact_revision: int | None = None
+    """That of the response which cancelled the watch, if one did."""
+    awaited: int = 0
+    """The revision of the last write, if the client waited for it in vain."""
+
+
+def details_of(op: Op) -> Details:
+    """Return the details of a watcher's operation."""
+    return Details(**op.value[1]) if op.value[1:] else Details()
 
 
 class Known(NamedTuple):
@@ -110,13 +141,12 @@ class Reference:
             self.by_key[key].append(revision)
 
 
-def check(ops: Iterable[Op], *, compactions: Sequence[int] | None = None) -> Verdict:
+def check(ops: Iterable[Op], *, compactions: Sequence[Compaction] | None = None) -> Verdict:
     """Check all watchers of the history. See the module's docstring.
 
     Args:
-        compactions: revisions of all compactions that were requested. A previous value may be
-            missing only if a compaction came in between. None: missing previous values are not
-            checked.
+        compactions: all that were requested. A previous value may be missing only if its compaction
+            was requested before the response. None: missing previous values are not checked.
     """
     judged = [op for op in ops if op.workload == "watch"]
     watchers = [op for op in judged if op.f == "watch" and op.outcome is not Outcome.FAIL]
@@ -198,12 +228,12 @@ def check_watchers(
     reference: Reference,
     findings: Findings,
     *,
-    compactions: Sequence[int] | None = None,
+    compactions: Sequence[Compaction] | None = None,
 ) -> None:
     """Check each stream, and each client from one stream to the next."""
-    newest = max(compactions, default=0) if compactions is not None else None
+    requested = Compactions(compactions) if compactions is not None else None
     for op in watchers:
-        _Watcher(op, reference, findings, newest).check()
+        Watcher(op, reference, findings, requested).check()
     _check_resumptions(watchers, findings)
 
 
@@ -226,13 +256,13 @@ def check_caught_up(watchers: Iterable[Op], last: Op) -> list[Finding]:
     ]
 
 
-def check_jumps(watchers: Iterable[Op], compactions: Iterable[int]) -> list[Finding]:
+def check_jumps(watchers: Iterable[Op], compactions: Iterable[Compaction]) -> list[Finding]:
     """Find streams that skip revisions which their client had not seen and nobody compacted."""
-    compacted = max(compactions, default=0)
+    requested = Compactions(compactions)
     findings = []
     reached: dict[int, tuple[int, Op]] = {}
     for op in sorted(watchers, key=lambda o: o.start):
-        before = reached.get(op.client)
+        before, compacted = reached.get(op.client), requested.highest(op.start)
         if before is not None and before[0] + 1 < op.value[0] and compacted < op.value[0]:
             text = f"had reached {before[0]} and went on at {op.value[0]}, compacted: {compacted}"
             findings.append(Finding("history skipped", text, [before[1], op]))
@@ -242,23 +272,28 @@ def check_jumps(watchers: Iterable[Op], compactions: Iterable[int]) -> list[Find
     return findings
 
 
-class _Watcher:
-    """Checks the life of one stream against the reference."""
+class Watcher:
+    """Checks the life of one watch against the reference."""
 
     def __init__(
-        self, op: Op, reference: Reference, findings: Findings, compacted: int | None
+        self, op: Op, reference: Reference, findings: Findings, compactions: Compactions | None
     ) -> None:
         self._op = op
         self._reference = reference
         self._findings = findings
-        self._compacted = compacted
+        self._compactions = compactions
+        self._details = details_of(op)
+        self._found: set[str] = set()
 
     def check(self) -> None:
-        op = self._op
-        floor = op.value[0] - 1 if op.value[0] else 0
-        start, seen, last = floor, set[tuple[int, str]](), floor
-        bookmark = shown = 0
-        for header, events in op.result or ():
+        """Add the first finding of each kind."""
+        op, details = self._op, self._details
+        start = op.value[0] - 1 if op.value[0] else details.created
+        # etcd may register a watch from now a little before the revision that it names (WCH-08).
+        floor = start if op.value[0] or details.is_kvstore else 0
+        seen: set[tuple[int, str]] = set()
+        bookmark = shown = last = 0
+        for number, (header, events) in enumerate(op.result or ()):
             if not events:
                 if header < bookmark:
                     self._find("progress went back", f"from {bookmark} to {header}")
@@ -268,8 +303,10 @@ class _Watcher:
             if events[0][0] == shown:
                 self._find("revision split", f"{shown} came in two responses")
             for event in map(Event._make, events):
-                if not event.key.startswith(op.key):
+                if not self._covers(event.key):
                     self._find("event of another range", f"{event}")
+                elif event.kind in details.filters:
+                    self._find("filter ignored", f"{event}")
                 elif event.revision <= floor:
                     self._find("event before the start", f"{event}, from {floor + 1} on")
                 elif (event.revision, event.key) in seen:
@@ -281,13 +318,18 @@ class _Watcher:
                 if event.revision > header:
                     self._find("event from the future", f"{event}, in a response of {header}")
                 seen.add((event.revision, event.key))
-                last = shown = max(last, event.revision)
+                last, shown = max(last, event.revision), event.revision
                 self._check_event(event)
+                self._check_prev_kv_is_there(event, number)
         self._check_gaps(start, last, seen)
+
+    def _covers(self, key: str) -> bool:
+        end = self._details.end
+        return key.startswith(self._op.key) if end is None else self._op.key <= key < end
 
     def _check_gaps(self, start: int, last: int, seen: set[tuple[int, str]]) -> None:
         order = self._reference.order
-        if not self._op.value[0]:
+        if not self._op.value[0] and not self._details.created:
             if not seen:
                 return
             start = min(revision for revision, _ in seen) - 1
@@ -296,14 +338,40 @@ class _Watcher:
         missing = [
             (revision, key)
             for revision, key in order[low:high]
-            if key.startswith(self._op.key) and (revision, key) not in seen
+            if self._covers(key) and (revision, key) not in seen
+            if self._reference.known[revision, key].kind not in self._details.filters
         ]
         if missing:
             shown_by = self._reference.known[missing[0]].by
             more = f" and {len(missing) - 1} more" if missing[1:] else ""
             text = f"a watcher reached revision {last} without seeing the change of"
             text += f" {missing[0][1]!r} at revision {missing[0][0]}{more}"
-            self._find("lost event", text, shown_by)
+            self._find(self._kind_of_loss(missing[0][0], missing[-1][0], seen), text, shown_by)
+
+    def _kind_of_loss(self, first: int, last: int, seen: set[tuple[int, str]]) -> str:
+        """Name the circumstances in which the events from `first` to `last` were lost."""
+        op, details, compactions = self._op, self._details, self._compactions
+        revisions = [revision for revision, _ in seen]
+        if details.created and first > max(revisions, default=0):
+            return "progress ahead of events"
+        if first == last == op.value[0] and compactions and compactions.requested(first, op.end):
+            return "event lost at the compact revision"
+        if details.slow:
+            return "event lost by a slow reader"
+        if 0 < op.value[0] <= details.created and first <= max(details.created, min(revisions)):
+            return "event lost while catching up"
+        return "lost event"
+
+    def _check_prev_kv_is_there(self, event: Event, response: int) -> None:
+        """Check that an event has a previous value just if it should (WCH-27..29)."""
+        details = self._details
+        if event.previous is not None:
+            if not details.prev_kv:
+                self._find("prev_kv not asked for", f"{event} has a previous value")
+        elif details.prev_kv and self._compactions and event.create_revision != event.revision:
+            time = details.times[response] if details.times else self._op.end
+            if self._compactions.highest(time) < event.revision:
+                self._find("prev_kv missing", f"{event} has no previous value, and is no create")
 
     def _check_event(self, event: Event) -> None:
         """Check prev_kv and the revisions of an event (JEP-07, WCH-17, WCH-18)."""
@@ -320,15 +388,11 @@ class _Watcher:
         before, known = found
         existed = known.kind == PUT
         between = self._reference.open.get(event.key, ())
-        unsure = any((other == DELETE) == existed for other, _ in between)
+        unsure = (DELETE, None) in between if existed else any(kind == PUT for kind, _ in between)
         told = event.previous
         if told is not None and told != known.value and (PUT, told) not in between:
             text = f"{event} has that previous value, at {before} it was {known[:2]}"
             self._find("wrong prev_kv", text, known.by)
-        gone = self._compacted is None or self._compacted >= event.revision
-        if told is None and existed and not unsure and not gone:
-            text = f"{event} has no previous value, at {before} it was {known[:2]}"
-            self._find("prev_kv missing", text, known.by)
         if event.kind == DELETE and not existed and not unsure:
             self._find("deletion of nothing", f"{event}, gone since {before}", known.by)
         if event.kind == PUT and creates == existed and not unsure:
@@ -341,7 +405,9 @@ class _Watcher:
                 self._find("wrong version", text, known.by)
 
     def _find(self, kind: str, text: str, *others: Op) -> None:
-        self._findings.append(Finding(kind, text, [*others, self._op]))
+        if kind not in self._found:
+            self._found.add(kind)
+            self._findings.append(Finding(kind, text, [*others, self._op]))
 
 
 def _check_resumptions(watchers: Iterable[Op], findings: Findings) -> None:

@@ -170,7 +170,14 @@ class Call:
     """A streaming call, as grpc.aio has it. The server waits while nobody reads."""
 
     def __init__(
-        self, channel: Channel, path: str, serialize: Any, parse: Any, timeout: float | None = None
+        self,
+        channel: Channel,
+        path: str,
+        serialize: Any,
+        parse: Any,
+        timeout: float | None = None,
+        *,
+        metadata: Sequence[tuple[str, str]] | None = None,
     ) -> None:
         world, client, node = channel.world, channel.client, channel.node
         self._world = world
@@ -185,14 +192,14 @@ class Call:
         self._status: Status | None = None
         self._reader: asyncio.Future[None] | None = None
         self._shown = node.observer.credentials(client)
-        self._claim: Claim | None = None
+        self._claims: deque[Claim | None] = deque()
         self._exchange = call_to(node)(
             world.loop,
             node,
             path,
             client,
             # A member that was removed unheard never has a leader again.
-            metadata={**_HAS_LEADER, **self._shown},
+            metadata={**(_HAS_LEADER if metadata is None else dict(metadata)), **self._shown},
             on_message=self._take,
             on_end=self._end,
         )
@@ -208,7 +215,9 @@ class Call:
             self._judged.sent(request)
         rights = self._world.checks.rights
         if rights is not None and self._name == "Watch" and request.HasField("create_request"):
-            self._claim = rights.ask(self._client, self._node, request.create_request)
+            create = request.create_request
+            valid = create.start_revision >= 0  # Others are refused whoever asks.
+            self._claims.append(rights.ask(self._client, self._node, create) if valid else None)
         self._exchange.send(self._serialize(request))
 
     def send_only(self, request: Any) -> None:
@@ -245,8 +254,9 @@ class Call:
         if not refusal.startswith("rpc error"):
             refusal = ""
         try:
-            if self._claim is not None and response.created:
-                cast(Rights, self._world.checks.rights).judge(self._claim, refusal)
+            claim = self._claims.popleft() if self._claims and response.created else None
+            if claim is not None:
+                cast(Rights, self._world.checks.rights).judge(claim, refusal)
             if refusal:  # for its client, that is as good as an error
                 self._exchange.cancel()
                 self._end(Status(Code.PERMISSION_DENIED, refusal))

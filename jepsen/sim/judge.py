@@ -214,23 +214,60 @@ class KeepAlive:
 
 
 class Watch:
-    """Judges a stream with one watcher: nothing may be missing, twice or out of order.
+    """Judges a watch stream, by passing each response to the watches that it is for."""
+
+    def __init__(self, client: str, node: Node, checks: Checks) -> None:
+        self._client = client
+        self._node = node
+        self._checks = checks
+        self._asked: deque[rpc_pb2.WatchCreateRequest] = deque()
+        self._live: dict[int, _OneWatch] = {}
+        self._cancelled: set[int] = set()
+
+    def sent(self, request: rpc_pb2.WatchRequest) -> None:
+        """Note what is watched or cancelled."""
+        if request.HasField("create_request"):
+            self._asked.append(request.create_request)
+        elif request.HasField("cancel_request"):
+            self._cancelled.add(request.cancel_request.watch_id)
+
+    def took(self, response: rpc_pb2.WatchResponse) -> None:
+        """Compare a response with the history. Raises Violation."""
+        watch_id = response.watch_id
+        if response.created and self._asked:
+            create = self._asked.popleft()
+            if response.canceled and create.start_revision < 0:
+                return
+            self._live[watch_id] = _OneWatch(self._client, self._node, self._checks, create)
+        if response.canceled and not response.compact_revision and watch_id in self._cancelled:
+            self._cancelled.remove(watch_id)
+        elif watch_id in self._live:
+            self._live[watch_id].took(response)
+        elif watch_id == -1:  # This is progress for the whole stream.
+            for watch in self._live.values():
+                watch.took(response)
+        else:
+            raise Violation(f"the watch of {self._client} is not open, and got {response}")
+        if response.canceled:
+            self._live.pop(watch_id, None)
+
+
+class _OneWatch:
+    """Judges one watch: nothing may be missing, twice or out of order.
 
     Only what a compaction overtook may be missing, and then the watcher is told so.
     """
 
-    def __init__(self, client: str, node: Node, checks: Checks) -> None:
+    def __init__(
+        self, client: str, node: Node, checks: Checks, create: rpc_pb2.WatchCreateRequest
+    ) -> None:
         self._who = f"the watch of {client}"
         self._node = node
         self._checks = checks
         self._last_event = 0
-
-    def sent(self, request: rpc_pb2.WatchRequest) -> None:
-        """Note what is watched."""
-        if request.HasField("create_request"):
-            self._create = create = request.create_request
-            self._end = create.range_end or create.key + b"\0"
-            self._next = create.start_revision
+        self._create = create
+        self._end = create.range_end or create.key + b"\0"
+        self._next = create.start_revision
 
     def took(self, response: rpc_pb2.WatchResponse) -> None:
         """Compare a response with the history. Raises Violation."""

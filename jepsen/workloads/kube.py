@@ -10,10 +10,11 @@ from typing import Any
 from jepsen.chaos.client import Connection, Failed
 from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers import kube
+from jepsen.checkers.compactions import compactions
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
-from jepsen.workloads.watch import compactions, event_record
+from jepsen.workloads.watch import event_record
 from kvstore.pb import rpc_pb2
 
 PODS = "kube/pods/"

@@ -3,66 +3,72 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Any, ClassVar
 
-from jepsen.chaos.client import Connection, Failed
+from jepsen.chaos.client import TIMEOUT_S, Connection, Failed
 from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers import watch
-from jepsen.history import Op, Outcome, Record
+from jepsen.checkers.compactions import compactions
+from jepsen.history import Op, Outcome
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 from kvstore.pb import kv_pb2, rpc_pb2
-from kvstore.testing.recording.records import Fault, Validity
+from kvstore.testing.recording.records import Validity
 
 KEYS = 6
 WATCHERS = 6
 PREFIX = "watch/"
 LAST = "watch/~last"
 RETRY_S = 0.1
-FOREVER = 1 << 62
+PADDING = b"." * 4096
+"""Makes a value large. The history leaves it out."""
 FINISH_S = 60.0
 """How long watchers may take to see the last write after everything was healed."""
 
 
-class Watch(Workload):
-    """Clients put and delete; watchers follow the same prefix, on all members in turn."""
+class Writers(Workload):
+    """Clients put and delete a few keys, for somebody to watch."""
 
-    name = "watch"
+    prefix: ClassVar[str] = PREFIX
+    large: ClassVar[float] = 0.0
+    """The share of the values that are padded."""
 
     def __init__(self, recorder: Recorder, random: Any) -> None:
         super().__init__(recorder, random)
         self._count = 0
 
-    async def begin(self, connections: Sequence[Connection]) -> None:
-        for number in range(WATCHERS):
-            follow = self._follow(number, connections)
-            self._tasks.append(asyncio.create_task(follow))
-
     async def step(self, client: int, connection: Connection) -> None:
-        key = f"{PREFIX}{self.random.randrange(KEYS)}"
+        await self._write(client, connection)
+
+    async def _write(self, client: int, connection: Connection) -> Op:
+        key = f"{self.prefix}{self.random.randrange(KEYS)}"
         if self.random.random() < 0.2:
             op = blank(client, self.name, "delete", key, None, connection.name)
-            await self.recorder.op(op, lambda o: self._delete(o, connection))
-            return
+            return await self.recorder.op(op, lambda o: self._delete(o, connection))
         self._count += 1
         if self.random.random() < 0.2:
-            await self._put_some(client, connection)
-            return
+            return await self._put_some(client, connection)
         op = blank(client, self.name, "put", key, str(self._count), connection.name)
-        await self.recorder.op(op, lambda o: self._put(o, connection))
+        return await self.recorder.op(op, lambda o: self._put(o, connection))
 
-    async def _put(self, op: Op, connection: Connection) -> None:
-        answer = await connection.call("put", key=op.key.encode(), value=op.value.encode())
+    async def _put(self, op: Op, connection: Connection, timeout_s: float = TIMEOUT_S) -> None:
+        value = op.value.encode()
+        if self.large and self.random.random() < self.large:
+            value += PADDING
+        answer = await connection.call("put", timeout_s, key=op.key.encode(), value=value)
         op.revision = answer.header.revision
 
-    async def _put_some(self, client: int, connection: Connection) -> None:
-        """Several keys at one revision, which no response may tear apart: an operation a key."""
+    async def _put_some(self, client: int, connection: Connection) -> Op:
         numbers = self.random.sample(range(KEYS), self.random.randint(2, KEYS))
-        value = str(self._count)
+        return await self._put_keys(client, connection, numbers, str(self._count))
+
+    async def _put_keys(
+        self, client: int, connection: Connection, numbers: Iterable[int], value: str
+    ) -> Op:
+        """Several keys at one revision, which no response may tear apart: an operation a key."""
         ops = [
-            blank(client, self.name, "put", f"{PREFIX}{number}", value, connection.name)
+            blank(client, self.name, "put", f"{self.prefix}{number}", value, connection.name)
             for number in numbers
         ]
 
@@ -78,7 +84,7 @@ class Watch(Workload):
 
         first = ops[0]
         try:
-            await self.recorder.op(first, put)
+            return await self.recorder.op(first, put)
         finally:  # of one that is cancelled all keys may be written
             for op in ops[1:]:
                 op.start, op.end, op.outcome = first.start, first.end, first.outcome
@@ -90,6 +96,17 @@ class Watch(Workload):
         op.revision = answer.header.revision
         op.result = bool(answer.deleted)
 
+
+class Watch(Writers):
+    """Clients put and delete; watchers follow the same prefix, on all members in turn."""
+
+    name = "watch"
+
+    async def begin(self, connections: Sequence[Connection]) -> None:
+        for number in range(WATCHERS):
+            follow = self._follow(number, connections)
+            self._tasks.append(asyncio.create_task(follow))
+
     async def _follow(self, number: int, connections: Sequence[Connection]) -> None:
         """Watch from revision 1 on, on another member after each break, behind what was seen."""
         next_revision, turn = 1, number
@@ -99,6 +116,7 @@ class Watch(Workload):
             turn += 1
             client = 1000 + number
             op = blank(client, self.name, "watch", PREFIX, [next_revision], connection.name)
+            op.value.append({"times": []})
             op.result = []
             op.start = self.recorder.now()
             try:
@@ -126,6 +144,7 @@ class Watch(Workload):
                     continue
                 events = [event_record(event) for event in response.events]
                 op.result.append([response.header.revision, events])
+                op.value[1]["times"].append(self.recorder.now())
                 shown = events[-1][0] if events else response.header.revision
                 next_revision = max(next_revision, shown + 1)
                 if events and events[-1][2] == LAST:
@@ -137,46 +156,38 @@ class Watch(Workload):
     async def end(self, connections: Sequence[Connection]) -> None:
         """One last write, which every watcher must get to see."""
         op = blank(-1, self.name, "put", LAST, "", connections[0].name)
-        op.start = self.recorder.now()
-        answer = await connections[0].call("put", key=LAST.encode(), value=b"", timeout_s=30.0)
-        op.end = self.recorder.now()
-        op.outcome, op.revision = Outcome.OK, answer.header.revision
-        self.recorder.records.append(op)
-        await asyncio.wait(self._tasks, timeout=FINISH_S)
+        await self.recorder.op(op, lambda o: self._put(o, connections[0], timeout_s=30.0))
+        if op.outcome is Outcome.OK:
+            await asyncio.wait(self._tasks, timeout=FINISH_S)
         await self.stop()
 
     def judge(self, ops: Sequence[Op]) -> list[Verdict]:
-        verdict = watch.check(ops, compactions=compactions(self.recorder.records))
+        requested = compactions(self.recorder.records)
+        verdict = watch.check(ops, compactions=requested)
         streams = [op for op in ops if op.workload == self.name and op.f == "watch"]
-        verdict.add(watch.check_jumps(streams, compactions(self.recorder.records)))
+        verdict.add(watch.check_jumps(streams, requested))
         last = next((op for op in ops if op.workload == self.name and op.key == LAST), None)
-        if last is not None:
+        if last is not None and last.outcome is Outcome.OK:
             verdict.add(watch.check_caught_up(streams, last))
         elif verdict.validity is Validity.VALID:
             verdict.validity, verdict.note = Validity.UNKNOWN, "the last write failed"
         return [verdict]
 
 
-def compactions(records: Iterable[Record]) -> list[int]:
-    """All revisions that a run compacted at, as its faults tell."""
-    found = []
-    for record in records:
-        if isinstance(record, Fault) and "compact" in record.name + record.detail:
-            at = re.search(r"\bat (\d+)", record.detail)
-            found.append(int(at[1]) if at else FOREVER)
-    return found
+def _text(data: bytes) -> str:
+    return data.removesuffix(PADDING).decode(errors="replace")
 
 
 def event_record(event: kv_pb2.Event) -> list[Any]:
     """An event as it is in a history (see `checkers.watch`)."""
     kv = event.kv
     put = event.type == kv_pb2.Event.PUT
-    previous = event.prev_kv.value.decode() if event.HasField("prev_kv") else None
+    previous = _text(event.prev_kv.value) if event.HasField("prev_kv") else None
     return [
         kv.mod_revision,
         "PUT" if put else "DELETE",
-        kv.key.decode(),
-        kv.value.decode() if put else None,
+        _text(kv.key),
+        _text(kv.value) if put else None,
         kv.version,
         kv.create_revision,
         previous,

@@ -13,6 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from jepsen.checkers import watch
+from jepsen.checkers.compactions import Compaction
 from jepsen.history import Op, Outcome
 from kvstore.testing.recording.records import Validity
 
@@ -139,9 +140,9 @@ def test_a_previous_value_may_be_missing_where_it_was_compacted() -> None:
     ]
     events = [[r, "PUT", "a", f"v{r}", r - 1, 2, None] for r in (2, 3, 4)]
     ops = [*writers, _watcher([[e[0], [e]] for e in events])]
-    assert watch.check(ops, compactions=[4]).findings == []
+    assert watch.check(ops, compactions=[Compaction(4)]).findings == []
     assert watch.check(ops).findings == []
-    (finding,) = watch.check(ops, compactions=[3]).findings
+    (finding,) = watch.check(ops, compactions=[Compaction(3)]).findings
     assert finding.kind == "prev_kv missing"
 
 
@@ -163,8 +164,13 @@ def test_a_resumption_from_where_it_was_before_is_named() -> None:
     assert finding.kind == "resumed too early"
 
 
-@pytest.mark.parametrize(("compactions", "found"), [([], 1), ([50], 1), ([95], 0)])
-def test_only_a_compaction_lets_a_watcher_skip_history(compactions: list[int], found: int) -> None:
+@pytest.mark.parametrize(
+    ("compactions", "found"),
+    [([], 1), ([Compaction(50)], 1), ([Compaction(95, 300)], 0), ([Compaction(95, 301)], 1)],
+)
+def test_only_a_compaction_lets_a_watcher_skip_history(
+    compactions: list[Compaction], found: int
+) -> None:
     def stream(number: int, start: int, shown: Responses) -> Op:
         begin = 100 * number
         return Op(7, "watch", "watch", "", [start], begin, begin + 50, Outcome.INFO, shown)

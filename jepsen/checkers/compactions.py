@@ -1,0 +1,72 @@
+"""Which compactions a run requested, and when. They excuse what a watch could not show.
+
+A request counts from the moment at which it was sent, since it may apply at any later time.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_right
+from collections.abc import Iterable, Sequence
+from itertools import accumulate
+from typing import Final, NamedTuple
+
+from jepsen.history import Op, Outcome, Record
+from kvstore.testing.recording.records import Fault
+
+FOREVER: Final = 1 << 62
+
+
+class Compaction(NamedTuple):
+    """A request to compact."""
+
+    revision: int
+    time: int = 0
+    exact: bool = True
+    """If False, this stands for any number of compactions up to the revision."""
+
+
+class Compactions:
+    """Answers what may have been compacted at a given time."""
+
+    def __init__(self, requests: Iterable[Compaction]) -> None:
+        ordered = sorted(requests, key=lambda request: request.time)
+        self._times = [request.time for request in ordered]
+        self._highest = [0, *accumulate((r.revision for r in ordered), max)]
+        self._vague = [0, *accumulate((0 if r.exact else r.revision for r in ordered), max)]
+        self._first = {r.revision: r.time for r in reversed(ordered) if r.exact}
+
+    def highest(self, time: int) -> int:
+        """Return the highest revision that may have been compacted at a time, or 0."""
+        return self._highest[bisect_right(self._times, time)]
+
+    def requested(self, revision: int, time: int) -> bool:
+        """Return whether a request until that time is known to have named the revision."""
+        return self._first.get(revision, FOREVER) <= time
+
+    def possible(self, revision: int, time: int) -> bool:
+        """Return whether a request until that time may have named the revision."""
+        vague = self._vague[bisect_right(self._times, time)]
+        return 0 < revision <= vague or self.requested(revision, time)
+
+
+def compactions(records: Sequence[Record]) -> list[Compaction]:
+    """Return the requests of faults, and of operations ``compact`` (value: the revision)."""
+    ops = [record for record in records if isinstance(record, Op)]
+    asked = (op for op in ops if op.f == "compact" and op.outcome is not Outcome.FAIL)
+    found = [Compaction(op.value, op.start) for op in asked]
+    for record in records:
+        if isinstance(record, Fault) and "compact" in record.name + record.detail:
+            found += _of_fault(record, ops)
+    return found
+
+
+def _of_fault(fault: Fault, ops: Iterable[Op]) -> list[Compaction]:
+    revisions = [int(at) for at in re.findall(r"\bat (\d+)", fault.detail)]
+    if revisions and fault.targets:
+        return [Compaction(revision, fault.start) for revision in revisions]
+    if revisions:  # The simulator sums up all its compactions in one fault, after the run.
+        return [Compaction(max(revisions), exact=False)]
+    # The fault cannot have known a revision above that of an answer after its end.
+    later = (op.revision for op in ops if op.revision and op.start > fault.end > fault.start)
+    return [Compaction(next(later, FOREVER), fault.start, exact=False)]

@@ -1,0 +1,143 @@
+"""Records the watches that share one stream, each as an operation (see `checkers.watchers`)."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from typing import Final
+
+from jepsen.chaos.client import Connection
+from jepsen.chaos.recorder import blank
+from jepsen.checkers.watch import DELETE, PUT, Details
+from jepsen.history import Op
+from jepsen.workloads.base import Workload
+from jepsen.workloads.watch import event_record
+from kvstore.pb import rpc_pb2
+
+CLIENT: Final = 3000
+"""The client number of all these watches."""
+WHOLE_STREAM: Final = -1
+"""The watch ID in the answer to a progress request."""
+
+
+@dataclass(slots=True)
+class Watched:
+    """One watch that has not ended."""
+
+    op: Op
+    details: Details
+    reached: int = 0
+
+    def awaits(self, revision: int) -> bool:
+        """Return whether the server still owes this watch a put of all keys at a revision."""
+        wanted = 0 <= self.op.value[0] <= revision and PUT not in self.details.filters
+        return wanted and self.reached < revision
+
+
+class WatchStream:
+    """Makes the requests of one stream, and sorts its responses by watch.
+
+    Create all watches before the first progress request. In etcd, the reply to a later creation can
+    overtake the progress, which then seems to hold for the new watch.
+    """
+
+    def __init__(self, workload: Workload, connection: Connection, *, slow: bool = False) -> None:
+        self.connection = connection
+        self.slow = slow
+        self.live: dict[int, Watched] = {}
+        """The created watches, by their IDs."""
+        self._workload = workload
+        self._recorder = workload.recorder
+        self._asked: deque[Watched] = deque()
+        self._ended: set[int] = set()
+
+    @property
+    def over(self) -> bool:
+        """Whether all watches were cancelled."""
+        return bool(self._ended) and not self.live and not self._asked
+
+    def create(self, create: rpc_pb2.WatchCreateRequest) -> rpc_pb2.WatchRequest:
+        """Note a new watch, and return the request for it."""
+        details = Details(
+            end=(create.range_end or create.key + b"\0").decode(),
+            filters=[(PUT, DELETE)[kind] for kind in create.filters],
+            prev_kv=create.prev_kv,
+            slow=self.slow,
+            is_kvstore=self._workload.is_kvstore,
+        )
+        op = self._op("watch", create.key.decode())
+        op.value, op.result = [create.start_revision], []
+        self._asked.append(Watched(op, details))
+        return rpc_pb2.WatchRequest(create_request=create)
+
+    def cancel(self, watch_id: int) -> rpc_pb2.WatchRequest:
+        """Return the request that cancels a watch, which may have ended already."""
+        if watch_id in self.live:
+            self.live[watch_id].details.cancel_sent = True
+        return rpc_pb2.WatchRequest(cancel_request=rpc_pb2.WatchCancelRequest(watch_id=watch_id))
+
+    def take(self, response: rpc_pb2.WatchResponse) -> None:
+        """Record a response."""
+        watch_id = response.watch_id
+        if response.created:
+            self._created(response)
+        elif watch_id == WHOLE_STREAM and not response.events and not response.canceled:
+            for watched in self.live.values():
+                # In etcd, progress can overtake the reply to a cancellation.
+                if not watched.details.cancel_sent:
+                    self._show(watched, response)
+        elif watch_id not in self.live:
+            # A compaction and the client may both cancel the same watch.
+            if watch_id not in self._ended or (self._workload.is_kvstore and not response.canceled):
+                self._stray(f"a response came for watch {watch_id}, which is not open")
+        elif response.canceled:
+            self._ended.add(watch_id)
+            self.live[watch_id].details.compact_revision = response.compact_revision
+            self._record(self.live.pop(watch_id))
+        else:
+            self._show(self.live[watch_id], response)
+
+    def awaiting(self, revision: int) -> list[Watched]:
+        """Return the watches that have yet to see a put of all keys at a revision."""
+        return [watched for watched in self.live.values() if watched.awaits(revision)]
+
+    def close(self) -> None:
+        """Record the watches that are still open."""
+        for watched in self.live.values():
+            self._record(watched)
+        self.live.clear()
+
+    def _created(self, response: rpc_pb2.WatchResponse) -> None:
+        if not self._asked or (response.watch_id in self.live and not response.canceled):
+            self._stray(f"watch {response.watch_id} was created twice, or without a request")
+            return
+        watched = self._asked.popleft()
+        watched.details.created = response.header.revision
+        if not watched.op.value[0]:
+            watched.reached = response.header.revision
+        if response.canceled:
+            watched.details.refusal = response.cancel_reason
+            self._record(watched)
+        else:
+            self.live[response.watch_id] = watched
+
+    def _show(self, watched: Watched, response: rpc_pb2.WatchResponse) -> None:
+        header, events = response.header.revision, [*map(event_record, response.events)]
+        watched.op.result.append([header, events])
+        watched.details.times.append(self._recorder.now())
+        watched.reached = max(watched.reached, events[-1][0] if events else header)
+
+    def _record(self, watched: Watched) -> None:
+        watched.op.value.append(vars(watched.details))
+        watched.op.end = self._recorder.now()
+        self._recorder.records.append(watched.op)
+
+    def _stray(self, text: str) -> None:
+        op = self._op("stray", "")
+        op.result = text
+        self._recorder.records.append(op)
+
+    def _op(self, f: str, key: str) -> Op:
+        op = blank(CLIENT, self._workload.name, f, key, None, self.connection.name)
+        op.start = op.end = self._recorder.now()
+        return op
