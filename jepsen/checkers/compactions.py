@@ -34,14 +34,14 @@ class Compactions:
         self._times = [request.time for request in ordered]
         self._highest = [0, *accumulate((r.revision for r in ordered), max)]
         self._vague = [0, *accumulate((0 if r.exact else r.revision for r in ordered), max)]
-        self._first = {r.revision: r.time for r in reversed(ordered) if r.exact}
+        self._first = {r.revision: r.time for r in reversed(ordered)}
 
     def highest(self, time: int) -> int:
         """Return the highest revision that may have been compacted at a time, or 0."""
         return self._highest[bisect_right(self._times, time)]
 
     def requested(self, revision: int, time: int) -> bool:
-        """Return whether a request until that time is known to have named the revision."""
+        """Return whether a request until that time went exactly up to the revision."""
         return self._first.get(revision, FOREVER) <= time
 
     def possible(self, revision: int, time: int) -> bool:
@@ -55,18 +55,16 @@ def compactions(records: Sequence[Record]) -> list[Compaction]:
     ops = [record for record in records if isinstance(record, Op)]
     asked = (op for op in ops if op.f == "compact" and op.outcome is not Outcome.FAIL)
     found = [Compaction(op.value, op.start) for op in asked]
-    for record in records:
-        if isinstance(record, Fault) and "compact" in record.name + record.detail:
-            found += _of_fault(record, ops)
-    return found
+    faults = (r for r in records if isinstance(r, Fault) and "compact" in r.name + r.detail)
+    return found + [_of_fault(fault, ops) for fault in faults]
 
 
-def _of_fault(fault: Fault, ops: Iterable[Op]) -> list[Compaction]:
+def _of_fault(fault: Fault, ops: Iterable[Op]) -> Compaction:
+    """A fault may compact several times. It names at least its highest revision, or none."""
     revisions = [int(at) for at in re.findall(r"\bat (\d+)", fault.detail)]
-    if revisions and fault.targets:
-        return [Compaction(revision, fault.start) for revision in revisions]
-    if revisions:  # The simulator sums up all its compactions in one fault, after the run.
-        return [Compaction(max(revisions), exact=False)]
+    if revisions:
+        # The simulator sums up its compactions after the run, in one fault without targets.
+        return Compaction(max(revisions), fault.start if fault.targets else 0, exact=False)
     # The fault cannot have known a revision above that of an answer after its end.
     later = (op.revision for op in ops if op.revision and op.start > fault.end > fault.start)
-    return [Compaction(next(later, FOREVER), fault.start, exact=False)]
+    return Compaction(next(later, FOREVER), fault.start, exact=False)

@@ -72,14 +72,15 @@ class Details:
     prev_kv: bool = True
     slow: bool = False
     """Whether the client read slowly on purpose."""
-    is_kvstore: bool = False
+    is_kvstore: bool = True
     created: int = 0
     """The revision in the reply to the creation, if it was recorded."""
     times: list[int] = field(default_factory=list)
     """When each response was read. Without them, the end of the watch counts."""
     refusal: str | None = None
     """The server's reason, if it did not create the watch."""
-    cancel_sent: bool = False
+    cancel_sent: int | None = None
+    """When the client asked to cancel the watch, if it did."""
     compact_revision: int | None = None
     """That of the response which cancelled the watch, if one did."""
     awaited: int = 0
@@ -370,7 +371,12 @@ class Watcher:
                 self._find("prev_kv not asked for", f"{event} has a previous value")
         elif details.prev_kv and self._compactions and event.create_revision != event.revision:
             time = details.times[response] if details.times else self._op.end
-            if self._compactions.highest(time) < event.revision:
+            # etcd notes the wish for prev_kv only after it has started the watch, and forgets it
+            # at a cancellation, while events may still wait to be sent.
+            early = not response or self._op.result[response][0] <= details.created
+            late = details.cancel_sent is not None and details.cancel_sent <= time
+            promised = details.is_kvstore or not (early or late)
+            if promised and self._compactions.highest(time) < event.revision:
                 self._find("prev_kv missing", f"{event} has no previous value, and is no create")
 
     def _check_event(self, event: Event) -> None:

@@ -57,7 +57,7 @@ def _check_end(op: Op, details: watch.Details, compactions: Compactions) -> Iter
         elif compacted <= needed:
             text += f", but it needed nothing before {needed}"
             yield Finding("watch cancelled needlessly", text, [op])
-    elif compacted is not None and not details.cancel_sent:
+    elif compacted is not None and details.cancel_sent is None:
         text = "neither its client nor a compaction ended the watch"
         yield Finding("watch cancelled without cause", text, [op])
     elif details.awaited:

@@ -52,10 +52,12 @@ class Writers(Workload):
         op = blank(client, self.name, "put", key, str(self._count), connection.name)
         return await self.recorder.op(op, lambda o: self._put(o, connection))
 
+    def _bytes(self, value: str) -> bytes:
+        padded = self.large and self.random.random() < self.large
+        return value.encode() + (PADDING if padded else b"")
+
     async def _put(self, op: Op, connection: Connection, timeout_s: float = TIMEOUT_S) -> None:
-        value = op.value.encode()
-        if self.large and self.random.random() < self.large:
-            value += PADDING
+        value = self._bytes(op.value)
         answer = await connection.call("put", timeout_s, key=op.key.encode(), value=value)
         op.revision = answer.header.revision
 
@@ -75,7 +77,7 @@ class Writers(Workload):
         async def put(first: Op) -> None:
             puts = [
                 rpc_pb2.RequestOp(
-                    request_put=rpc_pb2.PutRequest(key=op.key.encode(), value=value.encode())
+                    request_put=rpc_pb2.PutRequest(key=op.key.encode(), value=self._bytes(value))
                 )
                 for op in ops
             ]
@@ -116,7 +118,7 @@ class Watch(Writers):
             turn += 1
             client = 1000 + number
             op = blank(client, self.name, "watch", PREFIX, [next_revision], connection.name)
-            op.value.append({"times": []})
+            op.value.append({"is_kvstore": self.is_kvstore, "times": []})
             op.result = []
             op.start = self.recorder.now()
             try:

@@ -72,8 +72,9 @@ class WatchStream:
 
     def cancel(self, watch_id: int) -> rpc_pb2.WatchRequest:
         """Return the request that cancels a watch, which may have ended already."""
-        if watch_id in self.live:
-            self.live[watch_id].details.cancel_sent = True
+        watched = self.live.get(watch_id)
+        if watched and watched.details.cancel_sent is None:
+            watched.details.cancel_sent = self._recorder.now()
         return rpc_pb2.WatchRequest(cancel_request=rpc_pb2.WatchCancelRequest(watch_id=watch_id))
 
     def take(self, response: rpc_pb2.WatchResponse) -> None:
@@ -84,7 +85,7 @@ class WatchStream:
         elif watch_id == WHOLE_STREAM and not response.events and not response.canceled:
             for watched in self.live.values():
                 # In etcd, progress can overtake the reply to a cancellation.
-                if not watched.details.cancel_sent:
+                if watched.details.cancel_sent is None:
                     self._show(watched, response)
         elif watch_id not in self.live:
             # A compaction and the client may both cancel the same watch.

@@ -48,7 +48,7 @@ class Watchers(Writers):
     name = "watchers"
     min_ops = 20
     prefix = "watchers/"
-    large = 0.5
+    large = 0.4
 
     def __init__(self, recorder: Recorder, random: Random) -> None:
         super().__init__(recorder, random)
@@ -120,6 +120,9 @@ class Watchers(Writers):
     async def _slow(self, stream: WatchStream) -> _Requests:
         for _ in range(SLOW_WATCHES):
             yield stream.create(self._draw(0, one_key=True))
+        for _ in range(self.random.choice((0, 8))):  # These arrive while the buffers fill.
+            await asyncio.sleep(POLL_S)
+            yield PROGRESS
         await asyncio.sleep(SLOW_EVERY_S / 2)
         for watch_id in list(stream.live)[2:]:
             yield stream.cancel(watch_id)

@@ -48,9 +48,12 @@ def put(revision: int, *, prev_kv: bool = True) -> list[Any]:
         (0, [put(5)], {"is_kvstore": True}, "event before the start"),
         (3, [put(3)], {"prev_kv": False}, "prev_kv not asked for"),
         (5, [put(5, prev_kv=False)], {"prev_kv": False}, ""),
-        (5, [put(5, prev_kv=False)], {}, "prev_kv missing"),
-        (4, [put(4, prev_kv=False)], {"times": [50]}, ""),
-        (4, [put(4, prev_kv=False)], {"times": [49]}, "prev_kv missing"),
+        (5, [put(5, prev_kv=False)], {"is_kvstore": True}, "prev_kv missing"),
+        (6, [put(6, prev_kv=False)], {}, ""),
+        (5, [put(5), put(6, prev_kv=False)], {}, "prev_kv missing"),
+        (5, [put(5), put(6, prev_kv=False)], {"cancel_sent": 20}, ""),
+        (4, [put(4, prev_kv=False)], {"times": [50], "is_kvstore": True}, ""),
+        (4, [put(4, prev_kv=False)], {"times": [49], "is_kvstore": True}, "prev_kv missing"),
         (3, [], {"compact_revision": 4}, ""),
         (2, [], {"compact_revision": 3}, "compaction out of nowhere"),
         (2, [], {"compact_revision": 7}, "compaction out of nowhere"),
@@ -60,7 +63,7 @@ def put(revision: int, *, prev_kv: bool = True) -> list[Any]:
         (2, [[5, []]], {"compact_revision": 4, "end": "b", "is_kvstore": True},
          "watch cancelled needlessly"),
         (0, [], {"compact_revision": 4, "is_kvstore": True}, "watch cancelled needlessly"),
-        (3, [], {"compact_revision": 0, "cancel_sent": True}, ""),
+        (3, [], {"compact_revision": 0, "cancel_sent": 20}, ""),
         (3, [], {"compact_revision": 0}, "watch cancelled without cause"),
         (3, [], {"refusal": ""}, "watch refused"),
         (-1, [], {}, ""),
@@ -73,7 +76,7 @@ def put(revision: int, *, prev_kv: bool = True) -> list[Any]:
 def test_a_watch_is_judged_by_what_it_asked_for(
     start: int, responses: list[Any], details: dict[str, Any], kind: str
 ) -> None:
-    value = [start, {"end": "c", "created": 5, **details}]
+    value = [start, {"end": "c", "created": 5, "is_kvstore": False, **details}]
     watch = Op(1, "watchers", "watch", "a", value, 10, 100, Outcome.INFO, responses)
     verdict = watchers.check([*WRITES, watch], compactions=COMPACTIONS)
     assert [finding.kind for finding in verdict.findings] == [kind] * bool(kind)
@@ -87,7 +90,7 @@ def test_compactions_of_clients_count_unless_they_certainly_failed() -> None:
 @pytest.mark.parametrize(
     ("fault", "expected"),
     [
-        (Fault("compact", ["m0"], 3, 4, "at 2"), Compaction(2, 3)),
+        (Fault("compact", ["m0"], 3, 4, "at 2"), Compaction(2, 3, exact=False)),
         (Fault("compact", [], 9, 9, "at 2"), Compaction(2, 0, exact=False)),
         (Fault("compact", ["m0"], 3, 4, ""), Compaction(5, 3, exact=False)),
         (Fault("compact", [], 3, 3, ""), Compaction(FOREVER, 3, exact=False)),
