@@ -1,8 +1,8 @@
 """Check that leases neither end early nor come back, and that locks fence by revision.
 
-Workload ``lease``, key: the lease's id. f ``grant`` and ``renew`` (value: requested TTL in seconds,
-result: granted TTL, 0 if the lease is gone), ``revoke``, and ``look`` (result: whether the lease's
-key exists).
+Workloads ``lease`` and ``keepalive``, key: the lease's id. f ``grant`` and ``renew`` (value:
+requested TTL in seconds, result: granted TTL, 0 if the lease is gone), ``revoke``, and ``look``
+(result: whether the lease's key exists).
 
 Workload ``lock``, key: the lock's name. f ``acquire`` (result: ``[owner key, create revision]``),
 ``release``, and ``guarded_write`` (value: the create revision of the client's own key, result:
@@ -15,8 +15,10 @@ no update.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable
+from itertools import accumulate
 from typing import Final
 
 from jepsen.history import Op, Outcome
@@ -24,17 +26,18 @@ from jepsen.verdict import Finding, Findings, Verdict
 from kvstore.testing.recording.records import Validity
 
 LEASE: Final = "lease"
+KEEPALIVE: Final = "keepalive"
 LOCK: Final = "lock"
 NS_PER_S: Final = 1_000_000_000
 
 
-def check_leases(ops: Iterable[Op]) -> Verdict:
-    """Check workload ``lease`` (LSE-11, LSE-20, JEP-09).
+def check_leases(ops: Iterable[Op], workload: str = LEASE) -> Verdict:
+    """Check workload ``lease`` or ``keepalive`` (LSE-11, LSE-20, JEP-09).
 
     An acknowledged grant or renewal lasts at least its TTL from the moment it was sent, even if the
     leader changes. It may last longer.
     """
-    judged = [op for op in ops if op.workload == LEASE]
+    judged = [op for op in ops if op.workload == workload]
     by_lease: dict[str, list[Op]] = defaultdict(list)
     for op in judged:
         by_lease[op.key].append(op)
@@ -45,8 +48,8 @@ def check_leases(ops: Iterable[Op]) -> Verdict:
         looked += sum(op.f == "look" for op in lease)
         _check_lease(lease, findings)
     if not looked:
-        return Verdict(LEASE, Validity.UNKNOWN, len(judged), note="nobody looked")
-    return findings.verdict(LEASE, len(judged))
+        return Verdict(workload, Validity.UNKNOWN, len(judged), note="nobody looked")
+    return findings.verdict(workload, len(judged))
 
 
 def _check_lease(ops: list[Op], findings: Findings) -> None:
@@ -59,6 +62,8 @@ def _check_lease(ops: list[Op], findings: Findings) -> None:
         for op in ops
         if op.f in ("grant", "renew") and op.outcome is Outcome.OK and op.result > 0
     ]
+    holds.sort(key=lambda op: op.end)
+    longest = list(accumulate(holds, _longer))
     gone = [
         op
         for op in ops
@@ -68,9 +73,9 @@ def _check_lease(ops: list[Op], findings: Findings) -> None:
     for seen in gone:
         if revoked is not None and revoked <= seen.end:
             continue
-        for hold in holds:
-            if hold.end < seen.start and seen.end < hold.start + hold.result * NS_PER_S:
-                early = (hold.start + hold.result * NS_PER_S - seen.end) / NS_PER_S
+        if known := bisect_left(holds, seen.start, key=lambda op: op.end):
+            hold = longest[known - 1]
+            if (early := (_promised_until(hold) - seen.end) / NS_PER_S) > 0:
                 text = f"lease {hold.key} was gone {early:.3f} s before its time"
                 findings.append(Finding("lease ended early", text, [hold, seen]))
     gone += [op for op in ops if op.f == "revoke" and op.outcome is Outcome.OK]
@@ -83,6 +88,14 @@ def _check_lease(ops: list[Op], findings: Findings) -> None:
         if (op.f == "renew" and op.result > 0) or (op.f == "look" and op.result is True):
             text = f"lease {op.key} was gone, and lives again"
             findings.append(Finding("lease revived", text, [first_gone, op]))
+
+
+def _longer(one: Op, other: Op) -> Op:
+    return max(one, other, key=_promised_until)
+
+
+def _promised_until(hold: Op) -> int:
+    return int(hold.start + hold.result * NS_PER_S)
 
 
 def check_locks(ops: Iterable[Op]) -> Verdict:

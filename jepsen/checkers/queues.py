@@ -23,12 +23,14 @@ etcd elects a candidate whose key is gone. That is a finding only if the campaig
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, pairwise
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from jepsen.checkers.leases import NS_PER_S
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
 from kvstore.testing.recording.records import Validity
@@ -44,8 +46,15 @@ STALE_HOLDER: Final = "stale holder"
 WRONG_HOLDER: Final = "wrong holder"
 OUT_OF_ORDER: Final = "leaders out of order"
 NOT_RELEASED: Final = "key was not released"
+FELL_SILENT: Final = "stream fell silent"
+
+SILENT_S: Final = 8.0
+SILENT_READS: Final = 30
+"""A stream is silent if its member named a leader for so long and so often, and it did not. The
+count proves that both the member and the client were running."""
 
 _REVISION: Final = attrgetter("revision")
+_ORDER: Final = attrgetter("create_revision", "mod_revision")
 _START: Final = attrgetter("op.start")
 _END: Final = attrgetter("op.end")
 
@@ -148,6 +157,7 @@ def check_queue(workload: str, ops: Iterable[Op]) -> Verdict:
         else:
             findings += lost
     findings += _revisions_rise(answers)
+    findings += _streams_keep_up(judged)
     for op in judged:
         findings += _observed_in_order(op)
         findings += _absence_is_true(op, listings)
@@ -240,11 +250,29 @@ def _observed_in_order(op: Op) -> Iterator[Finding]:
     """A stream may skip a leader or a value, but never repeats one or goes back (CON-13)."""
     if op.f != "observe":
         return
-    order = attrgetter("create_revision", "mod_revision")
     for earlier, later in pairwise(Entry(*row) for _, row in op.result):
-        if order(later) <= order(earlier):
+        if _ORDER(later) <= _ORDER(earlier):
             text = f"Observe reported {list(later)} after {list(earlier)}"
             yield Finding(OUT_OF_ORDER, text, [op])
+
+
+def _streams_keep_up(ops: Sequence[Op]) -> Iterator[Finding]:
+    """An open stream reports a leader that stays, or a later one (CON-13)."""
+    named: dict[tuple[str, Entry], list[Op]] = defaultdict(list)
+    for op in sorted(ops, key=attrgetter("start")):
+        if op.f == "leader" and op.result:
+            named[op.member, Entry(*op.result)].append(op)
+    lasting = [(key, reads) for key, reads in named.items() if len(reads) >= SILENT_READS]
+    streams = [op for op in ops if op.f == "observe" and op.outcome is Outcome.OK]
+    for stream in (op for op in streams if op.end - op.start >= SILENT_S * NS_PER_S):
+        reported = max((_ORDER(Entry(*row)) for _, row in stream.result), default=(0, 0))
+        for (member, entry), all_reads in lasting:
+            reads = [op for op in all_reads if stream.start <= op.start and op.end <= stream.end]
+            if member != stream.member or _ORDER(entry) <= reported or len(reads) < SILENT_READS:
+                continue
+            if (seconds := (reads[-1].start - reads[0].end) / NS_PER_S) >= SILENT_S:
+                text = f"Observe did not report {list(entry)}, which led for {seconds:.0f} s"
+                yield Finding(FELL_SILENT, text, [reads[0], reads[-1], stream])
 
 
 def _absence_is_true(op: Op, listings: _Listings) -> Iterator[Finding]:

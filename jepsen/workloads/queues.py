@@ -7,13 +7,13 @@ import contextlib
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
+from itertools import cycle, islice
 from random import Random
 from typing import Any, Final
 
 from jepsen.chaos.client import Connection, Failed
 from jepsen.chaos.recorder import Recorder, blank
-from jepsen.checkers.queues import ELECTION, LOCK_SERVICE, check_queue
+from jepsen.checkers.queues import ELECTION, LOCK_SERVICE, SILENT_S, check_queue
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
@@ -31,6 +31,10 @@ REVOKES_A_WAITER: Final = 0.2
 """Share of the holders that revoke the lease of a waiter."""
 OBSERVE_S: Final = 3.0
 """How long a stream of Observe lasts: about as long as a fault."""
+REPORT_S: Final = 1.5 * SILENT_S
+"""How long the end of a run waits for all streams to report a leader."""
+LAST_TTL_S: Final = 15
+"""The last leaders outlast that wait."""
 _REFUSALS: Final = (
     errors.LEASE_NOT_FOUND.message,
     errors.LOCK_SESSION_EXPIRED.message,
@@ -75,8 +79,54 @@ class _Calls:
         await self.run(op, _entries, key=prefix, range_end=prefix_end(prefix), revision=revision)
         return [entry[0] for entry in op.result or ()]
 
+    async def leader(self) -> Op:
+        op = self.blank("leader")
+        return await self.run(op, lambda found: _entry(found.kv), None, name=self.name.encode())
+
+    async def proclaim(self, won: Op, value: str) -> Op:
+        op = self.blank("proclaim", won.key, value)
+        return await self.run(op, leader=_leader_key(won), value=value.encode())
+
     async def revoke(self, key: str) -> None:
         await self.run(self.blank("revoke", key), ID=_lease_of(key))
+
+
+class _Observer:
+    """One recorded stream of Observe. It ends after `seconds`, unless they are None."""
+
+    def __init__(self, calls: _Calls, seconds: float | None) -> None:
+        self.calls = calls
+        self._seconds = seconds
+        self._timeout: asyncio.Timeout | None = None
+        self._op = calls.blank("observe")
+        self._op.result = []
+        self.task = asyncio.create_task(self._observe())
+
+    def end_in(self, seconds: float | None) -> None:
+        """Move the end of the stream, if it is still open."""
+        self._seconds = seconds
+        if self._timeout and not self._timeout.expired() and not self.task.done():
+            now = asyncio.get_running_loop().time()
+            self._timeout.reschedule(None if seconds is None else now + seconds)
+
+    async def catch_up(self, revision: int) -> None:
+        """Wait until the stream reports this revision or ends. Meanwhile, record that its member
+        knows the leader."""
+        pause_s = 0.01
+        while not self.task.done() and all(entry[2] < revision for _, entry in self._op.result):
+            await self.calls.leader()
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, 0.2)
+
+    async def _observe(self) -> None:
+        await self.calls.recorder.op(self._op, self._collect)
+
+    async def _collect(self, op: Op) -> None:
+        stream = self.calls.connection.observe(self.calls.name.encode())
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._seconds) as self._timeout, contextlib.aclosing(stream):
+                async for response in stream:
+                    op.result.append([self.calls.recorder.now(), _entry(response.kv)])
 
 
 class _Contenders(Workload):
@@ -93,9 +143,7 @@ class _Contenders(Workload):
         if joined := self._joined.pop(client, None):
             await self._leave(calls, joined)
             return
-        lease = self.random.getrandbits(62) + 1
-        grant = calls.blank("grant", f"{self.name}/{lease:x}")
-        await calls.run(grant, ID=lease, TTL=self.random.choice(TTLS_S))
+        grant = await self._grant(calls, TTLS_S)
         if grant.outcome is not Outcome.OK:
             return
         joined = await self._acquire(calls, grant.key)
@@ -103,6 +151,11 @@ class _Contenders(Workload):
             await self._leave(calls, joined)
         else:
             self._joined[client] = joined
+
+    async def _grant(self, calls: _Calls, ttls_s: Sequence[int]) -> Op:
+        lease = self.random.getrandbits(62) + 1
+        grant = calls.blank("grant", f"{self.name}/{lease:x}")
+        return await calls.run(grant, ID=lease, TTL=self.random.choice(ttls_s))
 
     async def _leave(self, calls: _Calls, joined: Op) -> None:
         if not joined.result:  # a call that failed may have left its key
@@ -151,20 +204,45 @@ class Election(_Contenders):
 
     def __init__(self, recorder: Recorder, random: Random) -> None:
         super().__init__(recorder, random)
-        self._observers: dict[int, asyncio.Task[None]] = {}
+        self._observers: dict[int, _Observer] = {}
 
     async def step(self, client: int, connection: Connection) -> None:
         calls = _Calls(self.recorder, self.name, client, connection)
         self._keep_observing(calls)
         if self.random.random() < 0.3:
-            op = calls.blank("leader")
-            await calls.run(op, lambda found: _entry(found.kv), None, name=self.name.encode())
+            op = await calls.leader()
             if op.result:
                 await calls.queue(op.revision)
         await super().step(client, connection)
 
     async def end(self, connections: Sequence[Connection]) -> None:
+        """Elect two more leaders. All open streams, and a new one per member, must report them."""
+        members = {
+            c.name: _Calls(self.recorder, self.name, 0, c) for c in connections if not c.silent
+        }
+        observers = [*self._observers.values(), *(_Observer(c, None) for c in members.values())]
+        self._tasks = [observer.task for observer in observers]
+        awaited = [observer for observer in observers if observer.calls.connection.name in members]
+        for observer in awaited:
+            observer.end_in(None)
+        with contextlib.suppress(TimeoutError):
+            for calls in islice(cycle(members.values()), 2):
+                await self._lead_before(calls, awaited)
+        for observer in observers:
+            observer.end_in(0)
         await asyncio.gather(*self._tasks)
+
+    async def _lead_before(self, calls: _Calls, observers: Sequence[_Observer]) -> None:
+        """Empty the queue, win and proclaim. Raises TimeoutError unless all observers follow."""
+        await asyncio.gather(*map(calls.revoke, await calls.queue()))
+        grant = await self._grant(calls, [LAST_TTL_S])
+        won = await self._acquire(calls, grant.key)
+        if won.result:
+            async with asyncio.timeout(REPORT_S):
+                await asyncio.gather(*(observer.catch_up(won.result) for observer in observers))
+                said = await calls.proclaim(won, "last")
+                await asyncio.gather(*(observer.catch_up(said.revision) for observer in observers))
+        await calls.revoke(grant.key)
 
     async def _acquire(self, calls: _Calls, key: str) -> Op:
         value = "elected"
@@ -176,42 +254,26 @@ class Election(_Contenders):
         return op
 
     async def _release(self, calls: _Calls, joined: Op) -> None:
-        key = joined.key
-        leader = LeaderKey(
-            name=self.name.encode(), key=key.encode(), rev=joined.result, lease=_lease_of(key)
-        )
-
-        async def proclaim(value: str) -> None:
-            op = calls.blank("proclaim", key, value)
-            await calls.run(op, leader=leader, value=value.encode())
-
         if self.random.random() < 0.5:
-            await proclaim("proclaimed")
-        resigned = await calls.run(calls.blank("resign", key), leader=leader)
+            await calls.proclaim(joined, "proclaimed")
+        resigned = await calls.run(calls.blank("resign", joined.key), leader=_leader_key(joined))
         if resigned.result and self.random.random() < 0.2:
             await calls.queue()
-            await proclaim("too late")
+            await calls.proclaim(joined, "too late")
 
     def _keep_observing(self, calls: _Calls) -> None:
         """Open a stream for the client if its last one has ended."""
         if last := self._observers.get(calls.client):
-            if not last.done():
+            if not last.task.done():
                 return
-            last.result()  # a bug in the observer must not pass in silence
-        self._observers[calls.client] = asyncio.create_task(self._observe(calls))
-        self._tasks = list(self._observers.values())
+            last.task.result()  # a bug in the observer must not pass in silence
+        self._observers[calls.client] = _Observer(calls, OBSERVE_S)
+        self._tasks = [observer.task for observer in self._observers.values()]
 
-    async def _observe(self, calls: _Calls) -> None:
-        op = calls.blank("observe")
-        op.result = []
-        await self.recorder.op(op, partial(self._collect, calls.connection))
 
-    async def _collect(self, connection: Connection, op: Op) -> None:
-        stream = connection.observe(self.name.encode())
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(OBSERVE_S), contextlib.aclosing(stream):
-                async for response in stream:
-                    op.result.append([self.recorder.now(), _entry(response.kv)])
+def _leader_key(won: Op) -> LeaderKey:
+    name, key = won.workload.encode(), won.key.encode()
+    return LeaderKey(name=name, key=key, rev=won.result, lease=_lease_of(won.key))
 
 
 def _lease_of(key: str) -> int:

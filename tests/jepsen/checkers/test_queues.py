@@ -1,5 +1,6 @@
 """The checker of the Lock and Election services accepts a correct queue, and no wrong answer."""
 
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -7,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from jepsen.checkers import queues
+from jepsen.checkers.leases import NS_PER_S
 from jepsen.checkers.queues import ELECTION, LOCK_SERVICE, check_queue
 from jepsen.history import Op, Outcome
 from kvstore.testing.recording.records import Validity
@@ -165,3 +167,23 @@ def test_a_run_is_unknown_if_no_grant_could_be_compared_with_the_queue():
     grant = op("lock", "a", 0, 1, True, 2)
     grant.workload = LOCK_SERVICE
     assert check_queue(LOCK_SERVICE, [grant]).validity is Validity.UNKNOWN
+
+
+@pytest.mark.parametrize(
+    ("changes", "reads", "seconds", "silent"),
+    [
+        ({}, 40, 10, True),
+        ({}, 20, 10, False),
+        ({}, 40, 5, False),
+        ({"result": [[1, A_LATER]]}, 40, 10, False),
+        ({"result": [[1, B]]}, 40, 10, False),
+        ({"member": "another"}, 40, 10, False),
+        ({"start": 9 * NS_PER_S}, 40, 10, False),
+        ({"outcome": Outcome.INFO}, 40, 10, False),
+    ],
+)
+def test_a_stream_is_silent_if_its_member_long_knew_more(changes, reads, seconds, silent):
+    stream = replace(observe(0, A), end=20 * NS_PER_S, **changes)
+    times = range(0, seconds * NS_PER_S, seconds * NS_PER_S // reads)
+    ops = [stream, *(op("leader", "", time, time, A_LATER) for time in times)]
+    assert kinds(ops) == ({queues.FELL_SILENT} if silent else set())

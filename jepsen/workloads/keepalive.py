@@ -1,0 +1,130 @@
+"""Holders that keep short leases alive, as sessions do; see `checkers.leases`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from random import Random
+from typing import Final
+
+from jepsen.chaos.client import Connection
+from jepsen.chaos.recorder import Recorder, blank
+from jepsen.checkers.leases import KEEPALIVE, NS_PER_S, check_leases
+from jepsen.history import Op, Outcome
+from jepsen.verdict import Verdict
+from jepsen.workloads.base import Workload
+
+TTLS_S: Final = (2, 3)
+STEADY_HOLDERS: Final = 4
+LATE_HOLDERS: Final = 16
+"""A renewal meets a revocation in flight only within a few milliseconds, so it takes many tries."""
+HOLD_S: Final = (8.0, 16.0)
+"""Range of the time after which a holder abandons its lease."""
+PAUSE_S: Final = 0.3
+"""Time from a renewal to the look at the key, and from a late holder's look to the expiry."""
+LATE_S: Final = (0.05, 0.05, 0.1, 0.5)
+"""How late a renewal may be: the intervals at which servers look for expired leases."""
+PATIENCE_S: Final = 0.5
+"""A holder tries another member after this time."""
+
+
+class KeepAlive(Workload):
+    """Holders renew short leases through one member, some at the last moment, and check on them."""
+
+    name = KEEPALIVE
+    min_ops = 10
+
+    def __init__(self, recorder: Recorder, random: Random) -> None:
+        super().__init__(recorder, random)
+        self._connections: Sequence[Connection] = ()
+        self._holders: dict[int, asyncio.Task[None]] = {}
+
+    async def begin(self, connections: Sequence[Connection]) -> None:
+        self._connections = connections
+
+    async def step(self, client: int, connection: Connection) -> None:
+        """Replace one holder that has ended. Holders keep their own time."""
+        for place in range(STEADY_HOLDERS + LATE_HOLDERS):
+            if last := self._holders.get(place):
+                if not last.done():
+                    continue
+                last.result()  # a bug in a holder must not pass in silence
+            lease, ttl = self.random.getrandbits(62) + 1, self.random.choice(TTLS_S)
+            holder = _Holder(self, client, connection, lease, ttl)
+            self._holders[place] = asyncio.create_task(holder.hold(late=place >= STEADY_HOLDERS))
+            self._tasks = list(self._holders.values())
+            return
+
+    async def end(self, connections: Sequence[Connection]) -> None:
+        await self.stop()
+
+    def other_than(self, member: Connection) -> Connection:
+        """Draw another member that answers, if there is one."""
+        others = [c for c in self._connections if c.name != member.name and not c.silent]
+        return self.random.choice(others or [member])
+
+    def judge(self, ops: Sequence[Op]) -> list[Verdict]:
+        return [check_leases(ops, self.name)]
+
+
+@dataclass(slots=True)
+class _Holder:
+    """The holder of one lease with one key."""
+
+    workload: KeepAlive
+    client: int
+    member: Connection
+    lease: int
+    ttl: int
+
+    async def hold(self, *, late: bool) -> None:
+        """Take the lease, and renew it until it is lost or no longer wanted."""
+        workload, random, now = self.workload, self.workload.random, self.workload.recorder.now
+        until = now() + random.uniform(*HOLD_S) * NS_PER_S
+        if (await self._record("grant", self._grant, self.member)).outcome is not Outcome.OK:
+            await asyncio.sleep(PATIENCE_S)
+            return
+        while now() < until:
+            renewal = await self._record("renew", self._renew, self.member)
+            if renewal.outcome is not Outcome.OK:
+                self.member = workload.other_than(self.member)
+                await self._sleep(renewal.start, PATIENCE_S)
+                continue
+            lapses = late and renewal.result > 0
+            await self._sleep(renewal.start, renewal.result - PAUSE_S if lapses else PAUSE_S)
+            await self._record("look", self._look, workload.other_than(self.member))
+            if renewal.result <= 0:
+                return
+            if lapses:
+                late_s = random.uniform(0, random.choice(LATE_S))
+                await self._sleep(renewal.end, renewal.result + late_s)
+
+    async def _sleep(self, since: int, seconds: float) -> None:
+        await asyncio.sleep(seconds - (self.workload.recorder.now() - since) / NS_PER_S)
+
+    async def _record(
+        self, f: str, work: Callable[[Connection, Op], Awaitable[None]], member: Connection
+    ) -> Op:
+        op = blank(self.client, KEEPALIVE, f, str(self.lease), self.ttl, member.name)
+        return await self.workload.recorder.op(op, partial(work, member))
+
+    @property
+    def _key(self) -> bytes:
+        return b"keepalive/%d" % self.lease
+
+    async def _grant(self, member: Connection, op: Op) -> None:
+        op.result = (await member.call("grant", self.ttl, ID=self.lease, TTL=self.ttl)).TTL
+        await member.call("put", self.ttl, key=self._key, lease=self.lease)
+
+    async def _renew(self, member: Connection, op: Op) -> None:
+        if not self.workload.is_kvstore:
+            # A deposed leader of etcd renews until it notices (LSE-09). After this read, any
+            # successor is younger than the operation, and so restarts the TTL late enough.
+            await member.call("range", PATIENCE_S, key=self._key)
+        op.result = await member.renew(self.lease, PATIENCE_S)
+
+    async def _look(self, member: Connection, op: Op) -> None:
+        answer = await member.call("range", PAUSE_S, key=self._key)
+        op.result, op.revision = bool(answer.kvs), answer.header.revision

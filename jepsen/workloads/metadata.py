@@ -1,0 +1,215 @@
+"""Reads of everything but keys: leases, users, roles, members, alarms; see `checkers.metadata`."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from random import Random
+from typing import Any, Final
+
+from jepsen.chaos.client import Connection, Failed
+from jepsen.chaos.recorder import Recorder, blank
+from jepsen.checkers.leases import NS_PER_S
+from jepsen.checkers.metadata import MEMBER, METADATA, check_metadata
+from jepsen.history import Op, Outcome
+from jepsen.verdict import Verdict
+from jepsen.workloads.base import Workload
+from jepsen.workloads.metadata_kinds import KINDS, LISTINGS, Item, Request, ttl_part
+from kvstore.api import errors
+
+ITEMS: Final = 30
+"""No item is created while so many wait for their next write."""
+WRITES: Final = 0.25
+"""Share of the steps that write."""
+RESTS_S: Final = (0, 0, 0, 0, 1, 15)
+"""Pauses between the writes of an item. With long ones, it lives through restarts and snapshots."""
+PATIENCE_S: Final = 2.0
+_LOCAL_IN_KVSTORE: Final = ("Lease/LeaseLeases",)
+"""A member that cannot reach a leader answers from its own state (LSE-19)."""
+_LOCAL_IN_ETCD: Final = (*_LOCAL_IN_KVSTORE, "Lease/LeaseTimeToLive", "Cluster/MemberList")
+"""A deposed leader still answers for leases, and etcd 3.4 has no linearizable MemberList."""
+_NOT_FOUND: Final = (
+    errors.LEASE_NOT_FOUND.message,
+    errors.USER_NOT_FOUND.message,
+    errors.ROLE_NOT_FOUND.message,
+)
+_BARRIER: Final = b"metadata-barrier"
+
+
+@dataclass(slots=True)
+class _Life:
+    """An item, and the writes that are still to come: f, path and request of each."""
+
+    item: Item
+    writes: list[tuple[str, str, Request]]
+    rest_s: int
+    due: int = 0
+    """Time of the next write. It is 0 unless the creation was acknowledged."""
+
+
+class Metadata(Workload):
+    """Clients create and delete leases, users and roles, and read them, members and alarms."""
+
+    name = METADATA
+    min_ops = 20
+
+    def __init__(self, recorder: Recorder, random: Random) -> None:
+        super().__init__(recorder, random)
+        self._prefix = f"1{random.getrandbits(32):08x}"
+        """Tells this workload's names and lease ids from all others."""
+        self._created = 0
+        self._waiting: list[_Life] = []
+        self._recent: deque[Item] = deque(maxlen=5)
+        self._connections: Sequence[Connection] = ()
+
+    async def begin(self, connections: Sequence[Connection]) -> None:
+        self._connections = connections
+
+    async def step(self, client: int, connection: Connection) -> None:
+        calls, random = _Calls(self, client, connection), self.random
+        if random.random() < WRITES and (life := self._next_life()):
+            await self._advance(calls, life)
+            return
+        resting = [life.item for life in self._waiting if life.due]
+        items = self._recent if random.random() < 0.7 else resting
+        if items and random.random() < 0.4:
+            await calls.get(random.choice(items))
+            return
+        match random.choice((*LISTINGS, MEMBER, "auth_status", "alarm")):
+            case "auth_status":
+                await calls.run("auth_status", "", ("Auth/AuthStatus", {}), _auth_revision)
+            case "alarm":
+                await calls.run("alarm", "", ("alarm", {}), lambda answer: None)
+            case kind if kind in LISTINGS:
+                await calls.list_all(kind, self._prefix)
+            case _:
+                await calls.read(MEMBER, ("Cluster/MemberList", {"linearizable": True}), _members)
+
+    def _next_life(self) -> _Life | None:
+        """Take an item whose next write is due, or else plan a new one."""
+        for position, life in enumerate(self._waiting):
+            if life.due <= self.recorder.now():
+                return self._waiting.pop(position)
+        if len(self._waiting) >= ITEMS:
+            return None
+        self._created += 1
+        item = self.random.choice(KINDS)(f"{self._prefix}{self._created:07x}")
+        part = f"{item.path}/{item.part}"
+        writes = [("create", item.path, item.create), ("create", part, item.add_part)]
+        if self.random.random() < 0.5:
+            writes.append(("delete", part, item.remove_part))
+        writes.append(("delete", item.path, item.delete))
+        return _Life(item, writes, self.random.choice(RESTS_S))
+
+    async def _advance(self, calls: _Calls, life: _Life) -> None:
+        """Do an item's next write. Only its deletion is ever repeated."""
+        item, (f, path, request) = life.item, life.writes[0]
+        op = await calls.write(f, path, request, item.ttl if request is item.create else 0)
+        if op.outcome is Outcome.OK:
+            self._recent.append(item)
+            del life.writes[0]
+            life.due = op.end + life.rest_s * NS_PER_S
+        elif op.error.endswith(_NOT_FOUND):
+            return
+        else:
+            del life.writes[:-1]
+        if life.writes:
+            self._waiting.append(life)
+        if op.outcome is Outcome.OK:
+            await self._read_back(calls, item, listed=path == item.path)
+
+    async def _read_back(self, writer: _Calls, item: Item, *, listed: bool) -> None:
+        """Read at once through another member, which may not have applied the write yet."""
+        others = [c for c in self._connections if c.name != writer.member.name and not c.silent]
+        calls = replace(writer, member=self.random.choice(others or [writer.member]))
+        if listed and self.random.random() < 0.7:
+            await calls.list_all(item.path.partition("/")[0], self._prefix)
+        else:
+            await calls.get(item)
+
+    def judge(self, ops: Sequence[Op]) -> list[Verdict]:
+        return [check_metadata(ops)]
+
+
+@dataclass(frozen=True, slots=True)
+class _Calls:
+    """The recorded calls of one client to one member."""
+
+    workload: Workload
+    client: int
+    member: Connection
+
+    async def write(self, f: str, path: str, request: Request, ttl: int) -> Op:
+        def created(answer: Any) -> list[str] | None:
+            if f != "create":
+                return None
+            return [path, f"{path}/{ttl_part(answer.TTL)}"] if ttl else [path]
+
+        return await self.run(f, path, request, created, ttl)
+
+    async def get(self, item: Item) -> None:
+        def shown(answer: Any) -> list[str]:
+            parts = item.parts(answer)
+            return [] if parts is None else [item.path, *(f"{item.path}/{p}" for p in parts)]
+
+        await self.read(item.path, item.get, shown)
+
+    async def list_all(self, kind: str, prefix: str) -> None:
+        rpc, names = LISTINGS[kind]
+
+        def shown(answer: Any) -> list[str]:
+            return [f"{kind}/{name}" for name in names(answer) if name.startswith(prefix)]
+
+        await self.read(kind, (rpc, {}), shown)
+
+    async def read(self, path: str, request: Request, shown: Callable[[Any], list[str]]) -> None:
+        await self.run("read", path, request, shown, request[0].partition("/")[2])
+
+    async def run(
+        self, f: str, key: str, request: Request, result: Callable[[Any], Any], value: Any = None
+    ) -> Op:
+        """Call an RPC. `result` turns the answer into the operation's result."""
+        rpc, fields = request
+        local = rpc in (_LOCAL_IN_KVSTORE if self.workload.is_kvstore else _LOCAL_IN_ETCD)
+
+        async def call(op: Op) -> None:
+            try:
+                answer = await (self._call_caught_up if local else self._call)(rpc, **fields)
+            except Failed as failure:
+                if f != "read" or not str(failure).endswith(_NOT_FOUND):
+                    raise
+                op.result = []
+            else:
+                op.result = result(answer)
+                op.revision = 0 if f == "read" else answer.header.revision
+
+        op = blank(self.client, METADATA, f, key, value, self.member.name)
+        return await self.workload.recorder.op(op, call)
+
+    async def _call(self, rpc: str, **fields: Any) -> Any:
+        return await self.member.call(rpc, PATIENCE_S, **fields)
+
+    async def _call_caught_up(self, rpc: str, **fields: Any) -> Any:
+        """Make a local read fresh by a write before it. That fails if the member or its leader may
+        have restarted in between, with an older state."""
+        unique = b"%x" % self.workload.random.getrandbits(64)
+        before = (await self._call("put", key=_BARRIER, value=unique)).header
+        answer = await self._call(rpc, **fields)
+        after = (await self._call("range", key=_BARRIER)).header
+        if after.raft_term != before.raft_term or 0 < answer.header.revision < before.revision:
+            raise Failed(Outcome.FAIL, "the leader changed or the member restarted during the read")
+        return answer
+
+
+def _auth_revision(answer: Any) -> int:
+    return int(answer.authRevision)
+
+
+def _members(answer: Any) -> list[str]:
+    """Each member is two items, so that neither its id nor a former role can come back."""
+    return [
+        f"{MEMBER}/{member.ID:x}{role}"
+        for member in answer.members
+        for role in ("", " as a learner" if member.isLearner else " as a voter")
+    ]
