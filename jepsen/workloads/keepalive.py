@@ -92,14 +92,17 @@ class _Holder:
                 self.member = workload.other_than(self.member)
                 await self._sleep(renewal.start, PATIENCE_S)
                 continue
-            lapses = late and renewal.result > 0
-            await self._sleep(renewal.start, renewal.result - PAUSE_S if lapses else PAUSE_S)
-            await self._record("look", self._look, workload.other_than(self.member))
+            await self._look_after(renewal, PAUSE_S)
             if renewal.result <= 0:
                 return
-            if lapses:
+            if late:
+                await self._look_after(renewal, renewal.result - PAUSE_S)
                 late_s = random.uniform(0, random.choice(LATE_S))
                 await self._sleep(renewal.end, renewal.result + late_s)
+
+    async def _look_after(self, renewal: Op, seconds: float) -> None:
+        await self._sleep(renewal.start, seconds)
+        await self._record("look", self._look, self.workload.other_than(self.member))
 
     async def _sleep(self, since: int, seconds: float) -> None:
         await asyncio.sleep(seconds - (self.workload.recorder.now() - since) / NS_PER_S)

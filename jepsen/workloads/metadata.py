@@ -84,7 +84,13 @@ class Metadata(Workload):
             case kind if kind in LISTINGS:
                 await calls.list_all(kind, self._prefix)
             case _:
-                await calls.read(MEMBER, ("Cluster/MemberList", {"linearizable": True}), _members)
+                await calls.list_members()
+                await self._elsewhere(calls).list_members()
+
+    def _elsewhere(self, calls: _Calls) -> _Calls:
+        """Draw another member that answers, if there is one."""
+        others = [c for c in self._connections if c.name != calls.member.name and not c.silent]
+        return replace(calls, member=self.random.choice(others or [calls.member]))
 
     def _next_life(self) -> _Life | None:
         """Take an item whose next write is due, or else plan a new one."""
@@ -121,8 +127,7 @@ class Metadata(Workload):
 
     async def _read_back(self, writer: _Calls, item: Item, *, listed: bool) -> None:
         """Read at once through another member, which may not have applied the write yet."""
-        others = [c for c in self._connections if c.name != writer.member.name and not c.silent]
-        calls = replace(writer, member=self.random.choice(others or [writer.member]))
+        calls = self._elsewhere(writer)
         if listed and self.random.random() < 0.7:
             await calls.list_all(item.path.partition("/")[0], self._prefix)
         else:
@@ -162,6 +167,9 @@ class _Calls:
             return [f"{kind}/{name}" for name in names(answer) if name.startswith(prefix)]
 
         await self.read(kind, (rpc, {}), shown)
+
+    async def list_members(self) -> None:
+        await self.read(MEMBER, ("Cluster/MemberList", {"linearizable": True}), _members)
 
     async def read(self, path: str, request: Request, shown: Callable[[Any], list[str]]) -> None:
         await self.run("read", path, request, shown, request[0].partition("/")[2])

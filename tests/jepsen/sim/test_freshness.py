@@ -6,12 +6,13 @@ from dataclasses import replace
 import pytest
 
 from jepsen.checkers.queues import FELL_SILENT
+from jepsen.sim.clients import Worker
 from jepsen.sim.faults import KINDS
 from jepsen.sim.judge import KeepAlive
 from jepsen.sim.plan import Plan
-from jepsen.sim.simulator import run
+from jepsen.sim.simulator import Simulation, run
 from kvstore.pb import rpc_pb2
-from kvstore.server.lease.lessor import Lessor
+from kvstore.server.lease.lessor import Lease, Lessor
 from kvstore.server.rpc.core import Core
 from kvstore.server.rpc.election import ElectionService
 from kvstore.server.rpc.lease import LeaseService
@@ -21,10 +22,22 @@ from tests.harness.sampling import rest_long
 
 pytestmark = pytest.mark.medium
 
-PLAN = Plan(0, members=3, clients=8, transactors=0, watchers=0, chaos_s=10.0, plain=True)
-SEEDS = 20
-LAGS = ("hold", "partition", "slow_disk", "bad_network")
-"""Faults under which a member falls behind, and still answers."""
+PLAN = Plan(
+    0, members=3, clients=8, transactors=0, watchers=0, chaos_s=10.0, changes=False, plain=True
+)
+SEEDS = 8
+LAG_S = 0.25
+
+
+class Lagging(Simulation):
+    """A run whose only fault is that one member hears everything late."""
+
+    def _chaos(self):
+        for client in self.clients:
+            client.think_s = 0.03 if isinstance(client, Worker) else 10.0
+        self.network.distance = lambda sender, receiver: LAG_S * (receiver == self.nodes[0].id)
+        super()._chaos()
+        del self.network.distance
 
 
 def expect(finding, **settings):
@@ -32,7 +45,7 @@ def expect(finding, **settings):
 
     def search():
         for seed in range(SEEDS):
-            run(replace(PLAN, seed=seed, without=frozenset(KINDS).difference(LAGS), **settings))
+            Lagging(replace(PLAN, seed=seed, without=frozenset(KINDS), **settings)).run()
 
     with pytest.raises(Violation, match=f"checker .*{finding}"):
         search()
@@ -104,12 +117,14 @@ def test_a_list_of_leases_that_is_older_than_its_member_is_caught(monkeypatch):
 def test_holders_notice_a_renewal_of_a_lease_that_is_being_revoked(monkeypatch):
     """The judge sees it earlier, so it has to look away."""
     renew = Lessor.renew
+    monkeypatch.setattr(Lessor, "checkpoints_due", lambda self, now: [])  # they delay renewals
+    monkeypatch.setattr(Lease, "revoking", False)
     monkeypatch.setattr(Lessor, "renew", lambda self, i, now, waited_s: renew(self, i, now, 60.0))
     monkeypatch.setattr(KeepAlive, "took", lambda self, response: None)
     expect("lease ended early", workload="keepalive", clients=2)
 
 
-def test_a_stream_that_ends_with_its_first_leader_in_silence_is_caught(monkeypatch):
+def test_a_stream_that_falls_silent_after_its_first_leader_is_caught(monkeypatch):
     follow = ElectionService._follow
 
     async def follow_one(self, *arguments):
