@@ -37,6 +37,8 @@ from kvstore.testing import Cluster
 from kvstore.testing.processes import PROGRAM
 from kvstore.testing.recording.records import Validity
 
+CALM_S = 5.0
+"""Longest time without faults at the start: some bugs need a store that was never compacted."""
 LONG_S = 10.0
 """A long fault does not begin this close to the end of a run, if there are short ones."""
 OVERLAP_S = 0.5
@@ -150,10 +152,11 @@ class _Run:
         except Failed as failure:
             raise NotStarted(f"the first write failed: {failure}") from None
         self.progress.phase("injecting faults", None if plan.in_order else plan.seconds)
-        if not (kinds or plan.in_order):
-            await asyncio.sleep(plan.seconds)
+        end = asyncio.get_running_loop().time() + plan.seconds
+        if not plan.in_order:
+            await asyncio.sleep(min(CALM_S, plan.seconds / 30) if kinds else plan.seconds)
         await self._pause()
-        for chosen in ([kind] for kind in kinds) if plan.in_order else self._rounds(kinds):
+        for chosen in ([kind] for kind in kinds) if plan.in_order else self._rounds(kinds, end):
             if not await self._round(chosen):
                 self.progress.say("           no more faults: the cluster is not whole")
                 break
@@ -170,10 +173,9 @@ class _Run:
         await self.agreement.compare(self.load.connections, "at the end")
         return [*verdicts, self.agreement.verdict]
 
-    def _rounds(self, kinds: Sequence[type[Fault]]) -> Iterator[schedule.Round]:
+    def _rounds(self, kinds: Sequence[type[Fault]], end: float) -> Iterator[schedule.Round]:
         """Yield the seed's rounds until the time is up and the required faults have come."""
         plan, clock = self.plan, asyncio.get_running_loop().time
-        end = clock() + plan.seconds
         owed = {kind for kind in kinds if kind.name in plan.required}
         skips_long = bool(owed) and not all(kind.takes_long for kind in kinds)
         random = Random(f"{plan.seed}/schedule")

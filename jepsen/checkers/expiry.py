@@ -5,12 +5,12 @@ time (result: ``[granted TTL, Raft term]``). f ``probe`` is a write that also re
 (result: ``[whether the key exists, Raft term]``). A probe enters the log after every revocation
 that was proposed before it began, so the verdict does not depend on how long applying takes.
 
-A new leader restarts all TTLs, so only probes in the term of the grant can prove a lease late.
+A new leader restarts all TTLs, so in a later term only the number of probes proves a lease late.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -32,6 +32,8 @@ STEADY_S: Final = 0.5
 LATE_PROBES: Final = 25
 """The bound after such a gap, in probes, each of which proves that the leader worked. It covers
 the extension after a stall and the retry of a lost revocation."""
+TERM_PROBES: Final = 2 * LATE_PROBES
+"""The bound in a later term, which also covers the restarted TTL."""
 
 
 def check_expiry(ops: Iterable[Op]) -> Verdict:
@@ -54,6 +56,7 @@ def _check(abandon: Op, probes: Sequence[Op]) -> Finding | None:
     ttl, term = abandon.result
     scale = ttl / TTL_S
     steady, overdue_probes, previous = True, 0, abandon
+    in_term = Counter[int]()
     for probe in probes:
         exists, probe_term = probe.result
         early_s = ttl - (probe.end - abandon.start) / NS_PER_S
@@ -64,7 +67,10 @@ def _check(abandon: Op, probes: Sequence[Op]) -> Finding | None:
         steady = steady and probe.end - previous.end <= STEADY_S * NS_PER_S
         overdue_probes += late_s > 0
         late = late_s > scale * LATE_S if steady else overdue_probes > scale * LATE_PROBES
-        if exists and late and probe_term == term:
+        in_term[probe_term] += 1
+        if probe_term != term:
+            late = in_term[probe_term] > scale * TERM_PROBES
+        if exists and late:
             text = f"lease {probe.key} was not revoked {late_s:.3f} s after its time"
             return Finding("lease ended late", text, [abandon, probe])
         previous = probe

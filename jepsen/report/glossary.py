@@ -29,6 +29,10 @@ CHECKS: Final = {
     "expiry": "leases that nobody renewed expired on time",
     "lock-service": "Lock was granted only to the oldest live waiter, at rising revisions",
     "election": "only the oldest live candidate led, and Observe reported leaders in order",
+    "watchers": "watches of every form got their events, or were told of the compaction",
+    "requests": "every answer to a drawn request was the one that a model of the API gives",
+    "keepalive": "no lease ended while its holder kept renewing it, and none came back",
+    "metadata": "reads of leases, users, roles, members and alarms were up to date",
 }
 """Checker -> what holds if its verdict is valid."""
 

@@ -20,7 +20,7 @@ from itertools import islice, takewhile
 from jepsen import document
 from jepsen.options import above_zero, output_file, whole
 from jepsen.sim import ledger
-from jepsen.sim.clients import SHARED
+from jepsen.sim.clients import BY_NAME, SHARED
 from jepsen.sim.days import simulation_of
 from jepsen.sim.faults import KINDS
 from jepsen.sim.mistakes.run import EPISODES, Mistakes
@@ -86,7 +86,7 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--watchers", type=whole(-1, 4), default=-1, help="0 to 4; -1: 4")
     made.add_argument(
         "--workload",
-        choices=sorted({*SHARED}),
+        choices=sorted({*SHARED, *BY_NAME}),
         default="",
         help="of `kvstore chaos`, for a third of the clients (default: drawn)",
     )

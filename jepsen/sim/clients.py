@@ -25,6 +25,8 @@ what it asked may be done when it has long given up."""
 SHARED: Final = ("register", "register", "append", "set", "bank", "watch", "lease", "lock", "kube")
 """Of the workloads that also run on real processes, those that a seed draws from: `bursts` does
 more than ``burst``."""
+BY_NAME: Final = ("watchers", "requests", "keepalive", "metadata")
+"""Workloads that only ``--workload`` selects. Drawing them would change the runs of saved seeds."""
 TIMELESS: Final = ("register", "append", "set", "bank")
 """Those of them without time-outs of a few seconds."""
 CONTENDED: Final = ("lock-service", "election")

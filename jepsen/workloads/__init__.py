@@ -4,17 +4,22 @@ from jepsen.workloads.append import Append
 from jepsen.workloads.base import Workload
 from jepsen.workloads.burst import Burst
 from jepsen.workloads.expiry import Expiry
+from jepsen.workloads.keepalive import KeepAlive
 from jepsen.workloads.kube import Kube
 from jepsen.workloads.leases import Lease, Lock
+from jepsen.workloads.metadata import Metadata
 from jepsen.workloads.queues import Election, LockService
 from jepsen.workloads.register import Register
+from jepsen.workloads.requests import Requests
 from jepsen.workloads.sets import Bank, Set
 from jepsen.workloads.watch import Watch
+from jepsen.workloads.watchers import Watchers
 
 WORKLOADS: dict[str, type[Workload]] = {
     kind.name: kind
     for kind in (
         Register, Append, Set, Bank, Watch, Lease, Lock, Kube, Burst, Expiry, LockService, Election,
+        Watchers, Requests, KeepAlive, Metadata,
     )
 }  # fmt: skip
 

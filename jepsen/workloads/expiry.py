@@ -9,7 +9,7 @@ from random import Random
 
 from jepsen.chaos.client import Connection
 from jepsen.chaos.recorder import Recorder, blank
-from jepsen.checkers.expiry import EXPIRY, PROBE_S, TTL_S, check_expiry
+from jepsen.checkers.expiry import EXPIRY, PROBE_S, TERM_PROBES, TTL_S, check_expiry
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
@@ -39,6 +39,13 @@ class Expiry(Workload):
         await self.recorder.op(op, partial(_probe, connection))
         if op.outcome is Outcome.OK and not op.result[0]:
             del self._abandoned[client]
+
+    async def end(self, connections: Sequence[Connection]) -> None:
+        """Follow the last leases to their end, which elections may have put off until now."""
+        for _ in range(TERM_PROBES + 1):
+            if connections[0].silent:
+                return
+            await asyncio.gather(*(self.step(client, connections[0]) for client in self._abandoned))
 
     def judge(self, ops: Sequence[Op]) -> list[Verdict]:
         return [check_expiry(ops)]

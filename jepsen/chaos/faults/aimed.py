@@ -82,7 +82,7 @@ class KillInCompaction(KillAtWork):
             call.result()
         delete = rpc_pb2.DeleteRangeRequest(key=prefix, range_end=prefix + b"\xff")
         revision = rpcs["KV/DeleteRange"](delete, timeout=CALL_S).header.revision
-        done.detail = f"at {revision} {done.detail}".rstrip()  # the checkers must know about it
+        done.detail = f"at {revision}"  # the checkers must know about it
         return "KV/Compact", rpc_pb2.CompactionRequest(revision=revision, physical=True)
 
 

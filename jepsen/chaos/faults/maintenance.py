@@ -59,7 +59,7 @@ class Compact(Call):
         with contextlib.suppress(grpc.RpcError):
             for behind in (self.random.randrange(200), 0):  # a client may have compacted further
                 revision = max(self.cluster.status(number).header.revision - behind, 1)
-                done.detail = f"at {revision} {done.detail}".rstrip()
+                done.detail = f"at {revision}"
                 if self.call(number, "KV/Compact", rpc_pb2.CompactionRequest(revision=revision)):
                     done.effect = 1
                     break

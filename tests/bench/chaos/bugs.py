@@ -6,7 +6,16 @@ import re
 
 from jepsen.mutants.registry import mutants
 
-SYMPTOMS = {}
+SYMPTOMS = {
+    "18089": "^event lost at the compact revision",
+    "15220": "^event after progress",
+    "PR-20693": "^event lost while catching up",
+    "17529": "^event lost by a slow reader",
+    "15271": "^watch cancelled needlessly",
+    "20221": "^event before the start",
+    "20271": "failed to recover v3 backend from snapshot|recovering backend from snapshot error",
+    "15247": "^lease ended early",
+}
 """etcd's issue -> the finding that has the symptom which its hunt shows (model-labelled)."""
 
 HIDDEN_TOPICS = {"users", "identity", "rollbacks"}
