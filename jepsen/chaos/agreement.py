@@ -6,6 +6,7 @@ A compaction or a snapshot can erase a difference, so a run compares after each 
 from __future__ import annotations
 
 import asyncio
+import statistics
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -16,8 +17,9 @@ from kvstore.api import errors
 from kvstore.testing.recording.records import Validity
 
 ATTEMPTS: Final = 10
+CONFIRMATIONS: Final = 5
 """A compaction or a change that is under way makes members differ for a moment."""
-PAUSE_S: Final = 0.3
+PAUSE_S: Final = 0.5
 _KEY: Final = b"chaos/probe"
 
 _State = dict[str, object]
@@ -32,7 +34,7 @@ class Agreement:
     async def compare(self, connections: Sequence[Connection], when: str) -> list[str]:
         """Compare the members, and return the names of those that differ from the majority."""
         verdict, problem = self.verdict, ""
-        differences: list[dict[str, _State]] = []
+        differences = 0
         terms: set[int | None] = set()
         for attempt in range(1, ATTEMPTS + 1):
             try:
@@ -45,16 +47,15 @@ class Agreement:
                     verdict.checked += len(states)
                     self._conclude(Validity.VALID)
                     return []
-                differences.append(states)
+                if (differences := differences + 1) == CONFIRMATIONS:
+                    verdict.add([Finding("members differ", f"{when}, {_describe(states)}")])
+                    return _outliers(states)
             await asyncio.sleep(PAUSE_S)
         # A starved machine shows as elections or silence. Under one leader, requests must succeed.
         if not differences and len(terms) == 1 and None not in terms:
             verdict.add([Finding("requests fail without a fault", problem)])
-        if 2 * len(differences) < ATTEMPTS:
-            self._conclude(Validity.UNKNOWN, problem)
-            return []
-        verdict.add([Finding("members differ", f"{when}, {_describe(differences[-1])}")])
-        return _outliers(differences[-1])
+        self._conclude(Validity.UNKNOWN, problem)
+        return []
 
     def _conclude(self, validity: Validity, note: str = "") -> None:
         if not self.verdict.findings:
@@ -70,12 +71,14 @@ async def _term(connection: Connection) -> int | None:
 
 
 async def _states(connections: Sequence[Connection], timeout_s: float) -> dict[str, _State]:
-    # Members that have diverged may be at different revisions, but all have reached the lowest.
-    revision = min([await _catch_up(connection, timeout_s) for connection in connections])
-    return {each.name: await _state(each, revision, timeout_s) for each in connections}
+    # A member that has diverged may be at quite another revision than the majority.
+    revisions = await asyncio.gather(*(_write(each, timeout_s) for each in connections))
+    revision = statistics.median_low(revisions)
+    states = await asyncio.gather(*(_state(each, revision, timeout_s) for each in connections))
+    return {each.name: state for each, state in zip(connections, states, strict=True)}
 
 
-async def _catch_up(connection: Connection, timeout_s: float) -> int:
+async def _write(connection: Connection, timeout_s: float) -> int:
     """Return a new revision. At that of a compaction, hashes may rightly differ (MNT-23)."""
     try:
         answer = await connection.call("put", timeout_s, key=_KEY)
@@ -87,13 +90,19 @@ async def _catch_up(connection: Connection, timeout_s: float) -> int:
 
 
 async def _state(connection: Connection, revision: int, timeout_s: float) -> _State:
+    try:  # This read is linearizable, so the member catches up first.
+        keys = await connection.call(
+            "range", timeout_s, key=b"\0", range_end=b"\0", revision=revision, count_only=True
+        )
+    except Failed as failure:
+        if not str(failure).endswith(errors.FUTURE_REV.message):
+            raise
+        return {f"acknowledged revision {revision}": "missing"}
     hashed = await connection.call("hash_kv", timeout_s, revision=revision)
-    keys = await connection.call(
-        "range", timeout_s, key=b"\0", range_end=b"\0", revision=revision, count_only=True
-    )
     listed = await connection.call("member_list", timeout_s)
     members = sorted(f"{each.ID:x}{' (learner)' * each.isLearner}" for each in listed.members)
     return {
+        f"acknowledged revision {revision}": "present",
         "compact revision": max(hashed.compact_revision, 0),
         f"hash at revision {revision}": hashed.hash,
         f"number of keys at revision {revision}": keys.count,

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 import grpc
 
 from jepsen.chaos.faults import Done, Fault, changes, cluster_options
-from jepsen.chaos.faults.base import ChangeStuck, NoLeader, NothingToHit, all_running
+from jepsen.chaos.faults.base import RECOVERY_S, ChangeStuck, NoLeader, NothingToHit, all_running
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.recorder import Recorder
 from jepsen.verdict import Finding, Verdict
@@ -29,8 +29,6 @@ from kvstore.testing.recording import records
 from kvstore.testing.recording.records import Validity
 from kvstore.testing.rpc_errors import needs_login
 
-RECOVERY_S: Final = 60.0
-"""Time in which every member must serve again after a fault, and after healing."""
 REPAIR_S: Final = 5.0
 """After a finding, a member that takes longer to serve is replaced."""
 FIRST_HIT_S: Final = 4.0

@@ -195,10 +195,13 @@ class _Run:
         await nemesis.inject_together(faults)
         serves = all_running(self.cluster) and not nemesis.is_down
         differing: list[str] = []
+        found = len(self.agreement.verdict.findings)
         if serves:
             self.load.allow_compactions(False)
             when = "after " + " with ".join(kind.name for kind in reversed(kinds))
             differing = await self.agreement.compare(self.load.connections, when)
+        if len(self.agreement.verdict.findings) > found and not differing:
+            return False  # requests fail, and no single member is to blame
         self.load.allow_compactions(True)
         if (differing or not serves) and not await asyncio.to_thread(nemesis.repair, differing):
             return False

@@ -76,13 +76,14 @@ FAULTS: dict[str, type[Fault]] = {
         lagging.LagFollower,
         leaders.StallLeader,
         leaders.WakeLeader,
+        leaders.UnseatLeaders,
         members.ReplaceFailing,
     )
 }
 """The default mix for the built-in workloads. It has no faults on calls, whose proxy would stand
 between the workloads and the HTTP/2 server that they test."""
 IN_EVERY_RUN = (
-    *("kill-leader", "kill-all", "terminate", "isolate-leader", "slow-links", "replace-member"),
+    *("kill-leader", "kill-all", "terminate", "unseat-leaders", "slow-links", "replace-member"),
     *("kill-in-defragment", "kill-in-compact", "kill-in-change", "kill-in-snapshot"),
     *("lag-follower", "stall-leader", "wake-leader", "replace-failing"),
 )

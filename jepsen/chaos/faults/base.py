@@ -22,6 +22,8 @@ from kvstore.testing.recording.run import Reach
 
 LEADER_S: Final = 5.0
 """How long a fault that targets the leader waits for one."""
+RECOVERY_S: Final = 60.0
+"""Time in which every member must serve again after a fault, and after healing."""
 EXIT_S: Final = 60.0
 """Time in which a member must end after SIGTERM or its removal. A removed one may stay for 30 s."""
 SERVED: Final = "it served"

@@ -45,6 +45,7 @@ class _Episode(LinkFault):
     """Cuts a follower off from its peers. Its clients and their watches stay."""
 
     takes_long = True
+    may_miss = True  # etcd keeps its whole log for 30 s after it has sent a snapshot
     length = 0.0
     _resources = Resource.ALL
 

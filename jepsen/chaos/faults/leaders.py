@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import time
+from itertools import permutations
 from typing import Final
 
-from jepsen.chaos.faults.base import LEADER_S, Done, Resource, fewer_than_three
+from jepsen.chaos.faults.base import LEADER_S, RECOVERY_S, Done, Resource, fewer_than_three
 from jepsen.chaos.faults.links import LinkFault, cannot_delay, cut, slow
 from jepsen.chaos.faults.syncs import STALL_S, SyncFault
+from jepsen.verdict import Finding
 from kvstore.testing import Cluster, Link, NotInTime, probes, wait_until
 
 STALLED_S: Final = 5.0
 """Longer than the workloads' leases, so they expire by the old leader's clock."""
 ELECTION_S: Final = 1.2
+LEADERS: Final = 4
+VOTE_DELAY_S: Final = 0.04
 STEP_S: Final = (0.05, 0.3)
 """Shortest and longest time between two steps of `WakeLeader`."""
 
@@ -87,3 +91,40 @@ class WakeLeader(_Episode):
 
     def _rest(self) -> None:
         time.sleep(self.random.uniform(*STEP_S))
+
+
+class UnseatLeaders(_Episode):
+    """Cut off one new leader after another. The rest is a majority, so it must elect and serve."""
+
+    name = "unseat-leaders"
+    takes_long = True
+    length = 0.0
+
+    def change(self) -> Done:
+        self._leader = self.leader()
+        return Done(self.names([self._leader]))
+
+    def end(self, done: Done) -> None:
+        pairs, leader = set(permutations(self.up(), 2)), self._leader
+        for _ in range(LEADERS):
+            others, around = [i for i in self.up() if i != leader], self.around(leader)
+            self.set_links(around, cut)
+            self.set_links(pairs.difference(around), Link.heal)
+            # On slow links candidates meet, and a leader can lose office before its first commit.
+            is_hurried = self.random.random() < 0.5 and not cannot_delay(self.cluster)
+            if is_hurried:
+                self.set_links(pairs.difference(around), _delay)
+            try:
+                if not (is_hurried and self.is_replaced(leader, LEADER_S)):
+                    self.set_links(pairs.difference(around), Link.heal)
+                    self.cluster.wait_ready(*others, timeout_s=RECOVERY_S)
+            except NotInTime as error:
+                text = f"while only {self.cluster.members[leader].name} was cut off, {error}"
+                done.findings.append(Finding("a majority does not serve", text))
+                break
+            leader = next((i for i in others if probes.claims_to_lead(self.cluster, i)), leader)
+        super().end(done)
+
+
+def _delay(link: Link) -> None:
+    link.delay_s = link.jitter_s = VOTE_DELAY_S

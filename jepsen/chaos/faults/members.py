@@ -88,7 +88,7 @@ class RemoveMember(Fault):
 
 
 class ReplaceMember(Fault):
-    """Destroy a member's disk and add it again, half of the time as a learner first."""
+    """Destroy a member's disk and add it again, usually as a learner first."""
 
     name = "replace-member"
     ends_members = True
@@ -106,7 +106,7 @@ class ReplaceMember(Fault):
         return done
 
     def end(self, done: Done) -> None:
-        learner = self.random.random() < 0.5
+        learner = self.random.random() < 0.8
         changes.replace(self.cluster, self._victim, done, learner=learner)
         done.detail = "first a learner" if learner else "a voter at once"
         done.effect += 1
@@ -119,6 +119,7 @@ class ReplaceFailing(SyncFault):
     """
 
     name = "replace-failing"
+    takes_long = True
     ends_members = True
     length = 0.0
     _resources = Resource.PROCESSES | Resource.PEER_LINKS

@@ -21,6 +21,7 @@ SYMPTOMS = {
 HIDDEN_TOPICS = {"users", "identity", "rollbacks"}
 """These need a login, or an operator's mistake."""
 NEEDS_POWER_CUT = r"not-synced|before-(it-is|they-are)-durable"
+ONLY_SIMULATED = "snapshot-without-its-leases"
 CHANGES_NO_ANSWER = {
     "a leader that lives stays",
     "an iteration keeps its budget",
@@ -45,5 +46,6 @@ def revealable_mutants():
         for name, mutant in mutants().items()
         if mutant.topic not in HIDDEN_TOPICS
         and not re.search(NEEDS_POWER_CUT, name)
+        and name != ONLY_SIMULATED
         and mutant.told_by[0] not in CHANGES_NO_ANSWER
     ]

@@ -52,7 +52,7 @@ def kinds_of_findings(result):
 @pytest.mark.parametrize(
     "name",
     [name for name in FAULTS if "-in-" in name]
-    + ["lag-follower", "stall-leader", "wake-leader", "replace-failing"],
+    + ["lag-follower", "stall-leader", "wake-leader", "unseat-leaders", "replace-failing"],
 )
 def test_an_aimed_fault_hits_and_a_correct_server_survives_it(name, tmp_path):
     result = run_in_order(tmp_path, name)
