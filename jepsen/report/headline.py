@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
@@ -31,10 +32,12 @@ class Similar:
 def fold(verdicts: Sequence[Verdict]) -> list[Similar]:
     """Group the findings. The first group begins with the best counter-example."""
     pairs = [(verdict, finding) for verdict in verdicts for finding in verdict.findings]
-    groups: dict[tuple[str, str], list[Finding]] = {}
+    groups: dict[tuple[str, str, str], list[Finding]] = {}
     for verdict, finding in sorted(pairs, key=lambda pair: _rank(*pair)):
-        groups.setdefault((verdict.checker, finding.kind), []).append(finding)
-    return [Similar(checker, kind, found) for (checker, kind), found in groups.items()]
+        # Crashes are all of one kind, but each message is likely to be another bug.
+        cause = re.sub(r"\w*\d\w*", "", finding.text) if verdict.checker == "logs" else ""
+        groups.setdefault((verdict.checker, finding.kind, cause), []).append(finding)
+    return [Similar(checker, kind, found) for (checker, kind, _), found in groups.items()]
 
 
 def _rank(verdict: Verdict, finding: Finding) -> tuple[bool, bool, int, int, int]:

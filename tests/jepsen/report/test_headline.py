@@ -100,3 +100,9 @@ def test_the_summary_says_in_words_which_guarantees_held() -> None:
 def test_a_timeout_is_not_called_a_broken_connection() -> None:
     timeout = "DEADLINE_EXCEEDED: Stream removed (Deadline Exceeded)"
     assert glossary.error(timeout) == "No answer came in time"
+
+
+def test_crashes_are_grouped_by_their_cause() -> None:
+    texts = ["m0: no entry 17", "m1: no entry 250", "m1: bad checksum"]
+    logs = Verdict("logs", Validity.INVALID, 3, [Finding("crash in the log", t) for t in texts])
+    assert [len(group.findings) for group in headline.fold([logs])] == [2, 1]
