@@ -44,6 +44,9 @@ SERVER_S: Final = 90
 FAULT_S: Final = 2.0
 SERVER_FAULT_S: Final = 1.2
 """Long enough for an election under the flags of `tuning`."""
+MAX_RATE: Final = 50
+SUM_OF_RATES: Final = 160
+"""The workloads share one process, which this keeps below one core."""
 _ABBREVIATED: Final = {
     "--b": "--binary",
     "--co": "--copies",
@@ -145,7 +148,9 @@ Exit code: 0 valid, 1 invalid, 2 wrong options or no start, 3 unknown.""",
         "--clients", type=whole(1), default=3, help="clients of each workload (default 3)"
     )
     made.add_argument(
-        "--rate", type=above_zero, default=10, help="operations per second and client (default 10)"
+        "--rate",
+        type=above_zero,
+        help="operations per second and client (default 10; up to 50 with few workloads)",
     )
     made.add_argument(
         "--fault-seconds",
@@ -482,6 +487,7 @@ def _choose_for_workloads(made: argparse.ArgumentParser, options: argparse.Names
         if workload in misled:
             made.error(f"the workload {workload} would blame the server for {misled[workload]}")
     options.workloads = options.workloads or tuple(w for w in WORKLOADS if w not in misled)
+    options.rate = options.rate or min(MAX_RATE, SUM_OF_RATES / len(options.workloads))
 
 
 def _steps(text: str) -> tuple[steps.Step, ...]:

@@ -44,7 +44,7 @@ LONG_S = 10.0
 OVERLAP_S = 0.5
 """Longest time between the beginnings of two faults of a round."""
 EXTRA_S = 60.0
-"""How long a run with `Plan.required` goes on for workloads that have done too little."""
+"""How long a run goes on for workloads that have done too little."""
 HISTORY = "history.jsonl"
 
 
@@ -60,7 +60,7 @@ class Plan:
         program, flags: command and flags of the members.
         network: how links are made, as for `Cluster`.
         in_order: inject each fault once, in the order of `faults`, however long that takes.
-        overlap: let faults overlap.
+        overlap: let faults overlap, unless `fault_s` is above 10.
         required: faults that come early, and even if that takes longer than `seconds`.
     """
 
@@ -178,8 +178,10 @@ class _Run:
         plan, clock = self.plan, asyncio.get_running_loop().time
         owed = {kind for kind in kinds if kind.name in plan.required}
         skips_long = bool(owed) and not all(kind.takes_long for kind in kinds)
+        # A longer fault could use up the time that a membership change beside it is allowed.
+        overlap = plan.overlap and plan.fault_s <= LONG_S
         random = Random(f"{plan.seed}/schedule")
-        for chosen in schedule.rounds(kinds, random, plan.required, overlap=plan.overlap):
+        for chosen in schedule.rounds(kinds, random, plan.required, overlap=overlap):
             if clock() >= end and not owed:
                 return
             is_long = skips_long and any(kind.takes_long for kind in chosen)
@@ -224,7 +226,7 @@ class _Run:
         """On a busy machine, the clients need more time for the same work."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(EXTRA_S):
-                while self.plan.required and idle_workloads(self.recorder.ops(), self.workloads):
+                while idle_workloads(self.recorder.ops(), self.workloads):
                     await asyncio.sleep(1.0)
 
     def _judge(self) -> list[Verdict]:

@@ -186,7 +186,7 @@ def cut_watch(scene: Scene) -> Script:
     method=store.expire_lease,
     instant=True,
     as_root=True,
-    misleads=("lease", "lock", "expiry"),
+    misleads=("lease", "lock", "expiry", "keepalive", "metadata", "requests"),
     needs=Need.LEASE,
     length=0,
     repairs=True,
