@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from jepsen.sim.bursts import Burster
+from jepsen.sim.bursts import CALM_BURST, Burster
 from jepsen.sim.checks import Checks
 from jepsen.sim.lease_bounds import check_lease_bounds
 from kvstore.api.errors import NO_SPACE, USER_EMPTY
@@ -79,10 +79,13 @@ class Calm:
         """Put a burst through each member at once; return whether all was acknowledged.
 
         Raises Violation if not, unless there was a new leader (a change of members may still have
-        been under way) or a member got a snapshot, which leaves open what it has forwarded.
+        been under way), a member got a snapshot, which leaves open what it has forwarded, or one
+        was not at rest yet, with more than a burst of earlier entries to apply.
         """
         before, unanswered = self._disturbances(), self._burster.unanswered
         unanswered.clear()
+        members = [node.member for node in self._checks.members() if node.up]
+        backlog = max(each.raft.log.commit_index - each.applied_index for each in members)
         for node in self._checks.members():
             if node.serves_all:
                 self._burster.put_in_calm(node)
@@ -95,7 +98,7 @@ class Calm:
             return True  # the burst itself has filled the quota
         if any(USER_EMPTY.message in error for error in unanswered.values()):
             return False  # the member did not know yet that authentication was enabled
-        if self._disturbances() == before:
+        if self._disturbances() == before and backlog <= CALM_BURST:
             raise Violation(f"puts fail without a fault: {sorted(set(unanswered.values()))}")
         return False
 
