@@ -66,17 +66,21 @@ class _Episode(LinkFault):
     def leave_behind(self, done: Done, away_s: float) -> None:
         """Write until the others have dropped what the follower lacks, and then heal its links."""
         put = Rpcs(self.cluster.channel(self._leader))["KV/Put"]
-        request, missing = rpc_pb2.PutRequest(key=b"chaos/flood"), _kept_entries(self.cluster)
-        while missing > -PIPELINE and time.monotonic() < self._began + FLOOD_S:
-            calls = [put.future(request, timeout=RECEIPT_S) for _ in range(PIPELINE)]
-            missing -= sum(call.exception() is None for call in calls)
-            if self.stopped() or not self.cluster.members[self._leader].running:
+        request = rpc_pb2.PutRequest(key=b"chaos/flood")
+        enough = self._last_index() + _kept_entries(self.cluster) + PIPELINE
+        while self._last_index() < enough and time.monotonic() < self._began + FLOOD_S:
+            for call in [put.future(request, timeout=RECEIPT_S) for _ in range(PIPELINE)]:
+                call.exception()
+            if self.stopped():
                 break
         time.sleep(max(COMMIT_S, self._began + away_s - time.monotonic()))
         assert self.cluster.links is not None
         for member, dialer in self.around(self.victim):  # or the entries that wait would arrive
             self.cluster.links.reset(member, dialer)
         LinkFault.end(self, done)
+
+    def _last_index(self) -> int:
+        return int(self.cluster.status(self._leader, FLOOD_S).raftIndex)
 
     def has_snapshot(self) -> bool:
         return self._snapshots() > self._received
