@@ -61,7 +61,7 @@ class Plan:
         network: how links are made, as for `Cluster`.
         in_order: inject each fault once, in the order of `faults`, however long that takes.
         overlap: let faults overlap, unless `fault_s` is above 10.
-        required: faults that come early, and even if that takes longer than `seconds`.
+        required: faults that come first, and even if that takes longer than `seconds`.
     """
 
     seed: int

@@ -21,15 +21,14 @@ _OVERLAP_SHARES: Final = {
 }
 """Share of the rounds that get a further fault on a resource, if it is free. With more, clients
 would rarely get an answer, and only answers can be wrong."""
-_REQUIRED_IN_A_ROW: Final = 3
 
 
 def rounds(
     kinds: Sequence[type[Fault]], random: Random, required: Collection[str], *, overlap: bool
 ) -> Iterator[Round]:
-    """Yield rounds for ever. Every kind comes in each pass, and the `required` ones come early."""
+    """Yield rounds for ever. Every kind comes in each pass, and the `required` ones come first."""
     while kinds:
-        waiting = _order(kinds, random, required)
+        waiting = sorted(random.sample(kinds, len(kinds)), key=lambda k: k.name not in required)
         while waiting:
             chosen = [waiting.pop(0)]
             for resource, share in _OVERLAP_SHARES.items() if overlap else ():
@@ -41,15 +40,3 @@ def rounds(
                 ]
             waiting = [kind for kind in waiting if kind not in chosen[1:]]
             yield sorted(chosen, key=lambda kind: kind._resources.value)
-
-
-def _order(kinds: Sequence[type[Fault]], random: Random, required: Collection[str]) -> Round:
-    shuffled = random.sample(kinds, len(kinds))
-    early = [kind for kind in shuffled if kind.name in required]
-    others = [kind for kind in shuffled if kind.name not in required]
-    order: Round = []
-    for start in range(0, len(early), _REQUIRED_IN_A_ROW):
-        order += early[start : start + _REQUIRED_IN_A_ROW]
-        if others and not others[-1].takes_long:
-            order.append(others.pop())
-    return order + others

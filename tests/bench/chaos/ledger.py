@@ -7,8 +7,8 @@ from collections import Counter, defaultdict, namedtuple
 from pathlib import Path
 
 PATH = Path("jepsen/results/chaos.tsv")
-BUSY_LOAD = 4
-"""Twice the number of cores on which the runs are recorded."""
+BUSY_LOAD = 6
+"""A run alone keeps the load average of two cores below this."""
 
 Row = namedtuple(
     "Row", "date commit server seed seconds load wall_s faults kinds verdict checks bugs"

@@ -33,9 +33,9 @@ def test_any_choice_of_faults_comes_whole_and_overlapping_ones_share_no_resource
             assert not any(a._resources & b._resources for a, b in combinations(chosen, 2))
 
 
-def test_the_required_faults_come_early():
+def test_the_required_faults_come_first():
     for seed in range(100):
-        assert names(drawn(seed, count=len(IN_EVERY_RUN) * 3 // 2)) >= set(IN_EVERY_RUN)
+        assert names(drawn(seed, count=len(IN_EVERY_RUN))) >= set(IN_EVERY_RUN)
 
 
 def test_membership_changes_overlap_with_faults_of_links():
