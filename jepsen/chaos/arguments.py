@@ -365,6 +365,8 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
     options, unknown = made.parse_known_args(words)
     if unknown:
         hint = "" if unknown[0].startswith("-") else "; write -- before a command"
+        if unknown[0] in {*ALL_FAULTS, *WORKLOADS}:
+            hint = "; separate names with commas, and write -- before a command"
         made.error(f"unrecognized arguments: {' '.join(unknown)}{hint}")
     if options.list_faults:
         print(_fault_lists(), end="")

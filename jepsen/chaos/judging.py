@@ -18,7 +18,11 @@ from kvstore.text.words import printable
 
 MOST_HARMLESS = 0.1
 """Share of the kinds of injected faults that may have had no effect."""
-_PREFIXES = {Validity.VALID: "", Validity.INVALID: "NOT TRUE: ", Validity.UNKNOWN: "not shown: "}
+_PREFIXES = {
+    Validity.VALID: "",
+    Validity.INVALID: "NOT TRUE: ",
+    Validity.UNKNOWN: "unknown whether ",
+}
 
 
 def judge(records: Sequence[Record], workloads: Sequence[Workload]) -> list[Verdict]:

@@ -238,7 +238,7 @@ class Nemesis:
             findings.append(Finding(NO_RECOVERY, str(error)))
         if findings:
             return [Verdict("recovery", Validity.INVALID, 0, findings)]
-        return [Verdict("recovery", Validity.VALID, len(self._cluster.numbers))]
+        return [Verdict("recovery", Validity.VALID, len(self.done))]
 
     def repair(self, differing: Sequence[str]) -> bool:
         """Replace the members that differ or do not serve, so that a run can find further bugs.

@@ -134,6 +134,9 @@ class _Run:
         sampling = asyncio.create_task(sample_forever(self.cluster, self.recorder))
         try:
             verdicts = await self._run()
+        except asyncio.CancelledError:
+            self.progress.phase("stopping")
+            raise
         finally:
             self.nemesis.stop.set()
             sampling.cancel()
@@ -154,7 +157,7 @@ class _Run:
         self.progress.phase("injecting faults", None if plan.in_order else plan.seconds)
         end = asyncio.get_running_loop().time() + plan.seconds
         if not plan.in_order:
-            await asyncio.sleep(min(CALM_S, plan.seconds / 30) if kinds else plan.seconds)
+            await asyncio.sleep(min(CALM_S, plan.seconds / 30) if plan.faults else plan.seconds)
         await self._pause()
         for chosen in ([kind] for kind in kinds) if plan.in_order else self._rounds(kinds, end):
             if not await self._round(chosen):

@@ -13,7 +13,7 @@ CHECKS: Final = {
     "hashes": "after each fault, all members held the same data and member list",
     "logs": "no member crashed or ended by itself",
     "faults": "members joined, left and stopped, snapshots restored, and no damage was served",
-    "worth": "the run proved something: enough operations succeeded, and the faults hit",
+    "worth": "enough operations succeeded, and the faults hit",
     "monotonic": "the revision in the answers never went back",
     "durability": "every acknowledged write is on every member at the end",
     "linearizable": "some order of the reads and writes of each key explains every answer",

@@ -159,7 +159,7 @@ class PartitionBridge(LinkFault):
         bridge, rest = order[0], order[1:]
         half = len(rest) // 2
         self.set_links(self.between(rest[:half], rest[half:]), cut)
-        return Done(self.names([bridge]), "the bridge")
+        return Done(self.names([bridge]), "is the bridge")
 
 
 class AllLinks(LinkFault):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ctypes
 import mmap
+import os
 import shutil
 import subprocess
 import time
@@ -48,19 +49,21 @@ def install(cluster: Cluster) -> None:
     if subprocess.run(command, capture_output=True, check=False).returncode:
         return
     for member in cluster.members:
-        _preload(member, str(library))
+        _preload(member)
 
 
 def copy_to(member: Member, founder: Member) -> None:
     """Make a member that is added later start with the library, if the founders do."""
     if Shim.has(founder):
-        _preload(member, founder.environment["LD_PRELOAD"])
+        _preload(member)
 
 
-def _preload(member: Member, library: str) -> None:
-    page = member.log_path.with_suffix(".page")
+def _preload(member: Member) -> None:
+    page = member.log_path.with_suffix(".page").absolute()
     page.write_bytes(bytes(mmap.PAGESIZE))
-    member.environment |= {"LD_PRELOAD": library, _VARIABLE: str(page)}
+    # LD_PRELOAD cannot hold a path with a space, but the search path can.
+    search = ":".join(filter(None, [str(page.parent), os.environ.get("LD_LIBRARY_PATH")]))
+    member.environment |= {"LD_PRELOAD": _LIBRARY, "LD_LIBRARY_PATH": search, _VARIABLE: str(page)}
 
 
 def missing(cluster: Cluster) -> str:

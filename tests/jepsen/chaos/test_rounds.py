@@ -154,7 +154,7 @@ def test_a_server_that_loads_the_library_but_bypasses_it_gets_no_clock_fault(tmp
         1, tmp_path / "a", [kind], program=("bash", "-c", '"$0" "$@"; :', etcd)
     ) as c:
         assert "do not pass through" in kind.available(c)
-    with start_cluster(1, tmp_path / "b", [kind]) as cluster:
+    with start_cluster(1, tmp_path / "with space", [kind]) as cluster:
         assert kind.available(cluster) == ""
 
 
