@@ -59,7 +59,8 @@ class Agreement:
 
     def _conclude(self, validity: Validity, note: str = "") -> None:
         if not self.verdict.findings:
-            self.verdict.validity, self.verdict.note = validity, note
+            # The last comparison decides, but the note of one that was impossible stays.
+            self.verdict.validity, self.verdict.note = validity, note or self.verdict.note
 
 
 async def _term(connection: Connection) -> int | None:

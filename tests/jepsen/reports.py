@@ -54,7 +54,7 @@ def server_page(*, valid: bool, foreign: str = "text") -> str:
         crowd = [replace(op, key=foreign, result=[foreign], member=foreign) for op in busy[:50]]
         verdicts.append(Verdict("watch", Validity.INVALID, 9, [Finding("lost", foreign, crowd)]))
     faults = [
-        Fault(name, ["m1", "m2"], 3 * n * S, (3 * n + 2) * S, foreign, n % 9)
+        Fault(name, ["m1", "m2"], 2 * n * S, (2 * n + 1) * S, foreign, n % 9)
         for n, name in enumerate(FAULTS)
     ]
     records: list[Record] = [*ops, *busy, *faults, *samples(120)]

@@ -9,7 +9,7 @@ import pytest
 
 from jepsen.chaos import agreement
 from jepsen.chaos.client import Connection
-from jepsen.chaos.faults import FAULTS, Done, Fault
+from jepsen.chaos.faults import FAULTS, Done, Fault, leaders
 from jepsen.chaos.faults.processes import Pause
 from jepsen.chaos.load import Load
 from jepsen.chaos.nemesis import start_cluster
@@ -104,7 +104,39 @@ def test_members_at_different_revisions_differ_and_the_minority_is_named(tmp_pat
         assert asyncio.run(compare(one, one))[1].validity is Validity.VALID
         differing, verdict = asyncio.run(compare(one, other, one))
     assert differing == ["m1"]
-    assert verdict.findings[0].text.startswith("now, the hash at revision ")
+    assert verdict.findings[0].text.endswith("is present on m0, missing on m1, present on m2")
+
+
+@pytest.mark.parametrize(
+    ("method", "validity"), [("Put", Validity.INVALID), ("Range", Validity.UNKNOWN)]
+)
+def test_failing_requests_are_a_finding_only_while_reads_show_a_steady_leader(
+    method, validity, tmp_path, monkeypatch
+):
+    async def compare():
+        connection = Connection("m0", cluster.endpoints[0])
+        await comparisons.compare([connection], "now")
+        await connection.close()
+
+    monkeypatch.setattr(agreement, "PAUSE_S", 0)
+    comparisons = agreement.Agreement()
+    with Cluster(1, tmp_path, call_faults=True) as cluster:
+        cluster.start()
+        cluster.fail(method=method)
+        asyncio.run(compare())
+    assert comparisons.verdict.validity is validity
+
+
+def test_a_majority_that_does_not_serve_without_its_leader_is_a_finding(tmp_path, monkeypatch):
+    monkeypatch.setattr(leaders, "RECOVERY_S", 0)
+    monkeypatch.setattr(leaders, "LEADER_S", 0)
+    with Cluster(3, tmp_path) as cluster:
+        cluster.start()
+        fault = leaders.UnseatLeaders(cluster, Random(1))
+        done = fault.begin()
+        cluster.pause("follower")
+        fault.end(done)
+    assert [finding.kind for finding in done.findings] == ["a majority does not serve"]
 
 
 def test_clients_go_on_while_their_calls_to_a_silent_member_stay_open(tmp_path):

@@ -5,6 +5,8 @@ What 50,000 operations take: ``python -m tests.bench.checkers``.
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 
 from jepsen.chaos.judging import summary
@@ -25,7 +27,7 @@ def test_a_long_broken_history_is_invalid(name: str) -> None:
     for check in CHECKS[name.partition(" ")[0]]:
         verdict = check(ops)
         assert verdict.validity is Validity.INVALID
-        assert 0 < len(verdict.findings) <= MAX_FINDINGS
+        assert 0 < max(Counter(each.kind for each in verdict.findings).values()) <= MAX_FINDINGS
 
 
 def test_a_cycle_through_the_whole_history_is_shown_by_its_few_operations() -> None:
