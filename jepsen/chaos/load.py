@@ -56,10 +56,12 @@ class Load:
         self.connections[:] = [self._by_name[member.name] for member in voters]
 
     async def start(self, seed: int, clients: int, rate: float) -> None:
-        """Start `clients` for each workload. Raises Failed if a workload cannot be prepared."""
+        """Start `clients` for each workload. One that cannot be prepared makes the run unknown."""
         self.follow_members()
         for workload in self._workloads:
-            await workload.begin(self.connections)
+            with self._noting_errors(workload):
+                await workload.begin(self.connections)
+        self._workloads = [each for each in self._workloads if each.name not in self._errors]
         total = clients * len(self._workloads)
         for first in range(total):
             workload, random = self._workloads[first // clients], Random(f"{seed}/client/{first}")

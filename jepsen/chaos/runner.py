@@ -21,7 +21,6 @@ from typing import Literal
 from jepsen import history
 from jepsen.chaos import schedule
 from jepsen.chaos.agreement import Agreement
-from jepsen.chaos.client import Failed
 from jepsen.chaos.faults import ALL_FAULTS, FAULTS, Fault
 from jepsen.chaos.faults.base import all_running, runs_kvstore
 from jepsen.chaos.judging import idle_workloads, judge
@@ -150,10 +149,7 @@ class _Run:
     async def _run(self) -> list[Verdict]:
         plan = self.plan
         kinds = self.nemesis.available(ALL_FAULTS[name] for name in plan.faults)
-        try:
-            await self.load.start(plan.seed, plan.clients, plan.rate)
-        except Failed as failure:
-            raise NotStarted(f"the first write failed: {failure}") from None
+        await self.load.start(plan.seed, plan.clients, plan.rate)
         self.progress.phase("injecting faults", None if plan.in_order else plan.seconds)
         end = asyncio.get_running_loop().time() + plan.seconds
         if not plan.in_order:

@@ -122,7 +122,7 @@ def test_failing_requests_are_a_finding_only_while_reads_show_a_steady_leader(
     comparisons = agreement.Agreement()
     with Cluster(1, tmp_path, call_faults=True) as cluster:
         cluster.start()
-        cluster.fail(method=method)
+        cluster.fail("too-many-requests", method=method)
         asyncio.run(compare())
     assert comparisons.verdict.validity is validity
 
@@ -166,6 +166,24 @@ def test_clients_go_on_while_their_calls_to_a_silent_member_stay_open(tmp_path):
         [paused] = cluster.pause("follower").targets
         assert asyncio.run(work()) == []
     assert waiting
+
+
+def test_a_workload_whose_first_write_fails_makes_the_run_unknown_and_ends_no_other(tmp_path):
+    async def work():
+        load = Load(cluster, [WORKLOADS[name](recorder, Random(1)) for name in ("bank", "set")])
+        await load.start(seed=1, clients=1, rate=10)
+        try:
+            return await load.finish()
+        finally:
+            await load.close()
+
+    recorder = Recorder()
+    with Cluster(1, tmp_path, call_faults=True) as cluster:
+        cluster.start()
+        cluster.fail("too-many-requests", method="Txn")
+        [verdict] = asyncio.run(work())
+    assert verdict.validity is Validity.UNKNOWN
+    assert {op.workload for op in recorder.ops()} == {"set"}
 
 
 def test_the_end_of_a_fault_on_links_leaves_the_links_of_another_alone(tmp_path):
