@@ -14,6 +14,7 @@ import grpc
 import pytest
 
 from kvstore.pb import health_pb2
+from kvstore.testing import probes
 from kvstore.testing.processes import wait_until
 from tests.harness.client import Client
 from tests.harness.cluster import Cluster, reference_under_test
@@ -120,7 +121,7 @@ def test_scenario_14685_members_killed_while_they_defragment_lose_nothing(tmp_pa
                     i = kill % 3
                     await kill_in_mid_copy(i)
                     await reached(
-                        lambda i=i: cluster._serves(i), "it serves again", DEADLINE_SECONDS
+                        lambda i=i: probes.serves(cluster, i), "it serves again", DEADLINE_SECONDS
                     )
                     assert files(cluster, i) == ["db", "db-lock"]
                     await load.more(50, "writes after the restart")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from kvstore.testing import probes
 from kvstore.testing.processes import wait_until
 from tests.harness.growing import GrowingCluster, rejected
 
@@ -46,11 +47,11 @@ def test_scenario_15096_membership_is_one_after_promotion_update_restart_and_for
 
         cluster.kill()
         cluster.launch(learner, "--force-new-cluster")
-        wait_until(lambda: cluster._serves(learner), 60.0, "it serves alone")
+        wait_until(lambda: probes.serves(cluster, learner), 60.0, "it serves alone")
         for restart in range(2):
             if restart:
                 cluster.kill(learner)
                 cluster.launch(learner)
-                wait_until(lambda: cluster._serves(learner), 60.0, "it serves alone")
+                wait_until(lambda: probes.serves(cluster, learner), 60.0, "it serves alone")
             assert [entry[0] for entry in listed(cluster, learner)] == [learner_id]
             assert cluster.client(learner).put(b"alone").header.revision > last
