@@ -58,6 +58,8 @@ _ABBREVIATED: Final = {
     "--u": "--user",
 }
 """A release accepted these, and later options begin with the same letters."""
+_FORMER_DEFAULTS: Final = {"clients": 4, "rate": 50}
+"""A release accepted these values beside a command, where they have no effect."""
 _FOR_WORKLOADS: Final = ("workloads", "clients", "rate", "network", "every_fault", "until_failure")
 _FOR_PROGRAMS: Final = (
     "allow",
@@ -372,7 +374,8 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
         print(_fault_lists(), end="")
         made.exit()
     for name in _FOR_PROGRAMS if command is None else _FOR_WORKLOADS:
-        if getattr(options, name) != made.get_default(name):
+        default = made.get_default(name)
+        if getattr(options, name) not in (default, _FORMER_DEFAULTS.get(name, default)):
             flag = f"--{name.replace('_', '-')}"
             made.error(f"{flag} works only with{'' if command is None else 'out'} -- COMMAND")
     options.load, *more = options.load or [None]

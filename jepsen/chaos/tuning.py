@@ -17,7 +17,7 @@ _GROUPS: Final[tuple[dict[str, object], ...]] = (
     # The check refuses a change for five seconds after each fault.
     {"strict-reconfig-check": "false"},
 )
-"""The values of a group depend on each other, so whoever sets one of them gets none of ours."""
+"""The values of a group depend on each other, so a group is left out if the user sets one."""
 _PREFIXES: Final = ("", "experimental-")
 
 
