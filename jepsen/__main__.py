@@ -28,7 +28,7 @@ _USAGE = """Usage:
 
 def _help_or_refusal(words: list[str]) -> int:
     if words[0] == "chaos" and asks_for_help(words):
-        from jepsen.chaos.arguments import parser
+        from jepsen.cli.arguments import parser
 
         use_utf8()
         parser().print_help()
@@ -43,7 +43,7 @@ def main() -> int:
     if WINDOWS and words and words[0] in names:
         return _help_or_refusal(words)
     if words[:1] == ["chaos"]:
-        from jepsen.chaos.cli import main as chaos
+        from jepsen.cli.chaos import main as chaos
 
         return chaos(words[1:])
     if words[:1] == ["power"]:

@@ -17,6 +17,11 @@ def _into(old: str, new: str, names: str) -> dict[str, str]:
 _RECORDING = "causes key_history records"
 
 MOVED = {
+    **_into("jepsen.chaos", "jepsen.programs", "compare sweep"),
+    "jepsen.chaos.arguments": "jepsen.cli.arguments",
+    "jepsen.chaos.cli": "jepsen.cli.chaos",
+    "jepsen.chaos.faults.copies": "jepsen.programs.target",
+    "jepsen.chaos.program": "jepsen.programs",
     **_into("kvstore", "kvstore.api", "errors rpcs version"),
     **_into("kvstore", "kvstore.testing", "certs report"),
     **_into("kvstore", "kvstore.text", "field_diff go_syntax kube line_diff"),
@@ -52,7 +57,7 @@ MOVED = {
     "kvstore.transfer": "kvstore.cli.export",
     "kvstore.ui": "kvstore.dashboard",
 }
-"""The new prefix of each old one. No new module may take an old path."""
+"""Old prefix -> next prefix, which may have moved again. No new module may take an old path."""
 
 
 def new_path(path: str) -> str | None:
@@ -60,7 +65,10 @@ def new_path(path: str) -> str | None:
     prefix = path
     while prefix and prefix not in MOVED:
         prefix = prefix.rpartition(".")[0]
-    return MOVED[prefix] + path.removeprefix(prefix) if prefix else None
+    if not prefix:
+        return None
+    moved = MOVED[prefix] + path.removeprefix(prefix)
+    return new_path(moved) or moved
 
 
 def old_attribute(name: str) -> ModuleType:

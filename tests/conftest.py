@@ -40,7 +40,7 @@ settings.register_profile("thorough", settings.get_profile("quick"), max_example
 settings.load_profile("quick")
 FIRST = (
     *("client/test_faults.py", "jepsen/chaos/test_chaos.py"),
-    *("jepsen/chaos/program/test_program.py", "jepsen/chaos/program/test_strict.py"),
+    *("jepsen/programs/test_program.py", "jepsen/programs/test_strict.py"),
     *("kube/test_chaos.py", "kube/test_one_command.py", "kube/test_sweep.py"),
     *("kube/test_apiserver.py", "package/test_installed.py", "upgrade/test_upgrade.py"),
 )

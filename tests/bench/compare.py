@@ -23,7 +23,7 @@ from pathlib import Path
 from kvstore.testing.kube.programs import CONTROLLER_MANAGER, KUBECTL
 from kvstore.testing.kube.programs import require as require_program
 from tests.clients.install import KOPF, KUBERNETES, require
-from tests.jepsen.programs import BIN, ENVIRONMENT, start
+from tests.jepsen.commands import BIN, ENVIRONMENT, start
 from tests.kube.control_plane import without_controllers
 
 HANG_S = 900.0

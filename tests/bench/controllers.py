@@ -18,7 +18,7 @@ from pathlib import Path
 from kvstore.testing.kube.programs import KUBECTL, SCHEDULER
 from kvstore.testing.kube.programs import require as require_program
 from tests.clients.install import KOPF, KUBERNETES, require
-from tests.jepsen.programs import ENVIRONMENT, chaos
+from tests.jepsen.commands import ENVIRONMENT, chaos
 from tests.kube.control_plane import without_controllers
 
 LIMIT_S = 120.0

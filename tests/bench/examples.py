@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.clients.install import KUBERNETES
-from tests.jepsen.programs import ENVIRONMENT, FAULT_OF, SYMPTOMS, chaos, example
+from tests.jepsen.commands import ENVIRONMENT, FAULT_OF, SYMPTOMS, chaos, example
 
 LIMIT_S = 60.0
 

@@ -24,7 +24,7 @@ from pathlib import Path
 from tests.bench.services import recipes
 from tests.bench.services.patroni_node import postgres_programs
 from tests.clients.install import NODE_MODULES, PATRONI, TOOZ, Missing, require
-from tests.jepsen.programs import EXAMPLES, FAULT_OF, chaos, example
+from tests.jepsen.commands import EXAMPLES, FAULT_OF, chaos, example
 
 LIMIT_S = 90.0
 EXAMPLE_S = 3600

@@ -14,7 +14,7 @@ from kvstore.cli.main import main
 from kvstore.testing.processes import PROGRAM
 from tests.harness.cluster import Cluster
 from tests.harness.snapshots import run
-from tests.jepsen.programs import chaos_here
+from tests.jepsen.commands import chaos_here
 
 
 @pytest.mark.medium

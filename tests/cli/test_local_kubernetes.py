@@ -8,7 +8,7 @@ import pytest
 from kvstore.cli.local import main
 from kvstore.testing.processes import START_S, wait_until
 from tests.cli.local_process import local
-from tests.jepsen.programs import chaos_here
+from tests.jepsen.commands import chaos_here
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 from jepsen.chaos.nemesis import start_cluster
-from jepsen.chaos.program.plan import Plan
+from jepsen.programs.plan import Plan
 from kvstore.client import Client
 from kvstore.system import procfs
 from kvstore.testing.calls import own_user

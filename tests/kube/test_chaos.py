@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.testing.kube.programs import KUBECTL, require
-from tests.jepsen.programs import ENVIRONMENT, chaos
+from tests.jepsen.commands import ENVIRONMENT, chaos
 from tests.kube.control_plane import missing, without_controllers
 
 if WHY_NOT := missing():

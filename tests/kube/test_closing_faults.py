@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from tests.harness.recordings import load
-from tests.jepsen.programs import ENVIRONMENT, chaos
+from tests.jepsen.commands import ENVIRONMENT, chaos
 from tests.kube.control_plane import missing, without_controllers
 
 if WHY_NOT := missing():

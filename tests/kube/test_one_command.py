@@ -23,7 +23,7 @@ from kvstore.testing.processes import free_ports
 from tests.cli.local_process import local
 from tests.clients.install import KUBERNETES
 from tests.docs.pages import blocks, command, commands, shows
-from tests.jepsen.programs import ENVIRONMENT, EXAMPLES, chaos
+from tests.jepsen.commands import ENVIRONMENT, EXAMPLES, chaos
 from tests.kube.control_plane import missing, without_controllers
 
 if WHY_NOT := missing():

@@ -13,7 +13,7 @@ from kvstore.testing.environment import child_environment
 from tests.cli.local_process import local
 from tests.harness.etcdctl import distro_binary
 from tests.harness.http_client import ask
-from tests.jepsen.programs import chaos_here
+from tests.jepsen.commands import chaos_here
 
 SERVER = BY_ENV | DEPRECATED_BY_ENV
 CLIENT = {f"ETCDCTL_{name.upper().replace('-', '_')}": flag for name, flag in CLIENT_FLAGS.items()}

@@ -17,7 +17,7 @@ from kvstore.testing.no_proxy import PROXIES, exemptions
 from kvstore.testing.processes import free_ports
 from tests.cli.local_process import local
 from tests.harness.etcdctl import distro_binary
-from tests.jepsen.programs import chaos_here
+from tests.jepsen.commands import chaos_here
 
 NAMES = [*PROXIES, *map(str.upper, PROXIES)]
 LISTS = ("no_proxy", "NO_PROXY", "no_grpc_proxy")

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import ClassVar
 
 import pytest
-
 from jepsen.chaos.cli import summary
+
 from jepsen.chaos.faults import FAULTS
 from jepsen.chaos.faults.base import Done, Fault
 from jepsen.chaos.faults.processes import GRACEFUL

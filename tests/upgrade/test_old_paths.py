@@ -43,7 +43,7 @@ def python(*arguments, **options):
 
 
 @pytest.mark.parametrize("order", ["old first", "new first"])
-@pytest.mark.parametrize("release", ["0.4.0", "0.6.0"])
+@pytest.mark.parametrize("release", ["0.4.0", "0.6.0", "0.7.0"])
 def test_every_module_of_a_release_imports_as_the_moved_one(unpacked, release, order):
     old = sorted({*modules(unpacked(release).tree)} - NOT_IMPORTABLE - REMOVED)
     assert any(map(new_path, old))
@@ -53,7 +53,7 @@ def test_every_module_of_a_release_imports_as_the_moved_one(unpacked, release, o
 
 def test_no_present_module_is_hidden_by_an_old_path():
     assert [name for name in modules(ROOT) if new_path(name)] == []
-    assert set(MOVED.values()) <= set(modules(ROOT))
+    assert set(map(new_path, MOVED)) <= set(modules(ROOT))
 
 
 def test_our_own_code_and_documents_use_no_old_path():
@@ -69,7 +69,7 @@ def test_our_own_code_and_documents_use_no_old_path():
         )
         if path.parent != Path(__file__).parent and path.name != "_old_paths.py"
         for line in path.read_text().splitlines()
-        if "kvstore" in line and old.search(line) and "getLogger(" not in line
+        if ("kvstore" in line or "jepsen" in line) and old.search(line) and "getLogger(" not in line
     ]
     assert found == []
 

@@ -13,16 +13,16 @@ from pathlib import Path
 import pytest
 
 from jepsen import history
-from jepsen.chaos.cli import parser, summary
 from jepsen.chaos.faults import FAULTS
 from jepsen.chaos.runner import HISTORY, Plan, run
+from jepsen.cli.chaos import parser, summary
 from jepsen.commands import end
 from jepsen.history import Op, Outcome
 from jepsen.workloads import WORKLOADS
 from kvstore.testing.recording.records import Fault, Sample, Validity
 from tests.harness.etcdctl import distro_binary
 from tests.jepsen.chaos import mix
-from tests.jepsen.programs import jepsen_here
+from tests.jepsen.commands import jepsen_here
 
 WAIT_S = 1200.0
 """After which the mix hangs; it takes 4 minutes."""

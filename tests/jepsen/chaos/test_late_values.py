@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from tests.jepsen.programs import ENVIRONMENT, chaos
+from tests.jepsen.commands import ENVIRONMENT, chaos
 from tests.kube.control_plane import missing, without_controllers
 from tests.kube.sweeps import ROOT
 

@@ -25,7 +25,7 @@ from kvstore.testing.recording import records
 from kvstore.testing.recording.records import Validity
 from tests.harness.etcdctl import distro_binary
 from tests.harness.linux import only_on_linux
-from tests.jepsen.programs import chaos_here
+from tests.jepsen.commands import chaos_here
 
 pytestmark = pytest.mark.medium
 

@@ -6,10 +6,10 @@ from random import Random
 import pytest
 
 from jepsen.chaos import tuning
-from jepsen.chaos.arguments import parse
 from jepsen.chaos.faults import FAULTS, IN_EVERY_RUN, Fault
 from jepsen.chaos.faults.base import Resource
 from jepsen.chaos.schedule import rounds
+from jepsen.cli.arguments import parse
 
 KINDS = list(FAULTS.values())
 

@@ -19,7 +19,7 @@ from jepsen.chaos.runner import Plan, Result, run
 from jepsen.verdict import Verdict
 from kvstore.testing import Cluster, NotInTime, membership, wait_until
 from kvstore.testing.recording.records import Fault, Validity
-from tests.jepsen.programs import chaos_here
+from tests.jepsen.commands import chaos_here
 
 pytestmark = pytest.mark.medium
 

@@ -7,7 +7,7 @@ import pytest
 from jepsen.chaos.runner import Plan, run
 from jepsen.chaos.server_command import summary
 from kvstore.testing.recording.records import Fault, Validity
-from tests.jepsen.programs import chaos_here
+from tests.jepsen.commands import chaos_here
 
 FILLER = """if True:
     import time

@@ -1,0 +1,169 @@
+"""The options of a test of the server. A test of a program shares most of them."""
+
+from __future__ import annotations
+
+import argparse
+import shlex
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Final
+
+from jepsen.chaos.faults import (
+    ALL_FAULTS,
+    FAULTS,
+    IN_EVERY_RUN,
+    cluster_options,
+)
+from jepsen.options import above_zero, whole
+from jepsen.workloads import WORKLOADS
+from kvstore.testing.faults.catalogue import KINDS
+from kvstore.testing.faults.kind import Requires
+from kvstore.text.spelling import did_you_mean, meant
+
+SIZE: Final = 3
+SECONDS: Final = 60
+KUBERNETES_S: Final = 90
+SERVER_S: Final = 90
+FAULT_S: Final = 2.0
+SERVER_FAULT_S: Final = 1.2
+"""Long enough for an election under the flags of `tuning`."""
+MAX_RATE: Final = 50
+SUM_OF_RATES: Final = 160
+"""The workloads share one process, which this keeps below one core."""
+ONLY_FOR_SERVER: Final = ("workloads", "clients", "rate", "network", "every_fault", "until_failure")
+
+
+def add(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--seconds",
+        type=above_zero,
+        default=SECONDS,
+        help=f"seconds of faults (default {SECONDS}; with --kubernetes, at least {KUBERNETES_S};"
+        f" without a command, {SERVER_S})",
+    )
+    parser.add_argument(
+        "--size", type=whole(1, 9), default=SIZE, help=f"members, 1 to 9 (default {SIZE})"
+    )
+    parser.add_argument("--seed", type=int, help="random seed (default: a new one)")
+    parser.add_argument(
+        "--clients", type=whole(1), default=3, help="clients of each workload (default 3)"
+    )
+    parser.add_argument(
+        "--rate",
+        type=above_zero,
+        help="operations per second and client (default 10; up to 50 with few workloads)",
+    )
+    parser.add_argument(
+        "--fault-seconds",
+        type=above_zero,
+        default=FAULT_S,
+        help=f"mean length of a fault (default {FAULT_S:g}; without a command, {SERVER_FAULT_S:g})",
+    )
+    parser.add_argument(
+        "--pause-seconds",
+        type=above_zero,
+        default=0.5,
+        help="mean pause between faults (default %(default)g)",
+    )
+    parser.add_argument(
+        "--workloads", type=names_among(WORKLOADS), default=tuple(WORKLOADS), help=_known(WORKLOADS)
+    )
+    parser.add_argument(
+        "--faults",
+        type=names_among(ALL_FAULTS),
+        default=tuple(FAULTS),
+        help="only these, comma-separated",
+    )
+    parser.add_argument(
+        "--every-fault",
+        action="store_true",
+        help="without a command, go on until every kind of fault has come",
+    )
+    parser.add_argument(
+        "--until-failure",
+        type=whole(1),
+        nargs="?",
+        const=0,
+        metavar="RUNS",
+        help="without a command, run one seed after another until one is invalid, or RUNS times",
+    )
+    parser.add_argument(
+        "--list-faults", action="store_true", help="print all faults with their effects, and exit"
+    )
+    parser.add_argument(
+        "--network",
+        choices=("proxies", "namespaces"),
+        default="proxies",
+        help="how to break links: proxies on 127.0.0.1 (default), or network namespaces with"
+        " nftables, which need root, drop packets below TCP, and exclude -- COMMAND",
+    )
+    server = parser.add_mutually_exclusive_group()
+    server.add_argument("--binary", help="server to test: any program that takes etcd's flags")
+    server.add_argument(
+        "--mutant", help="test a server broken on purpose (jepsen/results/README.md)"
+    )
+    parser.add_argument(
+        "--flags",
+        type=_words,
+        default=(),
+        help="additional flags for every member: --flags='--max-txn-ops=200 --pre-vote'",
+    )
+    parser.add_argument(
+        "--out", type=Path, help="directory for history, logs and report (default: a new one)"
+    )
+
+
+def complete(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
+    """Fill in the defaults that depend on other options. Exits if options conflict."""
+    options.faults = options.faults or tuple(FAULTS)
+    kinds = [ALL_FAULTS[name] for name in options.faults]
+    for kind in kinds:
+        if kind.name in KINDS and KINDS[kind.name].requires is Requires.PROGRAM:
+            parser.error(f"the fault {kind.name} works only with -- COMMAND")
+    if options.network == "namespaces" and "call_faults" in cluster_options(kinds):
+        parser.error("faults on calls work only with --network=proxies")
+    misled = {workload: kind.name for kind in kinds for workload in kind.misleads}
+    for workload in options.workloads:
+        if workload in misled:
+            parser.error(f"the workload {workload} would blame the server for {misled[workload]}")
+    options.workloads = options.workloads or tuple(w for w in WORKLOADS if w not in misled)
+    options.rate = options.rate or min(MAX_RATE, SUM_OF_RATES / len(options.workloads))
+    choose_times(options, IN_EVERY_RUN, SERVER_S, SERVER_FAULT_S)
+
+
+def choose_times(
+    options: argparse.Namespace, best: Sequence[str], seconds: float, fault_s: float
+) -> None:
+    """Set the default lengths of the run and of a fault, and the faults that must come."""
+    # One fault can take a whole lease, so a fixed time might not suffice for the best ones.
+    open_ended = not options.seconds and not options.named_faults
+    options.owed = [n for n in options.faults if options.every_fault or (open_ended and n in best)]
+    options.has_seconds = bool(options.seconds)
+    options.seconds = options.seconds or seconds
+    options.fault_seconds = options.fault_seconds or fault_s
+
+
+def _known(names: Iterable[str]) -> str:
+    return "comma-separated, from: " + ", ".join(names)
+
+
+def names_among(known: Iterable[str]) -> Callable[[str], tuple[str, ...]]:
+    def parse(text: str) -> tuple[str, ...]:
+        chosen = tuple(text.replace(",", " ").split())
+        if not chosen:
+            raise argparse.ArgumentTypeError("names none")
+        for name in chosen:
+            if name not in known:
+                close = did_you_mean(meant(name, known))
+                listed = "those in --list-faults" if known is ALL_FAULTS else ", ".join(known)
+                raise argparse.ArgumentTypeError(f"{name!r} is not one of {listed}{close}")
+        return chosen
+
+    return parse
+
+
+def _words(text: str) -> tuple[str, ...]:
+    try:
+        return tuple(shlex.split(text))
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(f"{text!r}: {error}") from None

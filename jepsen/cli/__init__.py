@@ -1,0 +1,1 @@
+"""The command ``kvstore chaos``, which tests either the server or a program."""

@@ -1,0 +1,123 @@
+"""Parse the command line of ``kvstore chaos``."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from jepsen.chaos import options as server_options
+from jepsen.chaos.faults import (
+    ALL_FAULTS,
+    FOR_CONTROLLERS,
+    FOR_PROGRAMS,
+    KUBERNETES_MIX,
+    PROGRAM_MIX,
+)
+from jepsen.chaos.server_command import TERMS
+from jepsen.programs import options as program_options
+from jepsen.workloads import WORKLOADS
+from kvstore.cli.parser import Parser
+
+_ABBREVIATED: Final = {
+    "--b": "--binary",
+    "--co": "--copies",
+    "--l": "--loop",
+    "--lo": "--loop",
+    "--pa": "--pause-seconds",
+    "--re": "--restartable",
+    "--sh": "--shrink",
+    "--u": "--user",
+}
+"""A release accepted these, and later options begin with the same letters."""
+_FORMER_DEFAULTS: Final = {"clients": 4, "rate": 50}
+"""A release accepted these values beside a command, where they have no effect."""
+
+
+def _described(kinds: Mapping[str, type]) -> str:
+    """Return each name with the first line of its class's docstring."""
+    return "".join(
+        f"  {name:22} {(kind.__doc__ or '').strip().splitlines()[0]}\n"
+        for name, kind in kinds.items()
+    )
+
+
+def _fault_lists() -> str:
+    mix = {name: FOR_PROGRAMS[name] for name in PROGRAM_MIX}
+    kubernetes = {name: FOR_CONTROLLERS[name] for name in KUBERNETES_MIX}
+    others = {n: kind for n, kind in ALL_FAULTS.items() if n not in mix and n not in kubernetes}
+    return (
+        f"default faults with a command:\n{_described(mix)}\n"
+        f"default faults with --kubernetes:\n{_described(kubernetes)}\n"
+        f"other faults:\n{_described(others)}"
+    )
+
+
+def parser() -> argparse.ArgumentParser:
+    """Return the parser of the command line."""
+    chaos_parser = Parser(
+        prog="kvstore chaos",
+        usage="%(prog)s [options] [-- COMMAND [ARGUMENT ...]]",
+        description="""\
+examples:
+  kvstore chaos
+      test the server itself, in two minutes
+  kvstore chaos -- ./my-test.sh
+      a program that checks its own results, and exits
+  kvstore chaos --strict --supervised --base-port 2379 -- ./my-service
+      a service as it is deployed, judged by its calls
+  kvstore chaos --kubernetes --compare --apply crd.yaml --apply sample.yaml -- ./my-operator
+      a Kubernetes controller
+
+Start a cluster of real processes and inject faults.
+
+With a COMMAND, test that program. It finds the cluster in ETCDCTL_ENDPOINTS, or
+in {endpoints} or {urls} in its arguments, and passes if it exits with 0.
+Checks look for misuse of etcd in its calls; with --strict, their errors fail it.
+Without one, run built-in workloads and check the server's guarantees.
+
+Exit code: 0 valid, 1 invalid, 2 wrong options or no start, 3 unknown.""",
+        epilog=f"without a command, {TERMS}\nworkloads:\n{_described(WORKLOADS)}",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    server_options.add(chaos_parser)
+    program_options.add(chaos_parser.add_argument_group("with a command"))
+    return chaos_parser
+
+
+def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list[str] | None]:
+    """Return the words before ``--``, their options, and the command, if any. Exits if wrong."""
+    chaos_parser, words, command = parser(), list(arguments), None
+    if "--" in words:
+        at = words.index("--")
+        words, command = words[:at], words[at + 1 :]
+    chaos_parser.set_defaults(faults=(), workloads=(), seconds=None, size=None, fault_seconds=None)
+    words = [_unabbreviated(word) for word in words]
+    options, unknown = chaos_parser.parse_known_args(words)
+    if unknown:
+        hint = "" if unknown[0].startswith("-") else "; write -- before a command"
+        if unknown[0] in {*ALL_FAULTS, *WORKLOADS}:
+            hint = "; separate names with commas, and write -- before a command"
+        chaos_parser.error(f"unrecognized arguments: {' '.join(unknown)}{hint}")
+    if options.list_faults:
+        print(_fault_lists(), end="")
+        chaos_parser.exit()
+    for name in program_options.names() if command is None else server_options.ONLY_FOR_SERVER:
+        default = chaos_parser.get_default(name)
+        if getattr(options, name) not in (default, _FORMER_DEFAULTS.get(name, default)):
+            flag = f"--{name.replace('_', '-')}"
+            chaos_parser.error(
+                f"{flag} works only with{'' if command is None else 'out'} -- COMMAND"
+            )
+    options.named_faults = options.faults
+    program_options.check(chaos_parser, options)
+    if command is None:
+        server_options.complete(chaos_parser, options)
+    else:
+        program_options.complete(options)
+    return words, options, command
+
+
+def _unabbreviated(word: str) -> str:
+    flag, equals, value = word.partition("=")
+    return _ABBREVIATED.get(flag, flag) + equals + value

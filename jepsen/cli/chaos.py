@@ -1,0 +1,121 @@
+"""``python -m jepsen chaos`` (also ``kvstore chaos``): inject faults into real processes."""
+
+from __future__ import annotations
+
+import argparse
+import secrets
+import shutil
+import signal
+import sys
+import tempfile
+from collections.abc import Sequence
+from difflib import get_close_matches
+from pathlib import Path
+
+from jepsen.chaos import server_command
+from jepsen.chaos.invocation import REPORT, Invocation, UsageError
+from jepsen.chaos.runner import HISTORY, NotStarted
+from jepsen.chaos.server_command import TERMS, page, summary
+from jepsen.cli.arguments import parse, parser
+from jepsen.mutants.guard import Refused, require_source_checkout
+from jepsen.mutants.launch import program
+from jepsen.mutants.registry import mutants
+from jepsen.programs import command as program_command
+from kvstore.system.stop_signals import stop_signals
+from kvstore.testing import namespaces
+from kvstore.testing.processes import PROGRAM, NotInTime
+from kvstore.testing.recording.file import FILE_NAME
+from kvstore.testing.recording.records import Validity
+
+__all__ = ["EXIT_CODES", "TERMS", "main", "page", "parser", "summary"]
+
+EXIT_CODES = {Validity.VALID: 0, Validity.INVALID: 1, Validity.UNKNOWN: 3}
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run the command and return its exit code."""
+    words, options, command = parse(arguments)
+    options.repeats = options.seed is not None
+    if options.seed is None:
+        options.seed = secrets.randbelow(1_000_000_000)
+    ended_by = signal.SIGINT
+
+    def end(number: int, _: object) -> None:
+        """Stop as after Ctrl-C: write the history, remove members, mounts and proxies."""
+        nonlocal ended_by
+        ended_by = signal.Signals(number)
+        if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # in background jobs of scripts
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+        signal.raise_signal(signal.SIGINT)
+
+    for number in set(stop_signals()) - {signal.SIGINT}:
+        signal.signal(number, end)
+    try:
+        if options.network == "namespaces" and (why := namespaces.missing()):
+            raise UsageError(f"--network=namespaces: {why}")
+        if command is not None:
+            shell = {name: getattr(options, name) for name in ("check", "load", "setup", "ready")}
+            program_command.require_programs(command, **shell)
+        server = _server(options)
+        invocation = Invocation(words, options, server, _directory(options.out), command or ())
+        return EXIT_CODES[(program_command if command else server_command).execute(invocation)]
+    except KeyboardInterrupt as interrupt:
+        sys.stderr.write("; ".join(["\ninterrupted", *interrupt.args]) + "\n")
+        return 128 + ended_by
+    except NotStarted as error:
+        sys.stderr.write(f"the cluster did not start: {error}\n")
+    except NotInTime as error:
+        sys.stderr.write(f"the cluster could not be stopped: {error}\n")
+    except UsageError as error:
+        sys.stderr.write(f"{error}\n")
+    return 2
+
+
+def _server(options: argparse.Namespace) -> tuple[str, ...]:
+    """Return the command that starts a member. Raises UsageError."""
+    if options.mutant:
+        try:
+            return _broken(options.mutant)
+        except Refused as refused:
+            raise UsageError(f"--mutant: {refused}") from None
+    if options.binary and shutil.which(options.binary) is None:
+        raise UsageError(f"--binary: there is no program {options.binary}")
+    return (options.binary,) if options.binary else PROGRAM
+
+
+def _broken(name: str) -> tuple[str, ...]:
+    """Return the program of a mutant. Raises Refused, with similar names for an unknown one."""
+    require_source_checkout()
+    if name not in mutants():
+        close = get_close_matches(name, mutants(), n=5, cutoff=0.4)
+        told = f"; close to it: {', '.join(close)}" if close else ""
+        raise Refused(f"there is no {name!r}{told} (jepsen/results/README.md lists all)")
+    return program(name)
+
+
+def _directory(out: Path | None) -> Path:
+    """Create the directory for a run's files. Raises UsageError."""
+    directory = out or Path(tempfile.mkdtemp(prefix="chaos-"))
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        tempfile.TemporaryFile(dir=directory).close()  # it may exist and be read-only
+    except OSError as error:
+        raise UsageError(f"--out: {error}") from None
+    if (directory / "members").exists():
+        raise UsageError(
+            f"--out: {directory} contains the members of another run: choose another folder"
+        )
+    names: tuple[str, ...] = (
+        HISTORY,
+        REPORT,
+        FILE_NAME,
+        "program.log",
+        "copy-1.log",
+        "check.log",
+        "shrink",
+    )
+    names += ("reference-1", "load.log", "setup.log", "setup-1.log", "ready.log", "ready-1.log")
+    for path in (directory / name for name in names):
+        if path.exists():
+            raise UsageError(f"--out: the run would overwrite {path}: choose another folder")
+    return directory

@@ -1,0 +1,277 @@
+"""Runs the trials of ``kvstore chaos -- COMMAND``, prints the verdict and writes the report."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from jepsen.chaos.invocation import REPORT, Invocation, UsageError
+from jepsen.chaos.progress import LinesOnly, Progress
+from jepsen.programs import notes, shrink, trial
+from jepsen.programs.compare.expected import How
+from jepsen.programs.copies import CannotStart
+from jepsen.programs.options import TIMEOUT_S
+from jepsen.programs.outcome import Outcome, judge
+from jepsen.programs.output import last_lines
+from jepsen.programs.plan import Plan
+from jepsen.programs.processes import CHECK
+from jepsen.programs.references import Comparison
+from jepsen.programs.work import Goal
+from jepsen.report import html
+from kvstore.testing.checks import patience
+from kvstore.testing.checks.verdict import Verdict
+from kvstore.testing.faults.steps import Step, spell
+from kvstore.testing.kube.programs import ControlPlaneError
+from kvstore.testing.recording import file
+from kvstore.testing.recording.records import NS_PER_S, Validity
+from kvstore.testing.report import coverage, program
+from kvstore.testing.report.program_run import ProgramRun, Shrunk, by_anchor
+from kvstore.text.words import printable
+
+LAST_LINES: Final = 10
+MAX_SPELLED: Final = 60
+"""The command that repeats a run with more steps than this has only its seed."""
+OTHER_FAULTS: Final = (
+    "The default faults change between releases. If an earlier one printed this seed, it now means"
+    " other faults."
+)
+_RunTrial = Callable[[Plan, Progress], Outcome]
+
+
+def require_programs(command: Sequence[str], **shell_commands: str | None) -> None:
+    """Raise UsageError if the command, or that of an option, cannot run."""
+    if not command:
+        raise UsageError("there is no command after --")
+    name = command[0]
+    if "{copy}" not in name and shutil.which(name) is None:
+        hint = ""
+        if os.path.isfile(name):
+            hint = f"; run chmod +x {name}" if "/" in name else f"; write ./{name}"
+        elif " " in name or "=" in name:
+            hint = f"; for a shell's syntax, write: -- sh -c {shlex.quote(' '.join(command))}"
+        raise UsageError(f"there is no program {name!r} that can be run{hint}")
+    for option, text in shell_commands.items():
+        if first := re.match(r"\s*([\w./-]+)(\s|$)", text or ""):
+            asked = ["/bin/sh", "-c", 'command -v -- "$0"', first[1]]
+            if subprocess.run(asked, capture_output=True, check=False).returncode:
+                raise UsageError(f"--{option}: there is no program {first[1]!r}")
+
+
+def plan_of(invocation: Invocation) -> Plan:
+    """Return the settings that a command line means."""
+    options = invocation.options
+    return Plan(
+        command=invocation.command,
+        check=options.check or "",
+        load=options.load or "",
+        setup=options.setup or "",
+        ready=options.ready or "",
+        supervised=options.supervised,
+        ports=options.ports,
+        compare=options.compare,
+        ignored=options.ignore or (),
+        shows_values=options.show_values,
+        copies=options.copies,
+        loop=options.loop,
+        kubernetes=options.kubernetes,
+        nodes=options.nodes,
+        manifests=options.apply or (),
+        updates=options.update or (),
+        strict=options.strict,
+        allowed=options.allow or (),
+        patience_s=options.patience or patience.default_s(kubernetes=options.kubernetes),
+        seed=options.seed,
+        faults=options.faults,
+        named_faults=options.named_faults,
+        first=options.first,
+        owed=options.owed,
+        steps=options.steps,
+        seconds=options.seconds,
+        has_seconds=options.has_seconds,
+        fault_s=options.fault_seconds,
+        pause_s=options.pause_seconds,
+        timeout_s=options.timeout or TIMEOUT_S,
+        may_take_s=options.timeout or 0.0,
+        size=options.size,
+        user=options.user or "",
+        cluster={"program": invocation.server, "flags": options.flags, "tls": options.tls},
+        directory=invocation.directory,
+    )
+
+
+def execute(invocation: Invocation) -> Validity:
+    """Raises NotStarted, UsageError, or KeyboardInterrupt with a text that says what was kept."""
+    options, directory = invocation.options, invocation.directory
+    plan = plan_of(invocation)
+    run_trial: _RunTrial = _run
+    if plan.compare and not plan.sweeps:
+        run_trial = Comparison(plan, _run).trial
+    try:
+        with Progress(sys.stdout) as progress:
+            progress.say(f"seed {plan.seed}, in {directory}")
+            if options.repeats and plan.steps is None and not plan.named_faults:
+                progress.say(OTHER_FAULTS)
+            outcome = run_trial(plan, progress)
+            progress.phase("writing the report")
+            verdict, sentence = judge(plan, outcome)
+            run = _report(invocation, plan, outcome, verdict, sentence)
+            _write(invocation, run)
+            _save(run, directory, progress)
+            if options.shrink and run.validity is Validity.INVALID and outcome.hits:
+                progress.say(run.sentence)
+                shrunk = _shrink(invocation, plan, run_trial, outcome, verdict, progress)
+                run = replace(run, shrunk=shrunk, sentence=_with_fewest(run, verdict, shrunk))
+                _write(invocation, run)
+    except (CannotStart, ControlPlaneError) as error:
+        raise UsageError(str(error)) from None
+    except KeyboardInterrupt:
+        raise KeyboardInterrupt(
+            f"all processes have ended, and their logs are in {directory}"
+        ) from None
+    sys.stdout.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]
+    print(_summary(run, outcome, directory / REPORT))
+    return run.validity
+
+
+def _shrink(
+    invocation: Invocation,
+    plan: Plan,
+    run_trial: _RunTrial,
+    first: Outcome,
+    verdict: Verdict,
+    progress: Progress,
+) -> Shrunk:
+    numbers, changes = itertools.count(1), dict[str, object](shrink=None)
+    if plan.strict and not plan.check and not verdict.failed_check:
+        # With fewer faults, a strict run would stop the program before it can fail.
+        plan = replace(plan, may_take_s=max(plan.may_take_s, first.recording.end / NS_PER_S))
+        changes["timeout"] = round(max(plan.may_take_s, plan.timeout_s))
+
+    def fails(steps: Sequence[Step]) -> bool:
+        directory = plan.directory / "shrink" / str(number := next(numbers))
+        directory.mkdir(parents=True, exist_ok=True)
+        names = ", ".join(map(str, steps)) or "no fault"
+        progress.phase(f"shrinking, run {number}: {names}")
+        smaller = replace(plan, steps=steps, directory=directory)
+        outcome = run_trial(smaller, LinesOnly(lambda _: None))
+        again, _ = judge(smaller, outcome)
+        invalid = again.validity is Validity.INVALID
+        progress.say(f"  run {number}: {printable(_problem(again)) if invalid else 'passed'}")
+        if verdict.failed_check:
+            return verdict.failed_check in again.errors
+        return invalid and _how(outcome) == _how(first)
+
+    pointed_to = [found.first.fault for found in verdict.found]
+    suspects = [step for step, fault in first.hits if fault in pointed_to]
+    fewest, failures = shrink.shrink([step for step, _ in first.hits], fails, suspects)
+    command = invocation.repeat(steps=spell(fewest), **changes)
+    return Shrunk([str(step) for step in fewest], failures, shrink.CONFIRMATIONS, command)
+
+
+def _how(outcome: Outcome) -> tuple[bool, ...]:
+    """Tell an exit, a hang and a failed check apart."""
+    return () if outcome.culprit is None else (outcome.culprit.name == CHECK, outcome.hung)
+
+
+def _problem(verdict: Verdict) -> str:
+    if verdict.failed_check in set(How):
+        return "the state differs from that without faults"
+    return verdict.failure or f"the checks found {verdict.failed_check}"
+
+
+def _with_fewest(run: ProgramRun, verdict: Verdict, shrunk: Shrunk) -> str:
+    """Return the verdict with the faults that shrinking has left, if they failed again."""
+    if not shrunk.failures:
+        return run.sentence
+    faults = f"with only {', '.join(shrunk.faults)}" if shrunk.faults else "without any fault"
+    again = f"It failed in {shrunk.failures} of {shrunk.runs} runs {faults}."
+    return printable(f"Invalid: {_problem(verdict)}. {again}")
+
+
+def _run(plan: Plan, progress: Progress, goal: Goal | None = None) -> Outcome:
+    """Run a trial. Then delete the members' data, 65 MB each, and keep their logs."""
+    try:
+        return trial.run(plan, progress, goal)
+    finally:
+        for data in plan.directory.glob("members/*/"):
+            shutil.rmtree(data, ignore_errors=True)
+
+
+def _report(
+    invocation: Invocation, plan: Plan, outcome: Outcome, verdict: Verdict, sentence: str
+) -> ProgramRun:
+    steps = [step for step, _ in outcome.steps]
+    is_drawn = 0 < len(steps) <= MAX_SPELLED and not plan.sweeps
+    drawn = {"steps": spell(steps)} if is_drawn else {}
+    return ProgramRun(
+        recording=outcome.recording,
+        validity=verdict.validity,
+        sentence=printable(sentence, 2000),
+        program=shlex.join(invocation.command),
+        repeat=invocation.repeat(shrink=None, **drawn),
+        found=verdict.found,
+        coverage=outcome.coverage,
+        shows_values=plan.shows_values,
+        notes=notes.of(plan, outcome, verdict),
+        facts=invocation.facts(),
+        left_out=outcome.left_out,
+        explain=lambda name: (outcome.catalogue[name].__doc__ or "").partition("\n")[0],
+    )
+
+
+def _save(run: ProgramRun, directory: Path, progress: Progress) -> None:
+    """A full disk must not cost the verdict."""
+    try:
+        file.save(run.recording, directory)
+    except OSError as error:
+        progress.say(f"{file.FILE_NAME} is not complete: {error}")
+
+
+def _write(invocation: Invocation, run: ProgramRun) -> None:
+    """Write the report, which may be passed on, without the password of --user."""
+    if user := invocation.options.user:
+        hidden = f"{user.partition(':')[0]}:PASSWORD"
+
+        def hide(command: str) -> str:
+            return shlex.join(word.replace(user, hidden) for word in shlex.split(command))
+
+        shrunk = run.shrunk and replace(run.shrunk, command=hide(run.shrunk.command))
+        run = replace(run, program=hide(run.program), repeat=hide(run.repeat), shrunk=shrunk)
+    html.write(invocation.directory / REPORT, program.render(run))
+
+
+def _summary(run: ProgramRun, outcome: Outcome, report: Path) -> str:
+    lines = [""]
+    if (copy := outcome.culprit) and copy.output:
+        lines.append(f"last lines of {copy.log}:")
+        last = last_lines(copy.output, LAST_LINES)
+        lines += [*(f"  {printable(line, 300)}" for line in last), ""]
+    if run.coverage:
+        lines += [*coverage.lines(run.coverage), ""]
+    for anchor, found in by_anchor(run.found).items():
+        lines += [
+            printable(str(found)),
+            f"  calls: {report}#{anchor}",
+            f"  fix: {found.advice}",
+        ]
+    lines += [
+        *[""] * bool(run.found),
+        run.sentence,
+        *map(printable, run.notes),
+        f"report: {report}",
+        f"repeat: {run.repeat}",
+    ]
+    if (shrunk := run.shrunk) is not None:
+        faults = ", ".join(shrunk.faults) or "none, so the program fails without faults too"
+        lines.append(f"fewest faults: {faults}; failed in {shrunk.failures} of {shrunk.runs} runs")
+        lines.append(f"repeat those: {shrunk.command}")
+    return "\n".join(lines)

@@ -1,0 +1,326 @@
+"""Puts the differences of a run into words, each with a guess at the request that led there."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from jepsen.programs.compare.expected import Difference, How, values_at
+from jepsen.programs.compare.state import Entry, Path
+from kvstore.testing.checks.finding import Finding, Found, Level
+from kvstore.testing.checks.run import when
+from kvstore.testing.kube.programs import APISERVER
+from kvstore.testing.recording import causes, requests
+from kvstore.testing.recording.calls import OK, VERBS, WAITING, WRITE_VERBS, Action, Call
+from kvstore.testing.recording.key_history import KeyHistory, Version
+from kvstore.testing.recording.records import NS_PER_S, Fault
+from kvstore.testing.recording.run import Change, Recording, Role
+from kvstore.testing.report.sentences import asked
+from kvstore.text.kube.objects import FIXED_WORDS, decode
+from kvstore.text.words import count, printable
+
+ADVICE: Final = {
+    How.MISSING: "Repeat a write that has failed, and record that work is done only after it is.",
+    How.LEFT_OVER: (
+        "Give what you create a name that a retry finds again, and repeat a failed cleanup."
+    ),
+    How.DIFFERENT: (
+        "Repeat work that has failed, and make it safe to do twice. If this may differ after"
+        " faults, name it with `--ignore`."
+    ),
+}
+GUESS: Final = "That cause is a guess."
+MAX_LISTED: Final = 5
+_ALWAYS_RANDOM: Final = (".uid", ".name")
+"""The ends of the fields that tell objects apart, which nobody expects to be compared."""
+_MAX_VALUE: Final = 100
+_MAX_EXPLAINED: Final = 50
+"""The differences of one kind among which the best example is sought."""
+_PLAIN: Final = re.compile(rf'[^"[{{].*|"({"|".join(FIXED_WORDS)})"')
+"""A field's value, in JSON, that is not free text."""
+
+
+class _Trouble(NamedTuple):
+    """A call of the program that has failed because of a fault."""
+
+    who: str
+    call: Call
+    fault: Fault
+
+
+class _Cause(NamedTuple):
+    time: int
+    text: str = ""
+    fault: Fault | None = None
+    trouble: _Trouble | None = None
+
+
+def found(
+    differences: Sequence[Difference],
+    recording: Recording,
+    history: KeyHistory,
+    *,
+    shows_values: bool = False,
+) -> list[Found]:
+    """Return the findings, one for each way to differ."""
+    explainer, results = _Explainer(recording, history), []
+    for how in How:
+        if same := [each for each in differences if each.how is how]:
+            findings = (explainer.finding(each, shows_values) for each in same[:_MAX_EXPLAINED])
+            best = min(findings, key=lambda each: (not each.telling, each.time))
+            results.append(Found(how, ADVICE[how], best, len(same)))
+    return results
+
+
+def words(difference: Difference, *, shows_values: bool = False) -> str:
+    """Return a clause that says how a run differs."""
+    expected, actual, name = difference.expected, difference.actual, difference.name
+    entry = (actual or expected)[-1]
+    if difference.how is not How.DIFFERENT:
+        if entry.kind and actual[1:] and not expected:
+            return f"the {entry.title} and {len(actual) - 1:,} more of its kind are left over"
+        if (expected and actual) or len(expected) + len(actual) > 1:
+            is_named = entry.kind and "*" not in name.text
+            named = entry.title if is_named else f"{entry.kind or 'key'} {name.text}"
+            return f"the {named} exists {count(len(actual), 'time')} instead of {len(expected):,}"
+        if not actual and "*" in name.text:  # its name in the reference means nothing here
+            return f"the {entry.kind or 'key'} {name.text} is missing"
+        return f"the {entry.title} is {'left over' if actual else 'missing'}"
+    field = "".join(difference.path)
+    subject = f"{field} of the {entry.title}" if field else f"the {entry.title}"
+    if difference.source:
+        return f"{subject} lacks the value of {difference.source}, which it has without faults"
+    if difference.is_replaced:
+        return f"{subject} was replaced, but keeps its first value without faults"
+    old, new = (values_at(each, difference.path) for each in (expected, actual))
+    has_free_text = entry.kind and not all(map(_PLAIN.fullmatch, [*old, *new]))
+    if entry.is_secret or (has_free_text and not shows_values):
+        return f"{subject} is {'absent' if not new else 'different' if old else 'new'}"
+    return f"{subject} is {_listed(new)} instead of {_listed(old)}"
+
+
+def _listed(values: Sequence[str]) -> str:
+    return printable(", ".join(values), _MAX_VALUE) if values else "absent"
+
+
+def sentence(clause: str) -> str:
+    """Return a result of `words` as a sentence."""
+    return f"T{clause[1:]}." if clause.startswith("the ") else f"The field {clause}."
+
+
+def left_out(
+    fields: Iterable[tuple[str, Path]], unused: Iterable[str], conditions: Iterable[str] = ()
+) -> Iterator[str]:
+    """Yield sentences on random fields, Unknown conditions, and unused patterns of --ignore."""
+    random = sorted(
+        f"{kind} {''.join(path)}".strip()
+        for kind, path in fields
+        if not "".join(path).startswith(".metadata") or path[-1] not in _ALWAYS_RANDOM
+    )
+    if random:
+        yield f"Not compared, since it is random: {first_few(random)}."
+    if unknown := sorted(conditions):
+        yield f"Not compared, since it stays Unknown without faults: {first_few(unknown)}."
+    for pattern in sorted(unused):
+        yield (
+            f"--ignore {shlex.quote(pattern)} has matched nothing; write a whole name, with * for"
+            " any text, or a field with its first dot."
+        )
+
+
+def first_few(names: Sequence[str]) -> str:
+    """Return a list in words."""
+    more = f" and {len(names) - MAX_LISTED:,} more" * (len(names) > MAX_LISTED)
+    return ", ".join(names[:MAX_LISTED]) + more
+
+
+class _Explainer:
+    def __init__(self, recording: Recording, history: KeyHistory) -> None:
+        self._recording, self._history = recording, history
+        self._faults = [fault for fault in recording.faults if fault.effect]
+        self._troubles = _troubles(recording)
+        calls = (c for each in recording.processes if each.role is Role.PROGRAM for c in each.calls)
+        self._accepted = [call for call in calls if call.method in WRITE_VERBS and call.code == OK]
+        self._applied = {write.call for write in history.unanswered}
+        self._inputs = _inputs(recording, history)
+        self._inputs_by_name: dict[str, bytes | None] = {}
+
+    def finding(self, difference: Difference, shows_values: bool) -> Finding:
+        entry = (difference.actual or difference.expected)[-1]
+        cause = (self._of_object if entry.kind else self._of_key)(difference, entry)
+        why = f" {cause.text} {GUESS}" if cause.fault else f" {cause.text}"
+        trouble = cause.trouble
+        return Finding(
+            level=Level.ERROR,
+            who=trouble.who if trouble else self._recording.processes[0].name,
+            time=cause.time,
+            certain_at=self._recording.end,
+            text=sentence(words(difference, shows_values=shows_values)) + why,
+            calls=[trouble.call] if trouble else (),
+            keys=[each.key for each in difference.actual or difference.expected],
+            fault=cause.fault,
+            telling=trouble is not None,
+        )
+
+    def _of_key(self, difference: Difference, entry: Entry) -> _Cause:
+        keys = {each.key for each in (*difference.expected, *difference.actual)}
+        on_keys = [each for each in self._troubles if _writes(each.call, keys)]
+        if not on_keys and "*" in difference.name.text:  # a failed write had a name of its own
+            shape = re.compile(".*".join(map(re.escape, difference.name.text.split("*"))).encode())
+            on_keys = [t for t in self._troubles if any(map(shape.fullmatch, _written(t.call)))]
+        expected, actual = (
+            sum(e.writes for e in g) for g in (difference.expected, difference.actual)
+        )
+        # Too many writes point to one that was applied after all, and too few to one that was not.
+        fitting = [each for each in on_keys if (each.call in self._applied) == (actual > expected)]
+        if suspects := fitting or on_keys:
+            return self._blame(suspects[0])
+        return self._at_last_write(entry)
+
+    def _of_object(self, difference: Difference, entry: Entry) -> _Cause:
+        source = self._input_of(entry.name.rpartition("/")[2], *entry.mentions)
+        versions = self._history.versions[source] if source else []
+        deletion = _deletion(versions)
+        is_duplicate = difference.how is How.LEFT_OVER and bool(difference.expected)
+        # A leak comes from the cleanup, and a duplicate from what came before it was made.
+        since = deletion.time if deletion and not is_duplicate else 0
+        is_last_write = is_duplicate or difference.is_replaced
+        until = self._at_last_write(entry).time if is_last_write else self._recording.end
+        during = [each for each in self._troubles if since <= each.call.start <= until]
+        during = [each for each in during if not self._was_throttled(each.call)]
+        own = [each for each in during if _is_on(each.call, entry)]
+        related = [t for t in during if source and self._input_of(_name(t.call)) == source]
+        suspects = (own if difference.how is not How.DIFFERENT else None) or related or own
+        if suspects and not difference.is_replaced:
+            # Work that has stopped is explained by its last error. If it went on, a retry has
+            # skipped something, and the later errors have come too late to be the cause.
+            last = suspects[-1].call
+            later = (call for call in self._accepted if call.start > last.end)
+            went_on = suspects is related and any(self._input_of(_name(c)) == source for c in later)
+            return self._blame(suspects[0 if went_on and not is_last_write else -1])
+        if is_last_write or not versions:
+            return self._at_last_write(entry)
+        change, verb = (deletion, "deleted") if deletion else (versions[0].change, "created")
+        fault = self._fault_before(change.time)
+        title = (versions[0].change.value or "").strip("()")
+        return _Cause(change.time, f"The {title} was {verb} {when(change.time, fault)}.", fault)
+
+    def _was_throttled(self, call: Call) -> bool:
+        """client-go repeats a request after 429, so its caller never sees that error."""
+        same = (
+            each for each in self._accepted if (each.method, each.key) == (call.method, call.key)
+        )
+        return call.code.startswith("429") and any(each.start > call.end for each in same)
+
+    def _blame(self, trouble: _Trouble) -> _Cause:
+        who, call, fault = trouble
+        applied = ", but was applied" * bool(call.revision or call in self._applied)
+        text = (
+            f"At {call.start / NS_PER_S:.1f} s, {_request(call)} of {_in_a_sentence(who)} ended"
+            f" with {call.code}{applied}, after {causes.name(fault)}."
+        )
+        return _Cause(call.start, text, fault, trouble)
+
+    def _at_last_write(self, entry: Entry) -> _Cause:
+        if not (versions := self._history.versions.get(entry.key)):
+            return _Cause(self._recording.end, "No call that a fault made fail had written it.")
+        last = versions[-1]
+        fault = self._fault_before(last.change.time)
+        by = ""
+        if last.call and last.writer != APISERVER:
+            by = f" by {_request(last.call)} of {_in_a_sentence(last.writer)}"
+        verb = "deleted" if last.change.value is None else "last written"
+        return _Cause(
+            last.change.time, f"It was {verb}{by} {when(last.change.time, fault)}.", fault
+        )
+
+    def _fault_before(self, time: int) -> Fault | None:
+        return next((fault for fault in reversed(self._faults) if fault.start <= time), None)
+
+    def _input_of(self, *names: str) -> bytes | None:
+        """Return the key of the input after which an object is named, such as its owner's."""
+        keys = filter(None, map(self._input_in, names))
+        return max(keys, key=lambda key: len(key.rpartition(b"/")[2]), default=None)
+
+    def _input_in(self, name: str) -> bytes | None:
+        if name not in self._inputs_by_name:
+            words_ = re.split(r"(?<=[^\W_])(?=[\W_])|(?<=[\W_])(?=[^\W_])", name)
+            ends = range(1, len(words_) + 1)
+            parts = ("".join(words_[start:end]) for end in ends for start in range(end))
+            longest = max((part for part in parts if part in self._inputs), key=len, default="")
+            self._inputs_by_name[name] = self._inputs.get(longest)
+        return self._inputs_by_name[name]
+
+
+def _troubles(recording: Recording) -> list[_Trouble]:
+    """Return them oldest first."""
+    of_calls = causes.Causes(recording)
+    copies = [each for each in recording.processes if each.role in (Role.PROGRAM, Role.SHARED)]
+    failed = (
+        (copy.name, call)
+        for copy in copies
+        for call in copy.calls
+        if call.failed and call.method not in WAITING and not call.rejected
+    )
+    explained = ((who, call, of_calls.of_call(call, call.end)) for who, call in failed)
+    troubles = [_Trouble(who, call, fault) for who, call, fault in explained if fault]
+    return sorted(troubles, key=lambda each: each.call.start)
+
+
+def _inputs(recording: Recording, history: KeyHistory) -> dict[str, bytes]:
+    """Return the keys of the objects that the program has not created, by name."""
+    copies = {each.name: each for each in recording.processes if each.role is Role.PROGRAM}
+    calls = (call for copy in copies.values() for call in copy.calls if call.method == "create")
+    created = {requests.parse("GET", call.key.decode()).span.key for call in calls}
+    by_name = defaultdict(list)
+    for key, versions in history.versions.items():
+        if key not in created and versions[0].writer not in copies and versions[0].change.stored:
+            by_name[key.rpartition(b"/")[2].decode(errors="replace")].append(key)
+    return {name: keys[0] for name, keys in by_name.items()}  # the oldest; it may have namesakes
+
+
+def _deletion(versions: Sequence[Version]) -> Change | None:
+    """Return the event with which the deletion of an object began, if it has not come back."""
+    began = None
+    for change in (each.change for each in reversed(versions)):
+        stored = decode(change.key, change.stored)
+        metadata = stored.fields.get("metadata", {}) if stored and stored.fields else {}
+        if change.value is not None and not metadata.get("deletionTimestamp"):
+            break
+        began = change
+    return began
+
+
+def _name(call: Call) -> str:
+    return requests.parse("GET", call.key.decode()).name if call.method in VERBS else ""
+
+
+def _is_on(call: Call, entry: Entry) -> bool:
+    """Return whether a request writes an object, or another with the same generated name."""
+    if call.method not in WRITE_VERBS:
+        return False
+    key = requests.parse("GET", call.key.decode()).span.key
+    prefix = entry.key.rpartition(b"/")[0] + b"/" + entry.name.rpartition("/")[2].encode()
+    return key.startswith(prefix[:-1]) if prefix.endswith(b"*") else key == entry.key
+
+
+def _written(call: Call) -> list[bytes]:
+    return [each.key for each in call.operations(all_branches=True) if each.action is Action.PUT]
+
+
+def _writes(call: Call, keys: Collection[bytes]) -> bool:
+    writes = (
+        o for o in call.operations(all_branches=True) if o.action in (Action.PUT, Action.DELETE)
+    )
+    return any(write.span.covers(key) for write in writes for key in keys)
+
+
+def _request(call: Call) -> str:
+    return f"{call.method} {printable(asked(call), 200)}"
+
+
+def _in_a_sentence(who: str) -> str:
+    return who if " " in who else f"the {who}"

@@ -1,0 +1,127 @@
+"""Reads a trial's state again and again, until it has stopped changing."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final
+
+from jepsen.programs.compare.state import BOOKKEEPING, Reader, State
+from jepsen.programs.plan import Plan
+from kvstore.client import ClientError
+from kvstore.pb.kv_pb2 import KeyValue
+from kvstore.testing import Cluster
+from kvstore.testing.kube import faults
+from kvstore.testing.kube.control_plane import NODES, ControlPlane
+from kvstore.testing.recording.run import Change
+
+QUIET_S: Final = 5.0
+KUBERNETES_QUIET_S: Final = 12.0
+"""A state that has not changed for so long is at rest. Controllers often look again after 10 s."""
+_READ_EVERY_S: Final = 0.5
+_OF_KUBE_APISERVER: Final = tuple(
+    f"api-priority-and-fairness-config-{role}-v1" for role in ("producer", "consumer")
+)
+"""The field managers that it has beside its own name."""
+_PAGE: Final = 500
+
+
+class Restless(Exception):
+    """The state could not be read, or kept changing. The text is a clause.
+
+    Attributes:
+        state: the last one, if any.
+    """
+
+    def __init__(self, text: str, state: State | None = None) -> None:
+        super().__init__(text)
+        self.state = state
+
+
+class Convergence:
+    """The states of one trial."""
+
+    def __init__(
+        self,
+        plan: Plan,
+        cluster: Cluster,
+        plane: ControlPlane | None,
+        deleted: Iterable[bytes] = (),
+    ) -> None:
+        """`deleted` are the prefixes under which the program has deleted objects in other runs."""
+        self._plan, self._cluster, self._plane, self._deleted = plan, cluster, plane, set(deleted)
+        managers = (
+            ("kubelet" if name == NODES else name for name in plane._components) if plane else ()
+        )
+        self._reader = Reader(plan.ignored, {*managers, *_OF_KUBE_APISERVER})
+        self.has_news = False
+        self.quiet_s = min(KUBERNETES_QUIET_S if plane else QUIET_S, plan.patience_s)
+
+    def change(self, change: Change) -> None:
+        """Take an event of the store."""
+        self._reader.change(change)
+        self.has_news |= not change.key.startswith(BOOKKEEPING) and not change.lease
+
+    async def at_rest(
+        self,
+        rest_s: Callable[[State], float],
+        is_over: Callable[[], Awaitable[bool]],
+        limit_s: float,
+    ) -> State:
+        """Return the last state. Raises Restless after `limit_s`.
+
+        Args:
+            rest_s: returns how long a state must last. Rest is not convergence, as a client may be
+                backing off, so infinity waits out the plan's patience.
+            is_over: returns whether nothing can change the state any more, or nobody needs it.
+        """
+        began = changed = time.monotonic()
+        state, needed_s, why = None, 0.0, "the cluster's keys could not be read"
+        while (now := time.monotonic()) < began + limit_s:
+            has_had_time = now >= max(began + self._plan.patience_s, changed + self.quiet_s)
+            was_over, is_due = await is_over(), has_had_time or now >= changed + needed_s
+            # The store's events can come late, so only a read can end the wait.
+            needs_read = self.has_news or is_due or was_over
+            if needs_read and (latest := await self.read()) is not None:
+                if was_over or (is_due and latest == state):
+                    return latest
+                if latest != state:
+                    why = last_change(state, latest, limit_s) if state else why
+                    state, changed = latest, now
+                    needed_s = await asyncio.to_thread(rest_s, latest)
+            await asyncio.sleep(_READ_EVERY_S)
+        raise Restless(why, state)
+
+    async def read(self) -> State | None:
+        """Return the present state, or None if no member answers."""
+        self.has_news = False
+        cluster, pairs = self._cluster, list[KeyValue]()
+        endpoints = [cluster.members[number].own_endpoint for number in cluster.numbers]
+        key, revision, more = b"\0", 0, True
+        try:
+            async with cluster.async_client(endpoints=endpoints) as client:
+                while more:
+                    page = await client.get(key, range_end=b"\0", limit=_PAGE, revision=revision)
+                    pairs += page.kvs
+                    revision, more = revision or page.header.revision, page.more
+                    key = pairs[-1].key + b"\0" if more else key
+        except ClientError:
+            return None
+        self._deleted |= faults.proxy(self._plane).deleted() if self._plane else set()
+        return await asyncio.to_thread(self._reader.state, pairs, tuple(self._deleted))
+
+
+def last_change(earlier: State, later: State, limit_s: float) -> str:
+    """Name something that has changed, as --ignore takes it."""
+    old, new = ({each.key: each for each in state.entries} for state in (earlier, later))
+    key = min(key for key in old.keys() | new.keys() if old.get(key) != new.get(key))
+    what = f"the {(new.get(key) or old[key]).title}"
+    if key in old and key in new:
+        paths = old[key].fields.keys() | new[key].fields.keys()
+        changed = (p for p in paths if old[key].fields.get(p) != new[key].fields.get(p))
+        what = f"{field} of {what}" if (field := "".join(min(changed, default=()))) else what
+    return (
+        f"{what} still changed {limit_s:.0f} s after the work had ended; name it with --ignore, or"
+        " raise --timeout"
+    )

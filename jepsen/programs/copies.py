@@ -1,0 +1,179 @@
+"""A running copy of the user's program, or of the check: its output, its exits and its end."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import signal
+import socket
+import subprocess
+import sys
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from jepsen.programs.output import Panics
+from kvstore.testing.recording.run import Exit, Line
+
+MAX_LINES: Final = 100_000
+"""The newest lines of each process stay in memory, for the report."""
+LINE_BYTES: Final = 4096
+"""Longer lines are cut there, but not in the log file."""
+LOG_BYTES: Final = 100 * 1024 * 1024
+"""Output after this is not written to the log file."""
+MAX_NOT_FOUND: Final = 20
+"""A program that has not called yet, and whose shell has missed a command so often, never will."""
+_NOT_FOUND: Final = re.compile(rb"(?:\d|sh): (\S+): (?:command )?not found$")
+"""A shell puts its name or a line's number first. A server's "error: not found" must not match."""
+_LINES_AT_ONCE: Final = 2000
+"""Only the last lines of one read are kept, so that a flood cannot delay the faults."""
+_DRAIN_S: Final = 1.0
+_SUPERVISOR: Final = (sys.executable, "-P", "-m", "jepsen.programs.supervisor")
+
+
+class CannotStart(Exception):
+    """The system refused to run a command. The text says why."""
+
+
+class Copy:
+    """One command over all its starts.
+
+    Attributes:
+        lines: how many it has written, including those that `output` has dropped.
+        panics: those in all of these lines.
+        crashed: a fault has killed its present or last start.
+        pid: that of the process whose descendants are its own, or 0.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        command: Sequence[str],
+        environment: Mapping[str, str],
+        log: Path,
+        now: Callable[[], int],
+    ) -> None:
+        self.name, self.log = name, log
+        self.output: deque[Line] = deque(maxlen=MAX_LINES)
+        self.exits: list[Exit] = []
+        self.panics = Panics()
+        self.lines = self.logged_bytes = self.pid = 0
+        self.running = self.crashed = False
+        self._command, self._environment, self._now = command, environment, now
+        self._control: socket.socket | None = None
+        self._pipes: _Pipes | None = None
+
+    async def run(self) -> int:
+        """Start the command and return its exit code. Its daemons live until `stop`.
+
+        Raises CannotStart.
+        """
+        await self.stop()
+        loop = asyncio.get_running_loop()
+        control, theirs = socket.socketpair()
+        control.setblocking(False)
+        self._control, self.running, self.crashed = control, True, False
+        try:
+            with theirs:
+                process, self._pipes = await loop.subprocess_exec(
+                    lambda: _Pipes(self),
+                    *_SUPERVISOR,
+                    *self._command,
+                    stdin=theirs.fileno(),
+                    stdout=subprocess.PIPE,
+                    stderr=subprocess.PIPE,
+                    env=self._environment,
+                    start_new_session=True,  # Ctrl-C reaches only us
+                )
+            self.pid = process.get_pid()
+            kind, _, rest = (await loop.sock_recv(control, 1024)).decode().strip().partition(" ")
+        except OSError as error:
+            raise CannotStart(f"cannot run {self._command[0]}: {error}") from None
+        finally:
+            self.running = False
+        if kind != "exit":
+            hint = "; a script needs a #! line" if "format" in rest else ""
+            raise CannotStart(f"cannot run {self._command[0]}: {rest or 'it was killed'}{hint}")
+        code = int(rest)
+        self.crashed &= code in (-signal.SIGKILL, 128 + signal.SIGKILL)
+        text = "was killed by kill-copy" if self.crashed else _ending(code)
+        self.exits.append(Exit(self._now(), text, failed=code != 0 and not self.crashed))
+        return code
+
+    def signal(self, number: signal.Signals) -> None:
+        """Send a signal to the command and its descendants. Any thread may call this."""
+        with contextlib.suppress(OSError):
+            if (control := self._control) is not None:
+                control.send(bytes([number]))
+
+    def crash(self) -> None:
+        """Kill the command and its descendants as a fault. Any thread may call this."""
+        self.crashed = True
+        self.signal(signal.SIGSTOP)  # or a shell could go on while its children are killed
+        self.signal(signal.SIGKILL)
+
+    async def stop(self) -> None:
+        """End the command and all that it has started. `run` must not be in progress."""
+        if self._control is not None:
+            self._control.close()
+            self._control = None
+        if self._pipes is not None:
+            await self._pipes.close()
+            self._pipes, self.pid = None, 0
+
+    def not_found(self) -> list[bytes]:
+        """Return the commands that its shell has missed in its last lines."""
+        output = self.output
+        last = (output[-n].text for n in range(min(len(output), 5 * MAX_NOT_FOUND), 0, -1))
+        found = (_NOT_FOUND.search(line[-200:]) for line in last if isinstance(line, bytes))
+        return [each[1] for each in found if each]
+
+    def write(self, data: bytes, lines: Sequence[bytes], *, stderr: bool) -> None:
+        """Record output, and the lines that it completes."""
+        if self.logged_bytes < LOG_BYTES:
+            with contextlib.suppress(OSError), self.log.open("ab") as log:
+                log.write(data)
+        self.logged_bytes += len(data)
+        self.lines += len(lines)
+        now = self._now()
+        self.panics.read(lines, now)
+        self.output.extend(Line(now, line[:LINE_BYTES], stderr) for line in lines[-_LINES_AT_ONCE:])
+
+
+class _Pipes(asyncio.SubprocessProtocol):
+    def __init__(self, copy: Copy) -> None:
+        self._copy = copy
+        self._unfinished = {1: b"", 2: b""}
+        self._exited, self._drained = asyncio.Event(), asyncio.Event()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = transport
+
+    def pipe_data_received(self, fd: int, data: bytes) -> None:
+        *lines, rest = (self._unfinished[fd] + data).split(b"\n")
+        self._unfinished[fd] = rest[:LINE_BYTES]
+        self._copy.write(data, lines, stderr=fd == 2)
+
+    def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:
+        if rest := self._unfinished.pop(fd):
+            self._copy.write(b"", [rest], stderr=fd == 2)
+
+    def process_exited(self) -> None:
+        self._exited.set()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._drained.set()
+
+    async def close(self) -> None:
+        await self._exited.wait()
+        with contextlib.suppress(TimeoutError):  # a daemon that escaped may hold the pipes
+            await asyncio.wait_for(self._drained.wait(), _DRAIN_S)
+        self._transport.close()
+
+
+def _ending(code: int) -> str:
+    if code >= 0:
+        return f"exited with code {code}"
+    return f"was killed by signal {-code} ({signal.strsignal(-code)})"

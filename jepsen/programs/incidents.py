@@ -1,0 +1,68 @@
+"""Judges a strict run between its faults.
+
+While a process has an incident to answer, the next fault waits. It could make the process start
+afresh, which hides the bug, or keep a correct process from answering.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Callable
+from typing import Final
+
+from jepsen.chaos.progress import Progress
+from jepsen.programs.plan import Plan
+from kvstore.testing.checks import calm
+from kvstore.testing.checks.verdict import Verdict, judge
+from kvstore.testing.recording.run import Recording
+
+_LOOK_S: Final = 0.25
+_REST: Final = 4
+"""Judging slows the proxy down, so it rests for so many times as long as it took."""
+
+
+class Incidents:
+    """The checks of one trial.
+
+    Attributes:
+        failed: the recording in which an error was first certain. A later one could differ.
+        last: the latest verdict between two faults.
+    """
+
+    def __init__(self, plan: Plan, recording: Callable[[], Recording], over: asyncio.Event) -> None:
+        self._plan, self._recording, self._over = plan, recording, over
+        self._rested_at = 0.0
+        self.failed: Recording | None = None
+        self.last: Verdict | None = None
+
+    def judge(self) -> Verdict:
+        """Judge the run so far. Call it in a thread of its own."""
+        plan, began, recording = self._plan, time.monotonic(), self._recording()
+        verdict = judge(
+            recording, strict=plan.strict, allowed=plan.allowed, patience_s=plan.patience_s
+        )
+        if verdict.failed_check:
+            self.failed = recording
+        self._rested_at = time.monotonic() + _REST * (time.monotonic() - began)
+        return verdict
+
+    async def await_answers(self, progress: Progress) -> None:
+        """Wait while an incident is open, and end the run at an error."""
+        began = time.monotonic()
+        if not self._plan.strict or began < self._rested_at:
+            return
+        # Kubernetes' patience is most of a run, so there the faults go on meanwhile.
+        longest_s = 0 if self._plan.kubernetes else calm.longest_wait_s(self._plan.patience_s)
+        while not self._over.is_set():
+            self.last = verdict = await asyncio.to_thread(self.judge)
+            if self.failed:
+                self._over.set()
+            elif not verdict.awaits_answer or time.monotonic() > began + longest_s:
+                break
+            progress.fault("waiting for the program to answer the last fault")
+            with contextlib.suppress(TimeoutError):
+                rest_s = max(_LOOK_S, self._rested_at - time.monotonic())
+                await asyncio.wait_for(self._over.wait(), rest_s)
+        progress.fault("")

@@ -1,0 +1,220 @@
+"""Injects the steps of one trial, as far as the program can feel them and time allows."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from random import Random
+from typing import Final
+
+from jepsen.chaos.faults import Fault
+from jepsen.chaos.faults.apiserver import RestartApiserver
+from jepsen.chaos.faults.catalogue import Scripted, kind_of
+from jepsen.chaos.nemesis import Nemesis
+from jepsen.chaos.progress import Progress
+from jepsen.programs import habits, schedule
+from jepsen.programs.outcome import Outcome
+from jepsen.programs.plan import Plan
+from jepsen.programs.schedule import Timed
+from kvstore.testing import Cluster
+from kvstore.testing.calls.activity import Activity, Need
+from kvstore.testing.faults import steps
+from kvstore.testing.faults.backend import Copy
+from kvstore.testing.faults.kind import Kind
+from kvstore.testing.faults.settling import Settling
+from kvstore.testing.kube import faults as request_faults
+from kvstore.testing.kube.control_plane import ControlPlane
+
+CLOSING_SHARE: Final = 0.25
+"""Most of the time that is kept for the closing faults."""
+_POLL_S: Final = 0.1
+
+
+class Injector:
+    """Fills in the outcome's `steps` and `unfelt`. It stops when the nemesis does."""
+
+    def __init__(
+        self,
+        plan: Plan,
+        cluster: Cluster,
+        plane: ControlPlane | None,
+        nemesis: Nemesis,
+        activity: Activity,
+        copies: Callable[[], Sequence[Copy]],
+        outcome: Outcome,
+    ) -> None:
+        self._plan, self._cluster, self._plane, self._nemesis = plan, cluster, plane, nemesis
+        self._activity, self._copies, self._outcome = activity, copies, outcome
+        self._end = 0.0
+        self._met: Mapping[Need, int] | None = None
+        """In a strict run on etcd, when the program has last met each need of its own accord."""
+        self._missed: dict[Need, int] = {}
+        """When a fault last ended that had waited for each in vain."""
+        self._settling = Settling(request_faults.proxy(plane), activity) if plane else None
+        self._closing_due: float | None = None
+        """When the last of the other faults ended, on the monotonic clock."""
+
+    def learn(self, met: Mapping[Need, int]) -> None:
+        """Take the program's habits, so that the next faults suit them."""
+        self._met = met
+
+    async def run(
+        self, end: float, progress: Progress, ready: Callable[[], Awaitable[float]]
+    ) -> None:
+        """Inject faults until a time on the monotonic clock, or the steps that the plan names.
+
+        Args:
+            ready: waits until the program can take the next fault, and returns the seconds by
+                which that puts the end off.
+        """
+        plan, over, catalogue = self._plan, self._nemesis.stop, self._plan.catalogue
+        progress.phase("injecting faults", None if plan.steps else plan.seconds or None)
+        self._end, latest_end = end, end + plan.seconds
+        names = [k.name for k in self._nemesis.available(catalogue[n] for n in plan.faults)]
+        endless = schedule.steps(
+            plan.seed, names, plan.fault_s, plan.pause_s, catalogue, plan.first
+        )
+        if plan.steps is None:
+            timed: Iterator[Timed] = self._until_the_end(endless, names)
+        else:
+            chosen = schedule.chosen(endless, plan.steps)
+            if not all(step.name for step in plan.steps):
+                progress.say(steps.unnamed_note(each.step for each in chosen))
+            unchecked = dict.fromkeys(each.name for each in chosen if each.name not in plan.faults)
+            self._nemesis.available(catalogue[name] for name in unchecked)
+            timed = self._repeat([s for s in chosen if s.name not in self._nemesis.left_out])
+        paused = False
+        for each in timed:
+            if not paused:
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(over.wait(), each.pause_s)
+                later_s = min(await ready(), latest_end - self._end)
+                self._end += later_s
+                progress.extend(later_s)
+            if self._closing_due is not None:
+                await self.settle(self._closing_due, progress)
+            if over.is_set():
+                self._outcome.unspent_s = self._unspent_s(each)
+                return
+            if not (paused := self._skips(each.name)):
+                if self._settling:
+                    self._settling.note_watches()
+                record = await self._nemesis.inject(self._fault(each), self._seconds(each))
+                if self._settling and record.effect and each.name == "pause-holder":
+                    self._settling.note_thaw()
+                if not record.effect and (kind := kind_of(catalogue[each.name])):
+                    self._missed[kind.needs] = record.end
+                if record.effect or not over.is_set():  # or it had no time to hit anything
+                    self._outcome.steps.append((each.step, record))
+
+    def _unspent_s(self, following: Timed) -> float:
+        """Return the time that the faults from one on would have taken."""
+        plan = self._plan
+        if plan.steps is None:
+            return max(0.0, self._end - time.monotonic())
+        return sum(s.number >= following.number for s in plan.steps) * (plan.pause_s + plan.fault_s)
+
+    async def settle(self, since: float, progress: Progress) -> None:
+        """Wait until no new list and no new leader is due, as either would repair the next fault.
+
+        Each closing fault waits, because the one before it can break a connection.
+        """
+        end = time.monotonic() + self._plan.patience_s
+        while self._settling and not self._nemesis.stop.is_set():
+            running = [copy.name for copy in self._copies()]
+            if not (awaited := self._settling.awaited(running, since)):
+                break
+            if time.monotonic() < end:
+                progress.fault(f"waiting for {awaited}")
+                await asyncio.sleep(_POLL_S)
+            else:
+                self._settling = None
+                self._outcome.notes.append(
+                    f"The closing faults waited {self._plan.patience_s:g} s in vain for {awaited}."
+                    " A later list may have repaired what they broke."
+                )
+        progress.fault("")
+
+    def _repeat(self, chosen: Sequence[Timed]) -> Iterator[Timed]:
+        """Yield named steps. Closing faults wait as they did in the run that is repeated."""
+        start = schedule.closing_start([each.name for each in chosen], self._plan.catalogue)
+        yield from chosen[:start]
+        if chosen[start:]:
+            self._closing_due = time.monotonic()
+            yield from chosen[start:]
+
+    def _until_the_end(self, endless: Iterator[Timed], names: Sequence[str]) -> Iterator[Timed]:
+        plan = self._plan
+        closing = [] if plan.loop else schedule.closing(names, plan.catalogue)
+        named = set(plan.named_faults).intersection(names)
+        displaced: list[str] = []
+        while names:
+            felt = [kind for kind in closing if not kind.lacking(self._activity)]
+            kept_s = min(len(felt) * (plan.pause_s + plan.fault_s), CLOSING_SHARE * plan.seconds)
+            if time.monotonic() >= self._end - (0 if named else kept_s):
+                break
+            each = next(endless)
+            if each.name not in displaced:
+                displaced.append(each.name)
+            each = each._replace(name=self._overdue() or displaced.pop(0))
+            named.discard(each.name)
+            yield each
+        for name in plan.owed:
+            if name in names and not self._has_come(name):
+                yield next(endless)._replace(name=name)
+        self._closing_due = time.monotonic()
+        # On Kubernetes one fault can take a whole Lease, so named ones are often left over.
+        for kind in () if named and not plan.kubernetes else closing:
+            if not kind.lacking(self._activity):
+                yield next(endless)._replace(name=kind.name)
+
+    def _overdue(self) -> str:
+        """Return a first fault whose turn came before the program could feel it, if any."""
+        passed_over = {*self._outcome.unfelt, *self._outcome.missed}
+        skipped = (name for name in self._plan.first if name in passed_over)
+        return next((n for n in skipped if not self._has_come(n) and not self._skips(n)), "")
+
+    def _has_come(self, name: str) -> bool:
+        """A run that knows the program's habits can afford a second try after a miss."""
+        tries = [fault for step, fault in self._outcome.steps if step.name == name]
+        return any(fault.effect for fault in tries) or len(tries) > (self._met is not None)
+
+    def _skips(self, name: str) -> bool:
+        """Spend no time on a default fault that the program has shown no way to feel."""
+        plan, kind = self._plan, kind_of(self._plan.catalogue[name])
+        if name in plan.named_faults or plan.steps or kind is None:
+            return False
+        if need := kind.lacking(self._activity) or self._out_of_habit(kind):
+            self._outcome.unfelt[name] = need
+        return bool(need)
+
+    def _out_of_habit(self, kind: Kind) -> str:
+        """Return what a fault needs, if the program has done that only at times that are over."""
+        for need in (kind.needs, kind.felt_with, kind.idle_without):
+            if self._met is not None and need in habits.JUDGED and not self._has_habit(need):
+                return f"{need} after the start"
+        return ""
+
+    def _has_habit(self, need: Need) -> bool:
+        return self._met is None or self._met.get(need, 0) > self._missed.get(need, 0)
+
+    def _seconds(self, each: Timed) -> float:
+        if (kind := kind_of(fault := self._plan.catalogue[each.name])) is None:
+            return each.usual_s * fault.length
+        left_s = self._end - time.monotonic() if self._plan.steps is None else float("inf")
+        return kind.seconds(each.usual_s, left_s, self._activity)
+
+    def _fault(self, each: Timed) -> Fault:
+        random = Random(f"{self._plan.seed}/{each.number}")
+        fault = self._plan.catalogue[each.name](self._cluster, random)
+        fault.used, fault.stopped = self._activity.member, self._nemesis.stop.is_set
+        if isinstance(fault, RestartApiserver) and self._plane:
+            fault.plane = self._plane
+        if isinstance(fault, Scripted):
+            fault.scene.activity, fault.scene.copies = self._activity, self._copies
+            fault.scene.plane, fault.scene.usual_s = self._plane, each.usual_s
+            fault.scene.is_idle = not self._has_habit(Need.CALL)
+            fault.scene.may_revoke = "expire-lease" in self._plan.faults and not self._plane
+        return fault

@@ -1,0 +1,152 @@
+"""The sentences that follow the verdict on a program."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import islice
+from typing import Final
+
+from jepsen.programs import ports
+from jepsen.programs.compare.expected import How
+from jepsen.programs.copies import LOG_BYTES
+from jepsen.programs.outcome import Outcome
+from jepsen.programs.output import last_words
+from jepsen.programs.plan import Plan
+from jepsen.programs.processes import LOAD
+from kvstore.testing.checks import futile, terms, writes
+from kvstore.testing.checks.verdict import Verdict
+from kvstore.testing.faults.calls import SCRATCH_KEY
+from kvstore.testing.recording.records import NS_PER_S, Validity
+from kvstore.testing.recording.run import Recording, Role
+from kvstore.text.words import count, printable
+
+MAX_RESTARTS: Final = 5
+MAX_FAILING_KINDS: Final = 3
+_OUTPUT_NS: Final = NS_PER_S // 4
+"""Time after an exit in which its last output arrives."""
+
+
+def of(plan: Plan, outcome: Outcome, verdict: Verdict) -> list[str]:
+    """Return all notes on a trial."""
+    is_by_the_clock = plan.steps is None and (not plan.sweeps or plan.has_seconds)
+    own = _notes(outcome, verdict.validity, plan.faults if is_by_the_clock else ())
+    doubts = [*_failing_requests(outcome.recording, verdict), *_panics(outcome)]
+    if "two-leaders" not in plan.allowed:
+        doubts += _election(outcome.recording)
+    return [*verdict.notes, *doubts, *_advice(plan, outcome, verdict), *own]
+
+
+def _failing_requests(recording: Recording, verdict: Verdict) -> Iterator[str]:
+    unsaid = (each for each in futile.failing_kinds(recording) if each not in verdict.reason)
+    for clause in islice(unsaid, MAX_FAILING_KINDS):
+        yield f"One kind of request never worked: {clause}."
+
+
+def _panics(outcome: Outcome) -> Iterator[str]:
+    """controller-runtime recovers from a reconciler's panic, so no exit shows it."""
+    for copy in outcome.processes:
+        if (panics := copy.panics).count:
+            yield (
+                f"{copy.log} has {count(panics.count, 'recovered panic')}. The first, at"
+                f" {panics.time / NS_PER_S:.1f} s, was: {printable(panics.message, 200)}"
+            )
+
+
+def _election(recording: Recording) -> Iterator[str]:
+    """Say so if several copies worked, and no election could have kept them apart."""
+    copies = [each for each in recording.processes if each.role is Role.PROGRAM]
+    leases = terms.leases(call for copy in copies for call in copy.calls)
+    writers = [
+        copy
+        for copy in copies
+        if any(writes.is_work(call, leases) and writes.made_a_change(call) for call in copy.calls)
+    ]
+    if len(writers) < 2:
+        return
+    claims = [{(c.key, c.holder) for c in copy.calls if c.holds_lease} for copy in copies]
+    if not any(claims):
+        yield (
+            f"{len(writers)} copies wrote objects, and none held a Lease. If only one should work"
+            " at a time, turn its election on; kubebuilder's needs --leader-elect."
+        )
+    elif len(set().union(*claims)) < sum(map(len, claims)):
+        yield (
+            "Several copies held one Lease under the same identity, so each took itself for the"
+            " leader. They share a host name here; add KVSTORE_COPY to the identity."
+        )
+
+
+def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
+    """Yield the options that may change what the checks can say."""
+    of_checks = [name for name in verdict.errors if name not in set(How)]
+    if (outcome.differences or outcome.found) and outcome.still_ran:
+        yield (
+            f"The program had {plan.patience_s:g} s to repair that. If it needs"
+            " longer on purpose, raise --patience."
+        )
+    elif replace(verdict, errors=of_checks).needs_patience:
+        yield (
+            f"A process has {plan.patience_s:g} s to answer an incident. If yours waits longer on"
+            f" purpose, raise --patience; if it need not answer, pass --allow {of_checks[0]}."
+        )
+    if verdict.failure and not outcome.untested:
+        yield from _advice_on_exit(plan, outcome)
+    if plan.strict and verdict.validity is Validity.VALID and _watches_in_vain(outcome.recording):
+        remedy = "Pass --load with a command that keeps writing there"
+        if load := next((each for each in outcome.processes if each.name == LOAD), None):
+            end = load.exits[-1]
+            remedy = f"The load {end.text} at {end.time / NS_PER_S:.1f} s; see {load.log}"
+        yield f"No watched key changed during the faults, so no event could be lost. {remedy}."
+
+
+def _advice_on_exit(plan: Plan, outcome: Outcome) -> Iterator[str]:
+    if outcome.hung or outcome.culprit is None or outcome.culprit.name not in plan.names:
+        return
+    if not outcome.call_count and not plan.kubernetes:
+        yield f"To reach the cluster, {ports.advice(plan.ports, plan.size)}."
+    elif plan.is_service and not plan.supervised and outcome.hits:
+        yield "If it exits on purpose, for a supervisor to start it again, pass --supervised."
+    elif plan.supervised and outcome.recording.healing is not None:
+        yield "If it needs longer without faults before a start succeeds, raise --patience."
+
+
+def _watches_in_vain(recording: Recording) -> bool:
+    copies = (each for each in recording.processes if each.role is Role.PROGRAM)
+    watched = {watch.span for copy in copies for call in copy.calls for watch in call.watches}
+    began = min((fault.start for fault in recording.faults), default=0)
+    changed = {each.key for each in recording.changes if each.time >= began} - {SCRATCH_KEY}
+    return bool(watched) and not any(span.covers(key) for key in changed for span in watched)
+
+
+def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[str]:
+    notes = list(outcome.notes)
+    if validity is Validity.VALID:
+        hit = {fault.name for _, fault in outcome.steps if fault.effect}
+        missed = {name: outcome.with_need(name) for name in outcome.missed}
+        missed |= {n: f"{n} (needs {need})" for n, need in outcome.unfelt.items() if n not in hit}
+        # An incident that did not happen had no recovery either.
+        if listed := [
+            v for n, v in missed.items() if "+" not in n or n.split("+")[0] not in missed
+        ]:
+            notes.append(f"Nothing to hit while they lasted: {', '.join(listed)}.")
+        tried = {step.name for step, _ in outcome.steps} | {*outcome.left_out, *outcome.unfelt}
+        if untried := [name for name in faults if name not in tried]:
+            notes.append(f"The run ended before these faults came: {', '.join(untried)}.")
+    for copy, end in outcome.restarted[:MAX_RESTARTS]:
+        last = printable(last_words(copy.output, end.time + _OUTPUT_NS), 200)
+        notes.append(
+            f"At {end.time / NS_PER_S:.1f} s, {copy.name} {end.text},"
+            f" and was started again.{f' Its last line was: {last}' * bool(last)}"
+        )
+    if more := len(outcome.restarted[MAX_RESTARTS:]):
+        notes.append(f"The report has {count(more, 'more such exit')}.")
+    if whole_from := outcome.recording.whole_from:
+        notes.append(f"The report omits the calls of the first {whole_from / NS_PER_S:.0f} s.")
+    for copy in outcome.processes:
+        if dropped := copy.lines - len(copy.output):
+            where = "the start of its output" if copy.logged_bytes > LOG_BYTES else "them"
+            notes.append(
+                f"The report omits {count(dropped, 'line')} of {copy.name}; {copy.log} has {where}."
+            )
+    return notes

@@ -1,0 +1,296 @@
+"""The options of ``kvstore chaos -- COMMAND``."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Sequence
+from typing import Final
+
+from jepsen.chaos.faults import (
+    ALL_FAULTS,
+    IN_FRONT,
+    KUBERNETES_MIX,
+    ONLY_KUBERNETES,
+    PROGRAM_MIX,
+)
+from jepsen.chaos.options import FAULT_S, KUBERNETES_S, SECONDS, SIZE, choose_times, names_among
+from jepsen.options import above_zero, whole
+from jepsen.programs import ports, samples
+from jepsen.programs.schedule import FIRST
+from kvstore.testing.checks import rules
+from kvstore.testing.checks.patience import KUBERNETES_PATIENCE_S, PATIENCE_S
+from kvstore.testing.faults import steps
+from kvstore.testing.faults.catalogue import defaults
+from kvstore.testing.faults.kind import Mix
+from kvstore.testing.kube import manifests
+from kvstore.testing.kube.nodes import MAX_NODES
+
+MAX_COPIES: Final = 32
+TIMEOUT_S: Final = 30.0
+
+
+def add(group: argparse._ActionsContainer) -> None:
+    group.add_argument(
+        "--strict",
+        action="store_true",
+        help="fail at the first error that a check finds; the program need not exit",
+    )
+    group.add_argument(
+        "--patience",
+        type=above_zero,
+        metavar="SECONDS",
+        help="time that a process has to answer a lost watch, an ended lease or a failed call"
+        f" (default {PATIENCE_S:g}; with --kubernetes, {KUBERNETES_PATIENCE_S:g})",
+    )
+    group.add_argument(
+        "--allow",
+        action="extend",
+        type=_checks,
+        metavar="NAME",
+        help=f"turn a check off; repeatable: {', '.join(rules.CHECKS)}",
+    )
+    group.add_argument(
+        "--setup",
+        action="append",
+        metavar="SHELL_COMMAND",
+        help="run it before the program, to seed data or write a config file; with {copy} in it,"
+        " once for each copy",
+    )
+    group.add_argument(
+        "--ready",
+        metavar="SHELL_COMMAND",
+        help="faults wait until it exits with 0 (default: until the program has made no new kind"
+        " of call for a second)",
+    )
+    group.add_argument(
+        "--base-port",
+        type=whole(1, 65535),
+        metavar="PORT",
+        help="serve a program with a fixed address on the ports of kvstore local: 2379",
+    )
+    group.add_argument(
+        "--supervised",
+        action="store_true",
+        help="start the program again whenever it exits after a fault; it must stay up after"
+        " healing",
+    )
+    group.add_argument(
+        "--check",
+        metavar="SHELL_COMMAND",
+        help="for services: must exit with 0 after healing; retried while the program runs",
+    )
+    group.add_argument(
+        "--load",
+        action="append",
+        metavar="SHELL_COMMAND",
+        help="run it once beside the program, to give that work; no fault is aimed at it",
+    )
+    group.add_argument(
+        "--compare",
+        action="store_true",
+        help="do the work twice without faults, and fail unless faults lead to the same keys or"
+        " objects; with --kubernetes and no --load, copy the applied samples instead, and inject"
+        " faults at each of the controller's writes",
+    )
+    group.add_argument(
+        "--update",
+        action="extend",
+        type=_manifests,
+        metavar="FILE",
+        help="with --kubernetes --compare, a changed version of a sample, to test that update too;"
+        " repeatable",
+    )
+    group.add_argument(
+        "--ignore",
+        action="append",
+        metavar="PATTERN",
+        help="with --compare, leave out a key, a kind or a field: 'logs/*', Job, .status.retries;"
+        " repeatable",
+    )
+    group.add_argument(
+        "--copies",
+        type=whole(1, MAX_COPIES),
+        default=1,
+        help="run several copies, and pause them too; {copy} and KVSTORE_COPY are 1, 2 ...",
+    )
+    group.add_argument(
+        "--kubernetes",
+        action="store_true",
+        help="run kube-apiserver on the cluster, and test a client of it; sets KUBECONFIG",
+    )
+    group.add_argument(
+        "--apply",
+        action="extend",
+        type=_manifests,
+        metavar="FILE",
+        help="with --kubernetes, first install the objects in a file or folder; repeatable",
+    )
+    group.add_argument(
+        "--show-values",
+        action="store_true",
+        help="show the text in Kubernetes objects other than Secrets, in findings and the report;"
+        " it may contain a copy of a Secret",
+    )
+    group.add_argument(
+        "--nodes",
+        type=whole(0, MAX_NODES),
+        default=0,
+        help="with --kubernetes, simulated nodes: pods become ready, but no container runs",
+    )
+    group.add_argument(
+        "--loop", action="store_true", help="start the program again whenever it exits with 0"
+    )
+    group.add_argument(
+        "--restartable",
+        action="store_true",
+        help="also kill the program, between two writes if it makes any, and start it again",
+    )
+    group.add_argument(
+        "--timeout",
+        type=above_zero,
+        metavar="SECONDS",
+        help="time for --setup, the first call and --ready, and after healing for the exit, the"
+        " check, or the end of the work of --compare (default 30)",
+    )
+    group.add_argument(
+        "--shrink",
+        action="store_true",
+        help="after a failure, find the fewest faults that cause it",
+    )
+    group.add_argument(
+        "--steps", type=_steps, help="only these faults of the seed: fail@3,kill@7 or none"
+    )
+    group.add_argument("--tls", action="store_true", help="serve over TLS, and set ETCDCTL_CACERT")
+    group.add_argument(
+        "--user",
+        type=_user,
+        metavar="NAME:PASSWORD",
+        help="enable authentication with this user, and set ETCDCTL_USER",
+    )
+
+
+def names() -> list[str]:
+    """Return the attribute names of the options that `add` adds."""
+    parser = argparse.ArgumentParser()
+    add(parser)
+    return sorted(vars(parser.parse_args([])))
+
+
+def check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
+    """Choose the cluster's size and ports. Exits if options conflict, with or without a command."""
+    for name, joined in (("load", "first & second; wait"), ("setup", "first && second")):
+        first, *more = getattr(options, name) or [None]
+        if more:
+            parser.error(f"--{name} runs one command; join several as in {joined!r}")
+        setattr(options, name, first)
+    options.size = options.size or _default_size(options)
+    _choose_ports(parser, options)
+    faults = [*options.faults, *(step.name for step in options.steps or ())]
+    _check_kubernetes(parser, options, faults)
+    _check_compare(parser, options, faults)
+    _check_updates(parser, options)
+
+
+def complete(options: argparse.Namespace) -> None:
+    """Fill in the default faults and times."""
+    if not options.faults:
+        mix = KUBERNETES_MIX if options.kubernetes else PROGRAM_MIX
+        options.faults = mix + defaults(Mix.COPIES) * (options.copies > 1)
+    options.first = () if options.kubernetes or options.named_faults else FIRST
+    best, seconds = (IN_FRONT, KUBERNETES_S) if options.kubernetes else (FIRST, SECONDS)
+    choose_times(options, best, seconds, FAULT_S)
+    if options.restartable:
+        options.faults += tuple(n for n in defaults(Mix.RESTARTABLE) if n not in options.faults)
+
+
+def _default_size(options: argparse.Namespace) -> int:
+    """A sweep is faster on one member, if neither a fault nor a check could tell."""
+    sweeps = options.kubernetes and options.compare and not options.load
+    may_use_members = options.faults or options.steps or options.seconds or options.check
+    return 1 if sweeps and not may_use_members else SIZE
+
+
+def _choose_ports(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
+    if any(flag.lstrip("-").startswith("listen-client-urls") for flag in options.flags):
+        parser.error(
+            "--flags: chaos chooses --listen-client-urls itself; for a program with a fixed"
+            " address, pass --base-port 2379 instead"
+        )
+    if options.base_port and options.kubernetes:
+        parser.error("--base-port does not work with --kubernetes: the program must use KUBECONFIG")
+    try:
+        options.ports = ports.chosen(options.size, options.base_port)
+    except ValueError as error:
+        parser.exit(2, f"{error}\n")
+
+
+def _check_kubernetes(
+    parser: argparse.ArgumentParser, options: argparse.Namespace, faults: Sequence[str]
+) -> None:
+    needing = [f"the fault {name}" for name in faults if name in ONLY_KUBERNETES]
+    needing += [f"--{name}" for name in ("apply", "nodes") if getattr(options, name)]
+    if needing and not options.kubernetes:
+        parser.error(f"{needing[0]} works only with --kubernetes")
+    if options.kubernetes and options.user:
+        parser.error("--user does not work with --kubernetes: kube-apiserver sends no password")
+
+
+def _check_compare(
+    parser: argparse.ArgumentParser, options: argparse.Namespace, faults: Sequence[str]
+) -> None:
+    if not options.compare:
+        if options.ignore:
+            parser.error("--ignore works only with --compare; --allow turns a check off")
+    elif options.loop:
+        parser.error("--compare needs a fixed amount of work, so it does not work with --loop")
+    elif "rollback" in faults:
+        parser.error(
+            "--compare does not work with the fault rollback, which loses writes on purpose"
+        )
+    elif options.kubernetes and not options.load and not samples.among(options.apply or ()):
+        parser.error(
+            "--compare needs work for the controller: --apply a sample of its custom resource, such"
+            " as config/samples, or pass --load"
+        )
+
+
+def _check_updates(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
+    if options.update and (options.load or not (options.kubernetes and options.compare)):
+        parser.error("--update works only with --kubernetes --compare, and without --load")
+    known = samples.among(options.apply or ())
+    for update in options.update or ():
+        if not any(samples.is_same_object(update, each) for each in known):
+            parser.error(
+                f"--update: {update} is not a version of a sample. Keep the apiVersion, kind,"
+                f" namespace and name of one in --apply, such as {known[0]}"
+            )
+
+
+def _steps(text: str) -> tuple[steps.Step, ...]:
+    try:
+        chosen = steps.parse(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    for name in filter(None, (step.name for step in chosen)):
+        names_among(ALL_FAULTS)(name)
+    return chosen
+
+
+def _checks(text: str) -> list[str]:
+    try:
+        return sorted(rules.known(text.replace(",", " ").split() or [text]))
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _manifests(path: str) -> list[manifests.Manifest]:
+    try:
+        return manifests.read(path)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _user(text: str) -> str:
+    if not all(text.partition(":")):
+        raise argparse.ArgumentTypeError("expected NAME:PASSWORD")
+    return text

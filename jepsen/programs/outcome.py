@@ -1,0 +1,175 @@
+"""The outcome of a trial, and chaos's additions to the verdict on its recording."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from jepsen.chaos.faults import Fault
+from jepsen.programs.compare import findings
+from jepsen.programs.compare.expected import Difference
+from jepsen.programs.compare.state import State
+from jepsen.programs.copies import Copy
+from jepsen.programs.plan import Plan
+from kvstore.testing.checks import absence, futile, verdict
+from kvstore.testing.checks.finding import Found
+from kvstore.testing.checks.verdict import Verdict
+from kvstore.testing.faults import failing_writes
+from kvstore.testing.faults.steps import Step
+from kvstore.testing.recording import records
+from kvstore.testing.recording.records import NS_PER_S, Validity
+from kvstore.testing.recording.run import Exit, Recording
+from kvstore.testing.report.coverage import Coverage, Result
+from kvstore.text.words import count
+
+
+class Untested(Exception):
+    """The run says nothing about the program. The text says why, as a clause."""
+
+
+@dataclass(slots=True)
+class Outcome:
+    """One trial.
+
+    Attributes:
+        call_count: all calls of the program, including those that the recording has dropped.
+        culprit: the process whose output explains the failure.
+        hung: it has failed by not exiting.
+        restarted: the exits after which a supervisor has started a copy again.
+        unspent_s: the time of the faults that never came, because the program had exited.
+        untested: why the run says nothing about the program, as a clause.
+        unfelt: the faults that were skipped, with what the program lacked.
+        state: with --compare, the last one, unless the run has failed before.
+        still_ran: the program had not exited then.
+        work_s: when the work that led to it ended.
+        found, coverage: those of a sweep.
+    """
+
+    catalogue: Mapping[str, type[Fault]]
+    recording: Recording = field(default_factory=Recording)
+    processes: list[Copy] = field(default_factory=list)
+    steps: list[tuple[Step, records.Fault]] = field(default_factory=list)
+    call_count: int = 0
+    culprit: Copy | None = None
+    hung: bool = False
+    restarted: list[tuple[Copy, Exit]] = field(default_factory=list)
+    unspent_s: float = 0.0
+    untested: str = ""
+    unfelt: dict[str, str] = field(default_factory=dict)
+    left_out: dict[str, str] = field(default_factory=dict)
+    errors: dict[str, str] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+    state: State | None = None
+    still_ran: bool = False
+    work_s: float = 0.0
+    differences: Sequence[Difference] = ()
+    found: Sequence[Found] = ()
+    coverage: Coverage | None = None
+
+    @property
+    def hits(self) -> list[tuple[Step, records.Fault]]:
+        """The faults that had an effect."""
+        return [(step, fault) for step, fault in self.steps if fault.effect]
+
+    @property
+    def missed(self) -> list[str]:
+        """The kinds of faults that were tried and never had an effect."""
+        hit = {fault.name for _, fault in self.hits}
+        return list(dict.fromkeys(step.name for step, _ in self.steps if step.name not in hit))
+
+    def with_need(self, name: str) -> str:
+        """Return a fault's name, with what it needs from the program."""
+        needs = self.catalogue[name].needs
+        return f"{name} (needs {needs})" if needs else name
+
+
+def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
+    """Return the verdict and its sentence."""
+    named = plan.named_faults if plan.steps is None else ()
+    judged = verdict.judge(
+        outcome.recording, strict=plan.strict, allowed=plan.allowed, patience_s=plan.patience_s
+    )
+    if outcome.differences:
+        judged = _with_differences(plan, judged, outcome)
+    if outcome.found:
+        differ = count(
+            sum(each.count for each in outcome.found), "result differs", "results differ"
+        )
+        judged = _with_errors(judged, outcome.found, f"{differ} from the copies without faults")
+    if outcome.untested:
+        return replace(judged, validity=Validity.UNKNOWN), f"Unknown: {outcome.untested}."
+    if judged.validity is Validity.INVALID:
+        return judged, f"Invalid: {judged.reason}."
+    why = _unproven(outcome, named, judged) or _closed_in_vain(plan, outcome)
+    if away := _absence(plan, outcome, judged):
+        why = f"{away.fact}, and {why}" if why else f"{away.fact}; {away.advice}"
+    if why:
+        unknown = replace(judged, validity=Validity.UNKNOWN)
+        return unknown, f"Unknown: the program passed, but {why}."
+    hits = [fault.name for _, fault in outcome.hits]
+    tried = f"{count(len(hits), 'fault')} of {count(len(set(hits)), 'kind')}"
+    if table := outcome.coverage:
+        reached = f"{table.count(Result.PASSED)} of {count(table.count(*Result), 'fault')}"
+        return judged, f"Valid: the program passed, and {reached} on its writes were reached."
+    calls = count(outcome.call_count, "call")
+    return judged, f"Valid: the program passed, with {calls} under {tried}."
+
+
+def _absence(plan: Plan, outcome: Outcome, judged: Verdict) -> absence.Absence | None:
+    if plan.compare:  # the same state proves that it has done its work
+        return None
+    unspent_ns = round(outcome.unspent_s * NS_PER_S)
+    return absence.find(judged.run, unspent_ns=unspent_ns, is_service=plan.is_service)
+
+
+def _with_differences(plan: Plan, judged: Verdict, outcome: Outcome) -> Verdict:
+    """Add the findings of --compare, which are errors in any run."""
+    found = findings.found(
+        outcome.differences, outcome.recording, judged.history, shows_values=plan.shows_values
+    )
+    entries = outcome.state.entries if outcome.state else ()
+    noun = "object" if any(each.kind for each in entries) else "key"
+    total = sum(abs(len(each.actual) - len(each.expected)) or 1 for each in outcome.differences)
+    differ = count(total, f"{noun} differs", f"{noun}s differ")
+    return _with_errors(judged, found, f"{differ} from the runs without faults")
+
+
+def _with_errors(judged: Verdict, found: Sequence[Found], reason: str) -> Verdict:
+    return replace(
+        judged,
+        validity=Validity.INVALID,
+        reason=judged.reason if judged.validity is Validity.INVALID else reason,
+        found=[*found, *judged.found],
+        errors=[*judged.errors, *(each.check for each in found)],
+    )
+
+
+def _closed_in_vain(plan: Plan, outcome: Outcome) -> str:
+    """Say so if the last faults on a controller found no work. Earlier damage may be repaired."""
+    is_default = plan.compare and plan.kubernetes and not plan.named_faults and plan.steps is None
+    last = [fault for _, fault in outcome.steps[-1:] if fault.name == failing_writes.NAME]
+    if plan.sweeps or not is_default or any(fault.effect for fault in last):
+        return ""
+    advice = "; let --load keep changing objects for at least 30 s, and for all faults 3 minutes"
+    return f"it wrote nothing that {failing_writes.NAME} could hit{advice}"
+
+
+def _unproven(outcome: Outcome, named: Sequence[str], judged: Verdict) -> str:
+    """Say why a run without a failure proves too little; "" if it proves enough."""
+    if clause := futile.never_wrote(outcome.recording):
+        return clause
+    for name in outcome.missed:
+        kind = outcome.catalogue[name]
+        if name in outcome.errors:
+            return f"{name} did not work: {outcome.errors[name]}"
+        # A default fault may find nothing to hit in a program, but never nothing in the cluster.
+        if (name in named or not kind.needs) and not kind.may_miss:
+            return f"{outcome.with_need(name)} had no effect"
+    if impossible := [name for name in named if name in outcome.left_out]:
+        return f"{impossible[0]} is not possible here: {outcome.left_out[impossible[0]]}"
+    tried = {step.name for step, _ in outcome.steps}
+    if tried and (untried := [name for name in named if name not in tried]):
+        return f"the run ended before {', '.join(untried)} came"
+    if not judged.touching:
+        return f"{judged.reason}; keep it calling the cluster while they last, or pass --loop"
+    return judged.reason

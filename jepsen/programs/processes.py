@@ -1,0 +1,86 @@
+"""All processes that a trial starts: the copies of the program, and the commands beside them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from functools import cache
+from typing import Final
+
+from jepsen.programs.copies import Copy
+from jepsen.programs.outcome import Outcome
+from jepsen.programs.plan import Plan
+from kvstore.system import procfs
+from kvstore.testing import Cluster
+from kvstore.testing.calls.proxy import PROGRAM
+from kvstore.testing.kube.control_plane import ControlPlane
+from kvstore.testing.owners import Address
+from kvstore.testing.recording.run import Process, Role
+
+CHECK: Final = "check"
+LOAD: Final = "load"
+_READINGS: Final = 3
+"""The kernel's table is read in pieces, and a line may be missed while others come and go."""
+
+
+class Processes:
+    """Creates them, and adds them to the outcome."""
+
+    def __init__(
+        self,
+        plan: Plan,
+        cluster: Cluster,
+        plane: ControlPlane | None,
+        outcome: Outcome,
+        now: Callable[[], int],
+    ) -> None:
+        assert cluster.calls is not None
+        self._plan, self._cluster, self._plane, self._now = plan, cluster, plane, now
+        self._outcome, self._own_endpoints = outcome, cache(cluster.calls.endpoints)
+        self.roles: dict[str, Role] = {}
+        self.copies = [
+            self._add(name, Role.PROGRAM, plan.command, number, name)
+            for number, name in enumerate(plan.names, 1)
+        ]
+
+    def shell(
+        self, name: str, text: str, role: Role = Role.LOAD, *, number: int = 0, ports_of: str = ""
+    ) -> Copy:
+        """Return a shell command, with ports of its own or with those of a copy."""
+        return self._add(name, role, ["/bin/sh", "-c", text], number, ports_of or name)
+
+    def _add(self, name: str, role: Role, words: Sequence[str], number: int, caller: str) -> Copy:
+        more = {}
+        if (plane := self._plane) and role is Role.PROGRAM:
+            more = plane.environment_of(name)
+        elif plane:
+            more = plane.environment | {"KUBECONFIG": str(plane.direct_kubeconfig)}
+        # Its own ports tell whose call it is. A single program gets the advertised ones.
+        endpoints = self._cluster.endpoints if caller == PROGRAM else self._own_endpoints(caller)
+        command, environment = self._plan.connect(self._cluster, endpoints, words, number, more)
+        log = self._plan.directory / f"{name.replace(' ', '-')}.log"
+        copy = Copy(name, command, environment, log, self._now)
+        self.roles[name] = role
+        self._outcome.processes.append(copy)
+        return copy
+
+    def owner(self, client: Address, port: Address) -> str:
+        """Return the name of the process that has dialed a port, or "". Any thread may call it."""
+        listed = (each for _ in range(_READINGS) for each in procfs.tcp_sockets(client[1]))
+        if sock := next((s for s in listed if (s.local, s.remote) == (client, port)), None):
+            for copy in [copy for copy in self._outcome.processes if copy.pid]:
+                if any(procfs.holds(pid, sock) for pid in procfs.descendants(copy.pid)):
+                    return copy.name
+        return ""
+
+    def recorded(self, passed_at: float) -> Iterator[Process]:
+        """Yield each without its calls and output. No exit after `passed_at` is a failure."""
+        for copy in self._outcome.processes:
+            role = self.roles[copy.name]
+            exits = [replace(e, failed=e.failed and e.time < passed_at) for e in copy.exits]
+            if role is Role.CHECK:  # only its last try counts
+                failed = self._outcome.culprit is copy
+                exits = [replace(end, failed=failed and end is exits[-1]) for end in exits]
+            elif role is Role.LOAD:  # its failure says nothing about the program
+                exits = [replace(end, failed=False) for end in exits]
+            yield Process(copy.name, exits=exits, role=role)

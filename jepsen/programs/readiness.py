@@ -1,0 +1,100 @@
+"""Keeps faults away from a copy that is starting.
+
+Many services exit if a call fails during their start, and leave the rest to their supervisor. A
+copy is ready once ``--ready`` succeeds, or else once it has stopped making new kinds of calls.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from jepsen.programs.copies import Copy
+from kvstore.testing.recording.calls import Call
+from kvstore.testing.recording.key_history import key_shape
+
+QUIET_S: Final = 1.0
+"""Time without a new kind of call after which a start is over."""
+LONGEST_S: Final = 10.0
+"""Longest wait for that. A program whose keys all differ makes new kinds of calls for ever."""
+_DEPTH: Final = 2
+"""Calls are of one kind if their keys share so many folders."""
+_POLL_S: Final = 0.05
+_PROBE_AGAIN_S: Final = 0.3
+
+
+class Readiness:
+    """The starts of one trial."""
+
+    def __init__(
+        self,
+        calls_of: Callable[[str, int], Sequence[Call]],
+        probes: dict[Copy, Copy],
+        timeout_s: float,
+        over: asyncio.Event,
+    ) -> None:
+        """Args:
+        calls_of: returns the calls that a copy has begun since a moment.
+        probes: the command of ``--ready`` for each copy, if there is one.
+        """
+        self._calls_of, self._probes = calls_of, probes
+        self._timeout_s, self._over = timeout_s, over
+        self._starting: dict[Copy, int] = {}
+        """How many exits each had before its start."""
+
+    def expect(self, copy: Copy) -> None:
+        """Note that a copy is about to start."""
+        self._starting[copy] = len(copy.exits)
+
+    async def wait(self) -> Copy | None:
+        """Wait until each start is over, in any way. Return a probe that has never succeeded."""
+        starts, self._starting = self._starting, {}
+        wait = self._probe if self._probes else self._settle
+        results = await asyncio.gather(*(wait(copy, exits) for copy, exits in starts.items()))
+        return next(filter(None, results), None)
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether `wait` has something to wait for."""
+        return bool(self._starting)
+
+    def _goes_on(self, copy: Copy, exits: int) -> bool:
+        return len(copy.exits) == exits and not self._over.is_set()
+
+    async def _probe(self, copy: Copy, exits: int) -> Copy | None:
+        probe = self._probes[copy]
+
+        async def until_it_succeeds() -> None:
+            while await probe.run():
+                await asyncio.sleep(_PROBE_AGAIN_S)
+
+        end, tries = time.monotonic() + self._timeout_s, asyncio.create_task(until_it_succeeds())
+        try:
+            while self._goes_on(copy, exits) and not tries.done():
+                if time.monotonic() > end:
+                    self._starting.setdefault(copy, exits)  # after a fault, it may yet succeed
+                    return probe
+                await asyncio.sleep(_POLL_S)
+        finally:
+            tries.cancel()
+            await asyncio.wait([tries])
+            await probe.stop()
+        return None if tries.cancelled() else tries.result()
+
+    async def _settle(self, copy: Copy, exits: int) -> None:
+        since, kinds = copy.exits[exits - 1].time if exits else 0, set[tuple[str, bytes]]()
+        quiet_at = latest = time.monotonic() + LONGEST_S
+        while self._goes_on(copy, exits) and time.monotonic() < min(quiet_at, latest):
+            for call in self._calls_of(copy.name, since):
+                if new := _kinds(call) - kinds:
+                    kinds |= new
+                    quiet_at = time.monotonic() + QUIET_S
+            await asyncio.sleep(_POLL_S)
+
+
+def _kinds(call: Call) -> set[tuple[str, bytes]]:
+    keys = [watch.span.key for watch in call.watches] or [call.key]
+    folders = (key.lstrip(b"/").split(b"/")[:-1][:_DEPTH] for key in keys)
+    return {(call.method, key_shape(b"/".join(each))) for each in folders}

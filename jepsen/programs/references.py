@@ -1,0 +1,118 @@
+"""Runs the references of ``--compare``, and then the trials that are compared with them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from jepsen.chaos.progress import Progress
+from jepsen.programs.compare import findings
+from jepsen.programs.compare.expected import Expected
+from jepsen.programs.compare.state import State
+from jepsen.programs.outcome import Outcome
+from jepsen.programs.plan import Plan
+from jepsen.programs.work import Goal
+from kvstore.text.words import count
+
+MIN_S: Final = 10.0
+"""Faults last this long even after a shorter load, since the program has yet to act on it."""
+CLOSING_S: Final = 45.0
+"""On Kubernetes, time for a last fault that outlasts a Lease, and then for the closing ones."""
+
+Run = Callable[[Plan, Progress, Goal], Outcome]
+
+
+class _Unusable(Exception):
+    """A reference has failed, and its outcome is that of the whole run."""
+
+    def __init__(self, outcome: Outcome) -> None:
+        self.outcome = outcome
+
+
+class Comparison:
+    """The references of one command line. They run when the first trial needs them."""
+
+    def __init__(self, plan: Plan, run: Run) -> None:
+        self._plan, self._run = plan, run
+        self._expected: Expected | None = None
+        self._work_s = 0.0
+        self._count = 0
+        self._is_patient = False
+
+    def trial(self, plan: Plan, progress: Progress) -> Outcome:
+        """Run a trial with faults, and fill in its differences."""
+        try:
+            expected = self._expected or self._learn(progress)
+            if plan.load and not plan.has_seconds:
+                plan = replace(plan, seconds=self._seconds(plan), owed=())
+            progress.say("the run with faults")
+            outcome = self._run(plan, progress, Goal(expected, self._work_s))
+            if outcome.state is not None:
+                self._compare(outcome, outcome.state, progress)
+        except _Unusable as unusable:
+            return unusable.outcome
+        return outcome
+
+    def _seconds(self, plan: Plan) -> float:
+        """Return a time for the faults with which all of them come while --load runs."""
+        if plan.kubernetes and not plan.named_faults:
+            return max(self._work_s - CLOSING_S, 0.0)  # the closing faults find most
+        return max(self._work_s, MIN_S)
+
+    def _learn(self, progress: Progress) -> Expected:
+        _, first = self._reference(progress, Goal(is_patient=self._is_patient))
+        outcome, second = self._reference(progress, Goal(is_patient=self._is_patient))
+        self._expected = expected = Expected([first, second])
+        if disagreements := expected.disagreements:
+            example = findings.words(disagreements[0], shows_values=self._plan.shows_values)
+            more = f", and {len(disagreements) - 1:,} more differ" * bool(disagreements[1:])
+            outcome.untested = (
+                f"two runs without faults have ended differently: in the second, {example}{more}."
+                " Make the work the same in each run, or name what may differ with --ignore"
+            )
+        elif not expected.has_fixed_part:
+            why = "every value differs" if first.entries else "no key without a lease is left"
+            why += ", apart from those of --ignore," * bool(self._plan.ignored)
+            outcome.untested = f"there is nothing to compare: {why} after two runs without faults"
+        if outcome.untested:
+            raise _Unusable(outcome)
+        return expected
+
+    def _reference(self, progress: Progress, goal: Goal) -> tuple[Outcome, State]:
+        self._count += 1
+        plan = self._plan
+        directory = plan.directory / f"reference-{self._count}"
+        directory.mkdir(exist_ok=True)
+        progress.say(f"reference {self._count}, without faults")
+        size = 1 if plan.kubernetes else plan.size  # a controller cannot tell, and it is faster
+        plan = replace(plan, steps=(), faults=(), check="", size=size, directory=directory)
+        outcome = self._run(plan, progress, goal)
+        if outcome.state is None or outcome.untested or outcome.culprit:
+            outcome.notes.append(f"This was a run without faults; its logs are in {directory}.")
+            raise _Unusable(outcome)
+        self._work_s = max(self._work_s, outcome.work_s)
+        return outcome, outcome.state
+
+    def _compare(self, outcome: Outcome, state: State, progress: Progress) -> None:
+        assert self._expected is not None
+        expected, differences = self._expected, self._expected.differences(state)
+        # A program that takes its next step after half a minute was at rest in the references.
+        # That would show in all similar entries, so an isolated difference is certain.
+        if differences and outcome.still_ran and not self._is_patient:
+            differences = [each for each in differences if each.is_isolated]
+            if not differences:
+                progress.say("All similar keys differ, so the references may have ended too early.")
+                self._is_patient = True
+                expected = self._learn(progress)
+                differences = expected.differences(state)
+        outcome.differences = differences
+        outcome.notes += _compared(expected, state)
+
+
+def _compared(expected: Expected, state: State) -> list[str]:
+    noun = "object" if any(each.kind for each in state.entries) else "key"
+    told = f"Compared {count(len(state.entries), noun)} with those of runs without faults."
+    unused = set(state.unused).intersection(*(each.unused for each in expected.references))
+    left_out = findings.left_out(expected.random, unused, expected.unknown_conditions)
+    return [" ".join([told, *left_out])]

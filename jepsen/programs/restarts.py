@@ -1,0 +1,113 @@
+"""Decides whether a copy that has exited starts again, as its supervisor would."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from jepsen.chaos.nemesis import Nemesis
+from jepsen.chaos.progress import Progress
+from jepsen.programs.copies import Copy
+from jepsen.programs.kubernetes import Deployment
+from jepsen.programs.outcome import Outcome
+from jepsen.programs.plan import Plan
+from kvstore.testing.calls.activity import Activity
+from kvstore.testing.recording.records import NS_PER_S
+from kvstore.testing.recording.run import Exit
+
+STABLE_S: Final = 10.0
+"""A supervised copy has recovered once it has run for this long after healing."""
+CRASH_LOOP: Final = 3
+"""So many exits after healing are one, if the last start had no excuse."""
+MAX_LEASE_S: Final = 60
+"""Longest TTL that excuses a start: a key of its last life can keep a copy from working."""
+_REPEAT_NS: Final = 2 * NS_PER_S
+"""An exit this soon after the last gets no line of its own, or a loop would fill the screen."""
+
+
+class Restarts:
+    """Those of one trial.
+
+    Attributes:
+        healing: when the faults were over, once they are.
+        instead_of_crash: set while errors stand for a crash. An exit is then excused, and calls it.
+        last_at: when a copy was last started again, on the monotonic clock.
+    """
+
+    def __init__(
+        self,
+        plan: Plan,
+        deployment: Deployment | None,
+        nemesis: Nemesis,
+        activity: Activity,
+        outcome: Outcome,
+        progress: Progress,
+        fail: Callable[[Copy, str], None],
+    ) -> None:
+        self._plan, self._deployment, self._nemesis = plan, deployment, nemesis
+        self._activity, self._outcome = activity, outcome
+        self._progress, self._fail = progress, fail
+        self.healing: int | None = None
+        self.instead_of_crash: Callable[[], None] | None = None
+        self.last_at = 0.0
+
+    def follows(self, copy: Copy, code: int) -> bool:
+        """Return whether a restart follows the exit that a copy has just made, and record that."""
+        if self.instead_of_crash and not copy.crashed:
+            self.instead_of_crash()
+            self._excuse(copy, " just before kill-copy", noted=False)
+        elif not (
+            copy.crashed or self._stepped_down(copy, code) or self._is_supervised(copy, code)
+        ):
+            return False
+        self.last_at = time.monotonic()
+        return True
+
+    def _stepped_down(self, copy: Copy, code: int) -> bool:
+        """Return whether a controller has exited because it had lost its Lease."""
+        plan = self._plan
+        if not (code or plan.is_service or plan.compare):
+            return False  # the run waits for just this exit
+        if not (self._deployment and self._deployment.has_lost_lease(copy, self.healing)):
+            return False
+        self._excuse(copy, " after it had lost its Lease", noted=bool(code))
+        return True
+
+    def _is_supervised(self, copy: Copy, code: int) -> bool:
+        plan, nemesis = self._plan, self._nemesis
+        is_the_work = plan.compare and not (plan.load or plan.kubernetes)
+        has_finished = not code and (plan.loop or is_the_work)
+        after_a_fault = nemesis.current or any(fault.effect for fault in nemesis.injected)
+        if not plan.supervised or has_finished or not after_a_fault:
+            return False
+        if not (exits := self._crash_loop(copy)):
+            self._excuse(copy, "", noted=True)
+            return True
+        end = copy.exits[-1]
+        times = f"{exits} exits after healing"
+        if code:
+            copy.exits[-1] = replace(end, text=f"{end.text} in a crash loop of {times}")
+        else:  # on the wire, a service that gives up looks like a job that is done
+            self._fail(
+                copy, f"the program kept exiting with code 0 ({times}); for a job, add --loop"
+            )
+        return False
+
+    def _crash_loop(self, copy: Copy) -> int:
+        """Return the number of a copy's exits since healing if they are a crash loop, or 0."""
+        if self.healing is None:
+            return 0
+        exits = [end.time for end in copy.exits if end.time > self.healing]
+        excused_s = self._plan.patience_s + min(self._activity.ttl_s, MAX_LEASE_S)
+        is_loop = len(exits) >= CRASH_LOOP and exits[-2] > self.healing + excused_s * NS_PER_S
+        return len(exits) * is_loop
+
+    def _excuse(self, copy: Copy, why: str, *, noted: bool) -> None:
+        end = copy.exits[-1] = Exit(copy.exits[-1].time, copy.exits[-1].text + why)
+        is_a_repeat = copy.exits[1:] and end.time - copy.exits[-2].time < _REPEAT_NS
+        if not is_a_repeat:
+            self._progress.say(f"{end.time / NS_PER_S:7.1f} s  {copy.name} {end.text}")
+        if noted:
+            self._outcome.restarted.append((copy, end))

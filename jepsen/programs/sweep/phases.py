@@ -1,0 +1,181 @@
+"""The course of a sweep.
+
+    baseline -> faults -> compare -> --check -> the later stages of each copy, compared one by one
+
+A second, slower round follows if the program has made writes only after a pause.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+
+from jepsen.programs import ending, samples
+from jepsen.programs.compare import findings
+from jepsen.programs.compare.state import Path
+from jepsen.programs.outcome import Untested
+from jepsen.programs.run import Run
+from jepsen.programs.samples import Refused, Sample
+from jepsen.programs.sweep import baseline, results, timed
+from jepsen.programs.sweep.baseline import Baseline
+from jepsen.programs.sweep.cohort import Cohort
+from jepsen.programs.sweep.copies import Cell
+from jepsen.programs.sweep.faults import Round
+from jepsen.programs.sweep.patience import Patience
+from jepsen.programs.sweep.remainder import Remainder
+from jepsen.programs.sweep.workload import Over, Workload
+from kvstore.testing.checks import futile
+from kvstore.testing.kube import nodes
+from kvstore.testing.kube.api import ApiError
+from kvstore.testing.kube.programs import CONTROLLER_MANAGER, ControlPlaneError, find
+from kvstore.testing.report.coverage import Result
+
+
+async def sweep(run: Run) -> None:
+    """Fill in the run's outcome. Raises Untested, ControlPlaneError."""
+    assert run.plane is not None
+    try:  # it blocks, so the program has not started yet
+        found, notes = samples.read(run.plane._api, run.plan.manifests, run.plan.updates)
+        nodes.enlarge(run.plane._api, run.plan.nodes)  # or the copies' pods would compete for room
+    except (Refused, ApiError) as refused:
+        raise ControlPlaneError(str(refused)) from None
+    if not found:
+        advice = "the samples cannot be copied into a load, so pass your own with --load"
+        raise Untested(f"{advice}. {notes[0].removesuffix('.')}")
+    run.outcome.notes += notes
+    work = Workload(run, found)
+    try:
+        if await run.first_call() and await run.is_ready():
+            await _Sweep(work, found).run()
+    except Over:
+        if not run.has_failed():
+            raise Untested("the program exited with code 0 before its work was done") from None
+        hit = {c.aim.hit_at: c for c in work.copies.by_number.values() if c.aim and c.is_hit}
+        if hit and run.outcome.culprit in run.copies:
+            run.outcome.notes.append(
+                f"This was the last fault on a write. {results.cause(hit[max(hit)])}"
+            )
+
+
+class _Sweep:
+    def __init__(self, work: Workload, found: Sequence[Sample]) -> None:
+        self._work, self._run, self._samples = work, work.run, found
+        self._cells: dict[Cell, Result] = {}
+        self._random: set[tuple[str, Path]] = set()
+        self._unknown: set[str] = set()
+        self._patience = Patience(work)
+        self._has_late_writes = False
+        self._learned_anonymous: set[str] = set()
+
+    async def run(self) -> None:
+        run, work, outcome = self._run, self._work, self._run.outcome
+        await self._round(is_first=True)
+        anonymous = work.writes.anonymous.copy()  # the next round forgets them
+        if self._has_late_writes and not outcome.found:
+            run.progress.say(
+                "The program makes more writes after a pause, so a slower round follows."
+            )
+            work.rest_s = work.quiet_s
+            await self._round(is_first=False)
+        if untested := anonymous.union(work.writes.anonymous) - self._learned_anonymous:
+            outcome.notes.append(results.untested_note(untested))
+        outcome.notes += findings.left_out(self._random, work.state.unused, self._unknown)
+        outcome.coverage = table = results.coverage(self._cells) if self._cells else None
+        outcome.still_ran = True
+        if outcome.found:
+            return
+        if table and table.count(Result.NOT_REACHED) > table.count(Result.PASSED):
+            raise Untested(
+                "most faults have not reached their writes, as the program does not make the same"
+                " ones for each copy; for work of your own, pass --load"
+            )
+        await ending.run_on(run, run.restarts.healing or 0)
+
+    async def _round(self, *, is_first: bool) -> None:
+        run, work = self._run, self._work
+        run.progress.phase("learning the program's writes, without faults")
+        learned, remainder = await baseline.learn(work, self._samples)
+        baselines = self._with_work(learned, remainder) if is_first else learned
+        passed = {cell for cell, result in self._cells.items() if result is Result.PASSED}
+        this = Round(work, baselines, passed)
+        run.restarts.healing = None
+        if is_first:
+            await timed.inject(work, this)
+        await this.inject()
+        self._patience.show(cohort.compare() for cohort in this.cohorts)
+        await this.lag()
+        await run.heal()
+        run.progress.phase("comparing the copies")
+        await self._compare(this, this.cohorts, work.quiet_s)
+        if run.outcome.found:
+            return
+        await ending.probe(run)
+        if run.has_failed():
+            raise Over
+        run.progress.phase("deleting the copies, and using their names again")
+        while not run.outcome.found and (left := [c for c in this.cohorts if not c.is_finished]):
+            await work.advance(*(copy for cohort in left for copy in cohort.copies))
+            await self._compare(this, left, work.rest_s)
+        if remainder and remainder.tracked and not run.outcome.found:
+            await self._compare_remainder(remainder)
+
+    def _with_work(
+        self, learned: Sequence[Baseline], remainder: Remainder | None
+    ) -> Sequence[Baseline]:
+        """Return the baselines that are worth faults, and note what no fault can be aimed at."""
+        notes, is_tracked = self._run.outcome.notes, bool(remainder and remainder.tracked)
+        anonymous = self._learned_anonymous = self._work.writes.anonymous.copy()
+        if anonymous:
+            notes.append(results.anonymous_note(anonymous, is_tracked=is_tracked))
+        kinds = {entry.kind for each in learned for entry in each.expected[0].references[0].entries}
+        if "StatefulSet" in kinds and not find(CONTROLLER_MANAGER):
+            notes.append(f"Without {CONTROLLER_MANAGER}, no StatefulSet got pods or volume claims.")
+        if anonymous and is_tracked:
+            return learned
+        if not (busy := [each for each in learned if any(each.writes)]):
+            why = futile.never_wrote(self._run.recording()) or (
+                "it wrote nothing for the copies of the samples; check which namespace it watches,"
+                " or if it starts slowly, raise --timeout"
+            )
+            raise Untested(f"the program has left nothing to compare, as {why}")
+        for each in learned:
+            updates = each.writes[1 : len(each.sample.versions)]
+            if each not in busy or not all(updates):
+                what = "an update" if each in busy else "the copies"
+                notes.append(f"The program wrote nothing for {what} of the {each.sample.title}.")
+        self._samples = [each.sample for each in busy]
+        return busy
+
+    async def _compare(self, this: Round, cohorts: Sequence[Cohort], rest_s: float) -> None:
+        """Keep the results of the present stage."""
+        run, compared = self._run, await self._patience.wait(this, cohorts, rest_s)
+        wrong = {copy: own for each in compared.values() for copy, own in each.wrong.items()}
+        doubts = [(c.references[0], each.doubts[0]) for c, each in compared.items() if each.doubts]
+        if doubts and not wrong:
+            raise Untested(baseline.disagreement(*doubts[0], shows_values=run.plan.shows_values))
+        run.outcome.found = results.found(run, wrong)
+        run.outcome.notes += results.notes(run.plan, wrong)
+        self._random.update(*(each.random for each in compared.values()))
+        self._unknown.update(*(each.unknown_conditions for each in compared.values()))
+        self._has_late_writes |= any(cohort.has_late_writes for cohort in cohorts)
+        judged = self._patience.retired.union(*(each.judged for each in compared.values()))
+        for cell, copy in this.cells.items():
+            self._cells.setdefault(cell, Result.NOT_REACHED)
+            if copy.is_hit and copy in judged:
+                self._cells[cell] = Result.FAILED if copy in wrong else Result.PASSED
+
+    async def _compare_remainder(self, remainder: Remainder) -> None:
+        work, run = self._work, self._run
+        run.progress.phase("comparing what the copies have shared")
+        await work.delete(work.copies.by_number.values())
+        end = time.monotonic() + run.plan.patience_s
+        while True:
+            await work.next_state()
+            differences = remainder.differences(work.remainder)
+            rested_s = work.rested_s(work.copies.by_number.values())
+            if not differences and (rested_s >= work.rest_s or work.read_at > end):
+                return
+            if differences and work.read_at > end:
+                run.outcome.found = [results.in_remainder(run, differences)]
+                run.outcome.notes += results.hidden_values(run.plan, [differences])
+                return

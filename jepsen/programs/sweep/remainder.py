@@ -1,0 +1,57 @@
+"""Compares the state that changes with the copies although it names none, such as their count."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from jepsen.programs.compare.expected import Difference, Expected, How, Name, values_at
+from jepsen.programs.compare.state import Path, State
+
+
+class Remainder:
+    """What comes back after each deletion of references must be back once all copies are deleted.
+
+    Attributes:
+        tracked: those names and fields. Others may rightly depend on the process or on the past.
+    """
+
+    def __init__(self, full: Sequence[State], empty: Sequence[State]) -> None:
+        """Args:
+        full, empty: the remainder while references existed, and after their deletion.
+        """
+        self._full, self._empty = Expected(full), Expected(empty)
+        unsure = {each.name for each in self._empty.disagreements}
+        self.tracked = {
+            (each.name, each.path)
+            for state in full
+            for each in self._by_field(state)
+            if each.name not in unsure
+        }
+
+    def differences(self, state: State) -> list[Difference]:
+        """Return those of a remainder without copies."""
+        names = {name for name, _ in self.tracked}
+        return [d for d in self._by_field(state) if d.name in names and self._is_damage(d)]
+
+    def _by_field(self, state: State) -> Iterator[Difference]:
+        for each in self._empty.differences(state):
+            yield each
+            yield from (replace(each, path=path, is_replaced=False) for path in each.other_paths)
+
+    def _is_damage(self, difference: Difference) -> bool:
+        name, path = difference.name, difference.path
+        if difference.how is not How.DIFFERENT or (name, path) in self.tracked:
+            return True
+        # A map can have a key for each copy that does not name it, such as a hash.
+        is_new = not values_at(difference.expected, path)
+        maps = self._full.maps_with_random_keys(name.kind, path)
+        return is_new and any(not self._keeps_keys(name, each) for each in maps)
+
+    def _keeps_keys(self, name: Name, parent: Path) -> bool:
+        """Return whether deleted references have left keys in a map."""
+        first, *others = (
+            {path for entry in group for path in entry.fields if path[: len(parent)] == parent}
+            for group in (self._empty.grouped(state)[name] for state in self._empty.references)
+        )
+        return any(each != first for each in others)

@@ -1,0 +1,34 @@
+"""A copy of the program under test, as the catalogue's faults hit it."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from jepsen.programs.copies import Copy
+from kvstore.testing.calls.proxy import CallProxy
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """See `kvstore.testing.faults.backend.Copy`. Any thread may call it."""
+
+    copy: Copy
+    proxy: CallProxy
+
+    @property
+    def name(self) -> str:
+        return self.copy.name
+
+    def pause(self) -> Callable[[], None]:
+        self.copy.signal(signal.SIGSTOP)
+        return partial(self.copy.signal, signal.SIGCONT)
+
+    def crash(self) -> Callable[[], None]:
+        self.copy.crash()
+        return lambda: None  # the trial starts it again
+
+    def cut(self) -> Callable[[], None]:
+        return self.proxy.disconnect(self.name)

@@ -1,0 +1,97 @@
+"""One run of a program under faults.
+
+    set-up -> start -> ready -> faults, one at a time -> heal -> exit, state or check -> calm
+
+The first failure ends the run, and so does the first certain error of a strict one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from functools import partial
+from typing import Final
+
+from jepsen.chaos.nemesis import start_cluster
+from jepsen.chaos.progress import Progress
+from jepsen.programs import ending
+from jepsen.programs.copies import CannotStart
+from jepsen.programs.kubernetes import SET_UP_S, control_plane
+from jepsen.programs.outcome import Outcome
+from jepsen.programs.plan import Plan
+from jepsen.programs.run import Run
+from jepsen.programs.sweep.phases import sweep
+from jepsen.programs.work import Goal, Work
+from kvstore.testing.kube.programs import APISERVER, ControlPlaneError, require
+from kvstore.testing.security import ROOT
+
+EARLY_S: Final = 2.0
+"""An exit this long before the end of the faults is worth a note."""
+
+
+def run(plan: Plan, progress: Progress, goal: Goal | None = None) -> Outcome:
+    """Run a trial, which has a `goal` if other runs are its references. No process outlives it.
+
+    Raises NotStarted, CannotStart, ControlPlaneError.
+    """
+    if plan.kubernetes:
+        require(APISERVER)
+    progress.phase("starting the cluster")
+    names = [*plan.faults, *(step.name for step in plan.steps or () if step.name)]
+    kinds = [plan.catalogue[name] for name in dict.fromkeys(names)]
+    options = plan.cluster_options()
+    with start_cluster(plan.size, plan.directory / "members", kinds, **options) as cluster:
+        # A program may enable authentication itself. Faults log in only once they have to.
+        cluster.root_password = cluster.root_password or ROOT
+        try:
+            with contextlib.ExitStack() as stack:
+                plane = None
+                if plan.kubernetes:
+                    plane = stack.enter_context(control_plane(plan, cluster, progress))
+                return asyncio.run(_trial(Run(plan, cluster, progress, plane), goal))
+        except (CannotStart, ControlPlaneError) as error:
+            refusal = error  # raised outside, or the cluster would print its logs
+    raise refusal
+
+
+async def _trial(run: Run, goal: Goal | None) -> Outcome:
+    if run.plane and run.plan.nodes:
+        run.outcome.notes += run.plane._lacking()
+    return await run.through(
+        partial(sweep, run) if run.plan.sweeps else partial(_phases, run, goal)
+    )
+
+
+async def _phases(run: Run, goal: Goal | None) -> None:
+    plan, outcome, work = run.plan, run.outcome, goal and Work(run, goal)
+    if not (await run.first_call() and await run.is_ready()):
+        return
+    if work:
+        await work.prepare()
+    end = (began := time.monotonic()) + plan.seconds
+    if not (work and work.is_reference):
+        await run.inject(plan)
+    run.looping = False
+    run.require_load()
+    if run.has_failed():
+        return
+    if work and work.is_reference:
+        await work.complete(end)
+        return
+    if run.plane and time.monotonic() - run.activity.idle_s() < began + SET_UP_S:
+        outcome.notes.append(
+            "The program changed no object during the faults. To give a controller work, apply"
+            " objects, and keep changing them with --load."
+        )
+    is_early = not run.running and plan.steps is None and not work
+    if is_early and (left := end - time.monotonic()) > EARLY_S:
+        outcome.notes.append(f"The program exited {left:.0f} s before the faults were over.")
+    healing = await run.heal()
+    if work:
+        await work.complete(end)
+    elif plan.loop or not plan.is_service:
+        end = max(end, run.restarts.last_at + plan.seconds)  # its time may have begun anew
+        await ending.wait_for_exits(run, max(0.0, end - time.monotonic()) + plan.timeout_s)
+    await ending.probe(run)
+    await ending.run_on(run, healing)
