@@ -14,6 +14,7 @@ def _into(old: str, new: str, names: str) -> dict[str, str]:
     return {f"{old}.{name}": f"{new}.{name}" for name in names.split()}
 
 
+_TESTING = "kvstore.testing"
 _RECORDING = "causes key_history records"
 
 MOVED = {
@@ -46,6 +47,27 @@ MOVED = {
     "kvstore.server.peer.processes": "kvstore.server.identity.processes",
     **_into("kvstore.report", "kvstore.testing.recording", _RECORDING),
     **_into("kvstore.testing.report", "kvstore.testing.recording", _RECORDING),
+    **_into(_TESTING, f"{_TESTING}.access", "admin certs rpc_errors security"),
+    **_into(_TESTING, f"{_TESTING}.fixtures", "baseline lifetimes variables"),
+    **_into(
+        _TESTING, f"{_TESTING}.launch", "environment no_proxy process_group processes watchdog"
+    ),
+    **_into(_TESTING, f"{_TESTING}.members", "clients journal layout membership probes"),
+    **_into(
+        _TESTING,
+        f"{_TESTING}.net",
+        "dialers greeting links listener loop_thread namespaces network owners peer_flags unshare",
+    ),
+    **_into(
+        f"{_TESTING}.faults",
+        f"{_TESTING}.kinds",
+        """catalogue cluster_kinds failing_writes kind kubernetes_kinds lagging program_kinds
+        recovery_kinds settling steps""",
+    ),
+    "kvstore.testing.cluster": "kvstore.testing.clusters.cluster",
+    "kvstore.testing.faults.healing": "kvstore.testing.clusters.member_faults",
+    "kvstore.testing.faults.members": "kvstore.testing.clusters.member_faults",
+    "kvstore.testing.faults.rollback": "kvstore.testing.clusters.rollback",
     "kvstore.report.words": "kvstore.text.words",
     "kvstore.testing.report.words": "kvstore.text.words",
     "kvstore.apply.guarded": "kvstore.server.apply.simple",

@@ -15,8 +15,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from kvstore.system.limits import OPEN_MAX, raise_open_files
-from kvstore.testing import processes
-from kvstore.testing.lifetimes import Pool
+from kvstore.testing.fixtures.lifetimes import Pool
+from kvstore.testing.launch import processes
 from tests.harness.launcher import Launcher
 
 pytest_plugins = [f"tests.harness.{name}" for name in ("cpu_times", "rotation", "shards", "skips")]

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.api.version import own_version
-from kvstore.testing.environment import child_environment
+from kvstore.testing.launch.environment import child_environment
 
 REPORT: Final = "report.html"
 

@@ -22,12 +22,12 @@ from jepsen.verdict import Finding, Verdict
 from kvstore.api import errors
 from kvstore.server.storage.errors import StorageError
 from kvstore.testing import Cluster, FaultMissed, MemberEnded, NotInTime
+from kvstore.testing.access.rpc_errors import needs_login
 from kvstore.testing.kube.programs import ControlPlaneError
-from kvstore.testing.namespaces import NamespaceError
-from kvstore.testing.processes import POLL_S
+from kvstore.testing.launch.processes import POLL_S
+from kvstore.testing.net.namespaces import NamespaceError
 from kvstore.testing.recording import records
 from kvstore.testing.recording.records import Validity
-from kvstore.testing.rpc_errors import needs_login
 
 REPAIR_S: Final = 5.0
 """After a finding, a member that takes longer to serve is replaced."""

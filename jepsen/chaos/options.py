@@ -16,8 +16,8 @@ from jepsen.chaos.faults import (
 )
 from jepsen.options import above_zero, whole
 from jepsen.workloads import WORKLOADS
-from kvstore.testing.faults.catalogue import KINDS
-from kvstore.testing.faults.kind import Requires
+from kvstore.testing.kinds.catalogue import KINDS
+from kvstore.testing.kinds.kind import Requires
 from kvstore.text.spelling import did_you_mean, meant
 
 SIZE: Final = 3

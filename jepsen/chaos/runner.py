@@ -33,7 +33,7 @@ from jepsen.chaos.sampling import sample_forever
 from jepsen.verdict import Verdict, worst
 from jepsen.workloads import WORKLOADS
 from kvstore.testing import Cluster
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from kvstore.testing.recording.records import Validity
 
 CALM_S = 5.0

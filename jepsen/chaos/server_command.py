@@ -18,7 +18,7 @@ from jepsen.chaos.runner import HISTORY, Plan, Result, run
 from jepsen.mutants.registry import Chaos, Mutant, mutants
 from jepsen.report import glossary, html
 from jepsen.verdict import Verdict
-from kvstore.testing import unshare
+from kvstore.testing.net import unshare
 from kvstore.testing.recording.records import Fault, Validity
 from kvstore.text.words import count
 

@@ -22,8 +22,8 @@ from jepsen.mutants.launch import program
 from jepsen.mutants.registry import mutants
 from jepsen.programs import command as program_command
 from kvstore.system.stop_signals import stop_signals
-from kvstore.testing import namespaces
-from kvstore.testing.processes import PROGRAM, NotInTime
+from kvstore.testing.launch.processes import PROGRAM, NotInTime
+from kvstore.testing.net import namespaces
 from kvstore.testing.recording.file import FILE_NAME
 from kvstore.testing.recording.records import Validity
 

@@ -22,7 +22,7 @@ from typing import Any, Final, TypeAlias
 
 from jepsen.hunts.processes import NotPossible, Processes
 from kvstore.api.version import own_version
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 
 VERSION_TIMEOUT_S: Final = 60
 SNAPSHOT_COUNT: Final = 100

@@ -16,7 +16,7 @@ from typing import Final
 from jepsen import strace
 from jepsen.hunts.base import Ground, Hunt, Tries
 from jepsen.hunts.processes import PATIENCE_S, NotPossible, Processes, until_answered
-from kvstore.testing.processes import NotInTime, wait_until
+from kvstore.testing.launch.processes import NotInTime, wait_until
 
 TTL: Final = 6
 STALL_S: Final = 12

@@ -20,7 +20,7 @@ import grpc
 from jepsen.client import Client
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 
 PATIENCE_S = 60.0
 """Longest wait for something that must happen."""

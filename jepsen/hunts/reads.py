@@ -12,8 +12,8 @@ import grpc
 from jepsen.client import Client
 from jepsen.hunts.base import Ground, Hunt, Tries
 from jepsen.hunts.processes import PATIENCE_S, Processes, until_answered
-from kvstore.testing.links import Link
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
+from kvstore.testing.net.links import Link
 
 KEY: Final = b"read"
 DELAY_S: Final = 0.7

@@ -13,7 +13,7 @@ from jepsen.hunts.base import Ground, Hunt, Tries
 from jepsen.hunts.book import Book
 from jepsen.hunts.processes import PATIENCE_S, Processes, WatchCall, until_answered, watch_call
 from jepsen.hunts.watches import put, read_until
-from kvstore.testing.processes import Member, MemberEnded, NotInTime, wait_until
+from kvstore.testing.launch.processes import Member, MemberEnded, NotInTime, wait_until
 
 RECEIVED: Final = "etcd_network_snapshot_receive_success"
 WATCHED: Final = b"watched/"

@@ -21,7 +21,7 @@ from jepsen.chaos.client import Connection, Failed
 from jepsen.power.disk import PowerDisk
 from jepsen.verdict import Finding, Verdict
 from kvstore.testing import Cluster, MemberEnded, NotInTime
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from kvstore.testing.recording.records import Validity
 
 WRITERS = 8

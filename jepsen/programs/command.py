@@ -29,7 +29,7 @@ from jepsen.programs.work import Goal
 from jepsen.report import html
 from kvstore.testing.checks import patience
 from kvstore.testing.checks.verdict import Verdict
-from kvstore.testing.faults.steps import Step, spell
+from kvstore.testing.kinds.steps import Step, spell
 from kvstore.testing.kube.programs import ControlPlaneError
 from kvstore.testing.recording import file
 from kvstore.testing.recording.records import NS_PER_S, Validity

@@ -20,10 +20,10 @@ from jepsen.programs.plan import Plan
 from jepsen.programs.schedule import Timed
 from kvstore.testing import Cluster
 from kvstore.testing.calls.activity import Activity, Need
-from kvstore.testing.faults import steps
 from kvstore.testing.faults.backend import Copy
-from kvstore.testing.faults.kind import Kind
-from kvstore.testing.faults.settling import Settling
+from kvstore.testing.kinds import steps
+from kvstore.testing.kinds.kind import Kind
+from kvstore.testing.kinds.settling import Settling
 from kvstore.testing.kube import faults as request_faults
 from kvstore.testing.kube.control_plane import ControlPlane
 

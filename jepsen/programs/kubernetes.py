@@ -14,7 +14,7 @@ from jepsen.programs.copies import Copy
 from jepsen.programs.plan import Plan
 from kvstore.testing import Cluster
 from kvstore.testing.calls.activity import MAX_START_S, Activity, Need
-from kvstore.testing.faults.kubernetes_kinds import past_lease_s
+from kvstore.testing.kinds.kubernetes_kinds import past_lease_s
 from kvstore.testing.kube import faults, leadership, manifests
 from kvstore.testing.kube.control_plane import ControlPlane, store_flags
 from kvstore.testing.kube.programs import APISERVER

@@ -19,9 +19,9 @@ from jepsen.programs import ports, samples
 from jepsen.programs.schedule import FIRST
 from kvstore.testing.checks import rules
 from kvstore.testing.checks.patience import KUBERNETES_PATIENCE_S, PATIENCE_S
-from kvstore.testing.faults import steps
-from kvstore.testing.faults.catalogue import defaults
-from kvstore.testing.faults.kind import Mix
+from kvstore.testing.kinds import steps
+from kvstore.testing.kinds.catalogue import defaults
+from kvstore.testing.kinds.kind import Mix
 from kvstore.testing.kube import manifests
 from kvstore.testing.kube.nodes import MAX_NODES
 

@@ -14,8 +14,8 @@ from jepsen.programs.plan import Plan
 from kvstore.testing.checks import absence, futile, verdict
 from kvstore.testing.checks.finding import Found
 from kvstore.testing.checks.verdict import Verdict
-from kvstore.testing.faults import failing_writes
-from kvstore.testing.faults.steps import Step
+from kvstore.testing.kinds import failing_writes
+from kvstore.testing.kinds.steps import Step
 from kvstore.testing.recording import records
 from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.recording.run import Exit, Recording

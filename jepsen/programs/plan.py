@@ -13,9 +13,9 @@ from jepsen.chaos.faults import FOR_CONTROLLERS, FOR_PROGRAMS, Fault
 from kvstore.testing import Cluster
 from kvstore.testing.calls.own_user import OwnUser
 from kvstore.testing.calls.proxy import PROGRAM
-from kvstore.testing.environment import child_environment
-from kvstore.testing.faults.steps import Step
+from kvstore.testing.kinds.steps import Step
 from kvstore.testing.kube.manifests import Manifest
+from kvstore.testing.launch.environment import child_environment
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,7 +14,7 @@ from kvstore.system import procfs
 from kvstore.testing import Cluster
 from kvstore.testing.calls.proxy import PROGRAM
 from kvstore.testing.kube.control_plane import ControlPlane
-from kvstore.testing.owners import Address
+from kvstore.testing.net.owners import Address
 from kvstore.testing.recording.run import Process, Role
 
 CHECK: Final = "check"

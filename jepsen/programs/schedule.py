@@ -12,9 +12,9 @@ from typing import Final, NamedTuple
 
 from jepsen.chaos.faults import FOR_CONTROLLERS, FOR_PROGRAMS, IN_FRONT, Fault
 from jepsen.chaos.faults.catalogue import kind_of
-from kvstore.testing.faults import kubernetes_kinds
-from kvstore.testing.faults.kind import Kind
-from kvstore.testing.faults.steps import Step
+from kvstore.testing.kinds import kubernetes_kinds
+from kvstore.testing.kinds.kind import Kind
+from kvstore.testing.kinds.steps import Step
 
 Catalogue = Mapping[str, type[Fault]]
 AIMED_EVERY: Final = 3

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
-from kvstore.testing.faults import steps
+from kvstore.testing.kinds import steps
 
 T = TypeVar("T")
 

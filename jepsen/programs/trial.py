@@ -24,7 +24,6 @@ from jepsen.programs.run import Run
 from jepsen.programs.sweep.phases import sweep
 from jepsen.programs.work import Goal, Work
 from kvstore.testing.kube.programs import APISERVER, ControlPlaneError, require
-from kvstore.testing.security import ROOT
 
 EARLY_S: Final = 2.0
 """An exit this long before the end of the faults is worth a note."""

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from kvstore.cli.parser import Parser
-from kvstore.testing.certs import (
+from kvstore.testing.access.certs import (
     AUTHORITY,
     DEFAULT_HOSTS,
     MAX_YEARS,

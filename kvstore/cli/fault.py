@@ -21,8 +21,8 @@ from kvstore.cli.local_cluster.fault_socket import (
     connect,
 )
 from kvstore.cli.parser import Parser
-from kvstore.testing.faults.catalogue import CATALOGUE, KINDS
-from kvstore.testing.security import ROOT
+from kvstore.testing.access.security import ROOT
+from kvstore.testing.kinds.catalogue import CATALOGUE, KINDS
 
 EXIT_INTERRUPTED: Final = 130
 _OWN_COMMANDS: Final = {

@@ -32,11 +32,17 @@ from kvstore.cli.local_cluster.ports import DEFAULT_BASE_PORT, MAX_PORT, check_p
 from kvstore.cli.local_cluster.supervisor import StartFailed, Supervisor
 from kvstore.cli.parser import Parser
 from kvstore.server.flags.table import BY_ENV
-from kvstore.testing.certs import DEFAULT_HOSTS, MAX_YEARS, CertsError, Folder, make_certificates
-from kvstore.testing.environment import child_environment
+from kvstore.testing.access.certs import (
+    DEFAULT_HOSTS,
+    MAX_YEARS,
+    CertsError,
+    Folder,
+    make_certificates,
+)
+from kvstore.testing.access.security import ROOT
 from kvstore.testing.kube.nodes import MAX_NODES
 from kvstore.testing.kube.programs import APISERVER, ControlPlaneError, require
-from kvstore.testing.security import ROOT
+from kvstore.testing.launch.environment import child_environment
 
 DEFAULT_SIZE: Final = 3
 MAX_SIZE: Final = 9

@@ -1,6 +1,6 @@
 """Tools that test a program under faults: real clusters, pytest fixtures and `simulate`.
 
-Start with `cluster`: its `Cluster` runs real members, and has the `faults` as methods. `plugin`
+Start with `clusters`: its `Cluster` runs real members, and has the `faults` as methods. `plugin`
 offers it as pytest fixtures. For `simulate`, start with `simulation`, which runs members in the
 simulated `world`. A run under faults leaves a `recording`, which `checks` judges and `report`
 shows. The repository's jepsen/README.md has a map of all fault tools.
@@ -11,32 +11,33 @@ Names are imported on first use, because every pytest run in the environment loa
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from kvstore._old_paths import MOVED
 from kvstore.system import needs_posix
 
 _EXPORTS = {
-    "cluster": ("Cluster",),
+    "clusters.cluster": ("Cluster",),
     "faults.injection": ("FaultMissed", "FaultUnavailable", "Injection"),
     "kube.control_plane": ("ControlPlane",),
-    "links": ("CLIENTS", "Link", "Links"),
-    "processes": ("Member", "MemberEnded", "NotInTime", "wait_until"),
-    "security": ("User",),
+    "net.links": ("CLIENTS", "Link", "Links"),
+    "launch.processes": ("Member", "MemberEnded", "NotInTime", "wait_until"),
+    "access.security": ("User",),
     "simulation.api": ("Simulation",),
     "simulation.search": ("simulate",),
 }
 
 if TYPE_CHECKING:
-    from kvstore.testing.cluster import Cluster
+    from kvstore.testing.access.security import User
+    from kvstore.testing.clusters.cluster import Cluster
     from kvstore.testing.faults.injection import FaultMissed, FaultUnavailable, Injection
     from kvstore.testing.kube.control_plane import ControlPlane
-    from kvstore.testing.links import CLIENTS, Link, Links
-    from kvstore.testing.processes import Member, MemberEnded, NotInTime, wait_until
-    from kvstore.testing.security import User
+    from kvstore.testing.launch.processes import Member, MemberEnded, NotInTime, wait_until
+    from kvstore.testing.net.links import CLIENTS, Link, Links
     from kvstore.testing.simulation.api import Simulation
     from kvstore.testing.simulation.search import simulate
 else:
 
     def __getattr__(name: str) -> object:
-        if name in _EXPORTS:
+        if f"{__name__}.{name}" in MOVED:
             return import_module(f"{__name__}.{name}")
         for module, names in _EXPORTS.items():
             if name in names:

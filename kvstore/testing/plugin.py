@@ -35,9 +35,9 @@ from kvstore.system import needs_posix
 from kvstore.testing.simulation import plugin as simulation
 
 if TYPE_CHECKING:
-    from kvstore.testing.cluster import Cluster
+    from kvstore.testing.clusters.cluster import Cluster
+    from kvstore.testing.fixtures.lifetimes import Pool
     from kvstore.testing.kube.control_plane import ControlPlane
-    from kvstore.testing.lifetimes import Pool
 
 OPTIONS: Final = (
     "size",
@@ -159,7 +159,7 @@ def _etcd_variables(request: pytest.FixtureRequest) -> None:
 
 @pytest.fixture(scope="session")
 def _etcd_pool(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pool]:
-    from kvstore.testing.lifetimes import Pool
+    from kvstore.testing.fixtures.lifetimes import Pool
 
     with contextlib.closing(Pool(tmp_path_factory.getbasetemp())) as pool:
         yield pool
@@ -168,7 +168,7 @@ def _etcd_pool(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pool]:
 def _serving(
     request: pytest.FixtureRequest, tmp_path: Path, size: int, **defaults: Any
 ) -> Iterator[Cluster]:
-    from kvstore.testing.lifetimes import temporary
+    from kvstore.testing.fixtures.lifetimes import temporary
 
     options = defaults | _options(request, size)
     directory = tmp_path / "etcd"
@@ -183,8 +183,8 @@ def _serving(
 
 def _export(request: pytest.FixtureRequest, cluster: Cluster | None) -> None:
     """Point etcdctl's variables at the test's cluster, and away from the developer's own."""
-    from kvstore.testing.no_proxy import exemptions
-    from kvstore.testing.variables import variables_of, yielding_to_flags
+    from kvstore.testing.fixtures.variables import variables_of, yielding_to_flags
+    from kvstore.testing.launch.no_proxy import exemptions
 
     clusters = request.node.stash.setdefault(_CLUSTERS, [])
     if cluster is not None:
@@ -204,7 +204,7 @@ def _export(request: pytest.FixtureRequest, cluster: Cluster | None) -> None:
 
 
 def _set_variables(patch: pytest.MonkeyPatch, variables: Mapping[str, str]) -> None:
-    from kvstore.testing.environment import child_environment
+    from kvstore.testing.launch.environment import child_environment
 
     for name in os.environ.keys() - child_environment(variables, under_test=True).keys():
         patch.delenv(name)

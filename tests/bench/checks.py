@@ -19,7 +19,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.testing.calls.codecs import OK
 from kvstore.testing.calls.record import Record
 from kvstore.testing.checks.verdict import judge
-from kvstore.testing.faults.catalogue import KINDS
+from kvstore.testing.kinds.catalogue import KINDS
 from kvstore.testing.recording import file
 from kvstore.testing.recording.recorder import Recorder
 from kvstore.testing.recording.records import Fault, Validity

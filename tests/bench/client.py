@@ -23,7 +23,7 @@ import grpc
 from kvstore.client import AsyncClient, Client, ClientError, Rpcs
 from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest
 from kvstore.testing import Cluster
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from tests.client.balancer import Balancer
 from tests.client.peers import starting_at
 

@@ -24,7 +24,7 @@ from itertools import pairwise
 
 import grpc
 
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from tests.bench.servers import BUILD, etcd_version, machine
 from tests.harness.client import AsyncClient
 from tests.harness.cluster import Cluster

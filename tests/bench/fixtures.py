@@ -15,7 +15,7 @@ from pathlib import Path
 
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster
-from kvstore.testing.lifetimes import Options, Pool
+from kvstore.testing.fixtures.lifetimes import Options, Pool
 from tests.bench.servers import BUILD, programs
 
 Fault = Callable[[Cluster], None] | None

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from kvstore.client import Put
 from kvstore.testing import Cluster
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from tests.client.peers import etcd_binary
 
 FEW, ROUNDS, BATCH = 10, 300, 125

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
-from kvstore.testing.certs import Folder, make_certificates
-from kvstore.testing.processes import free_ports
+from kvstore.testing.access.certs import Folder, make_certificates
+from kvstore.testing.launch.processes import free_ports
 from tests.bench.workloads import Figure, calls, gets, put_bodies, txn_bodies
 from tests.harness.cluster import Cluster
 

@@ -10,7 +10,7 @@ import pytest
 
 from kvstore.cli.commands import COMMANDS
 from kvstore.testing import wait_until
-from kvstore.testing.processes import free_ports
+from kvstore.testing.launch.processes import free_ports
 from tests.cli.here import kvstore, output
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment
 from tests.client.peers import etcdctl

@@ -22,10 +22,10 @@ from kvstore.cli import fault as command
 from kvstore.cli.local_cluster.fault_socket import SOCKET_FILE
 from kvstore.client import Client, Tls
 from kvstore.pb import rpc_pb2
-from kvstore.testing.certs import Folder
-from kvstore.testing.faults.catalogue import CATALOGUE
-from kvstore.testing.processes import wait_until
-from kvstore.testing.security import User, enable_auth
+from kvstore.testing.access.certs import Folder
+from kvstore.testing.access.security import User, enable_auth
+from kvstore.testing.kinds.catalogue import CATALOGUE
+from kvstore.testing.launch.processes import wait_until
 from tests.cli.local_process import ROOT, Local, local
 from tests.harness.ports import free_base_port
 

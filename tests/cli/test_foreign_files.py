@@ -11,7 +11,7 @@ import pytest
 from kvstore.cli.local_cluster.directory import SHAPE_FILE, claim_data_dir
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.main import main
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from tests.harness.cluster import Cluster
 from tests.harness.snapshots import run
 from tests.jepsen.commands import chaos_here

@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from tests.cli.here import kvstore
 from tests.client.peers import etcd_binary
 from tests.harness.etcdctl import run_etcdctl

@@ -25,7 +25,7 @@ from kvstore.cli.local_cluster.output import Printer
 from kvstore.cli.local_cluster.ports import check_ports, client_ports
 from kvstore.client import Client
 from kvstore.pb import rpc_pb2
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 from tests.cli.local_process import ROOT, local
 from tests.harness.http_client import ask
 from tests.harness.ports import free_base_port

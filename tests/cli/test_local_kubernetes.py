@@ -6,7 +6,7 @@ import signal
 import pytest
 
 from kvstore.cli.local import main
-from kvstore.testing.processes import START_S, wait_until
+from kvstore.testing.launch.processes import START_S, wait_until
 from tests.cli.local_process import local
 from tests.jepsen.commands import chaos_here
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli import meter
-from kvstore.testing.cluster import Cluster
+from kvstore.testing.clusters.cluster import Cluster
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment, on_terminal
 
 PATIENT = ("--dial-timeout=60s", "--command-timeout=60s")

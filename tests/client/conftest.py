@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.client import AsyncClient, Client
 from kvstore.testing import Cluster
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from tests.client import simulated
 from tests.client.bridge import Bridge, running_loop
 from tests.client.peers import WAIT_S, etcd_binary

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from kvstore.client import Client
 from kvstore.testing import Cluster
-from kvstore.testing.processes import free_ports
+from kvstore.testing.launch.processes import free_ports
 from tests.client.balancer import Balancer
 from tests.client.peers import WAIT_S, eventually, starting_at
 

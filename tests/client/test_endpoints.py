@@ -9,7 +9,7 @@ from kvstore.cli.main import main
 from kvstore.client import Client, InvalidSetting, Tls, Unreachable, parse_endpoints
 from kvstore.client.settings import from_environment
 from kvstore.testing import Cluster
-from kvstore.testing.processes import free_ports
+from kvstore.testing.launch.processes import free_ports
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import pytest
 from kvstore.client import PermissionDenied, Tls, Unavailable
 from kvstore.client.credentials import TlsFiles
 from kvstore.testing import Cluster, User
-from kvstore.testing.security import Certificates
+from kvstore.testing.access.security import Certificates
 from kvstore.tls.certificates import CALLS, Authority
 from tests.client.peers import WAIT_S, eventually
 

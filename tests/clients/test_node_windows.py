@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.server.http2.sending import NARROW_WINDOW, STREAM_WINDOW
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from tests.harness.cluster import OURS_ONLY, Cluster
 
 pytestmark = [OURS_ONLY, pytest.mark.skipif(not shutil.which("node"), reason="needs node")]

@@ -19,7 +19,7 @@ import grpc
 
 from kvstore.api.rpcs import find_rpc
 from kvstore.pb import rpc_pb2
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import distro_binary
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import yaml
 
-from kvstore.testing import unshare
-from kvstore.testing.namespaces import Namespaces
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
+from kvstore.testing.net import unshare
+from kvstore.testing.net.namespaces import Namespaces
 from tests.docs.pages import ROOT, blocks, commands
 from tests.docs.terminal import BIN, HANG_S, check
 

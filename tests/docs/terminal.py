@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from kvstore.cli.local_cluster.ports import DEFAULT_BASE_PORT, client_ports
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 from tests.docs.pages import OMITTED, ROOT, Block, Command, commands, shows
 from tests.harness.ports import free_base_port
 

@@ -19,7 +19,7 @@ import h2.events
 import pytest
 
 from kvstore.pb import rpc_pb2
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.server.front.service import RawClient, frame

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.client import Client, ClientError
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from tests.client.peers import eventually
 from tests.harness.cluster import OURS_ONLY, Cluster
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.testing.processes import free_ports, wait_until
+from kvstore.testing.launch.processes import free_ports, wait_until
 from tests.harness.cluster import OURS_ONLY, Cluster, reference_under_test
 from tests.harness.http_client import Answer, LineStream, ask
 from tests.server.front.service import RawClient

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import distro_binary
 from tests.harness.fixtures import seeds

@@ -11,7 +11,7 @@ from kvstore.server.peer.handshake import (
     Verdict,
     encode_answer,
 )
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 from raft import Message, MessageKind
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.peer_port import connect_as, read_answer, shake_hands

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import signal
 
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import EtcdctlStream, error, ok
 from tests.harness.locks import WAIT_SECONDS, Locks, line, wait_for_line

@@ -14,8 +14,8 @@ import grpc
 import pytest
 
 from kvstore.pb import health_pb2
-from kvstore.testing import probes
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
+from kvstore.testing.members import probes
 from tests.harness.client import Client
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.etcdctl import ok

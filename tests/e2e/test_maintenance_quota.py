@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from kvstore.pb import rpc_pb2
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import error, ok
 

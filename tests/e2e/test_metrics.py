@@ -16,7 +16,7 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.server.main.metric_table import SPECS
-from kvstore.testing import processes
+from kvstore.testing.launch import processes
 from tests.harness.client import put_op
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.etcdctl import distro_binary, ok

@@ -29,8 +29,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from kvstore.api import errors
 from kvstore.client import Rpcs, open_channel
 from kvstore.pb import rpc_pb2
-from kvstore.testing.certs import PEER, SERVER, Folder
-from kvstore.testing.processes import START_S, wait_until
+from kvstore.testing.access.certs import PEER, SERVER, Folder
+from kvstore.testing.launch.processes import START_S, wait_until
 from kvstore.tls.certificates import BOTH, CALLS, YEAR, Authority, Pair
 from tests.harness.cluster import reference_under_test
 from tests.harness.etcdctl import distro_binary, error, ok

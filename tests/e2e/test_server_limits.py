@@ -14,7 +14,7 @@ import grpc
 import pytest
 
 from kvstore.pb import rpc_pb2
-from kvstore.testing.processes import PROGRAM, free_ports, wait_until
+from kvstore.testing.launch.processes import PROGRAM, free_ports, wait_until
 from tests.harness.client import put_op
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.prometheus import Scrape, increase, scrape

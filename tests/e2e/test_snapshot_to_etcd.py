@@ -15,7 +15,7 @@ import grpc
 import pytest
 
 from kvstore.pb.rpc_pb2 import HashRequest
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.snapshots import ETCD, ETCDUTL, fill, restore, run, save, view

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from kvstore.server.node.request import Kind, encode
 from kvstore.server.peer.codec import encode_message
-from kvstore.testing.processes import Member, wait_until
+from kvstore.testing.launch.processes import Member, wait_until
 from raft import NORMAL, Message, MessageKind
 from tests.harness.cluster import Cluster
 from tests.harness.peer_port import connect_as

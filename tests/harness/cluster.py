@@ -18,7 +18,7 @@ import pytest
 
 from jepsen.hunts.base import Server
 from kvstore import testing
-from kvstore.testing.processes import PROGRAM, START_S, wait_until
+from kvstore.testing.launch.processes import PROGRAM, START_S, wait_until
 from tests.harness.client import Client
 from tests.harness.etcdctl import EtcdctlStream, distro_binary, run_etcdctl
 

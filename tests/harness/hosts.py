@@ -12,7 +12,7 @@ from pathlib import Path
 
 from kvstore.client import Client, ClientError
 from kvstore.server.peer.handshake import HISTORY_HEADER
-from kvstore.testing.processes import PROGRAM, Member, Place, free_ports, wait_until
+from kvstore.testing.launch.processes import PROGRAM, Member, Place, free_ports, wait_until
 from tests.harness.etcdctl import run_etcdctl
 
 WAIT_S = 120

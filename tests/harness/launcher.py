@@ -23,9 +23,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from kvstore.testing.environment import child_environment
-from kvstore.testing.process_group import ProcessGroup
-from kvstore.testing.processes import PROGRAM, START_S
+from kvstore.testing.launch.environment import child_environment
+from kvstore.testing.launch.process_group import ProcessGroup
+from kvstore.testing.launch.processes import PROGRAM, START_S
 
 SERVERS = 2
 """A fork keeps its parent's seed for hashing. With only one seed, no test would notice that the

@@ -12,7 +12,7 @@ import grpc
 
 from kvstore.api.rpcs import find_rpc
 from kvstore.pb import election_pb2, rpc_pb2
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client
 
 WAIT_SECONDS = 60.0

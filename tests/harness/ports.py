@@ -1,6 +1,6 @@
 """Ports for ``kvstore local``, which counts its members' ports from one."""
 
-from kvstore.testing.processes import PORTS_OF_A_PROCESS, free_ports
+from kvstore.testing.launch.processes import PORTS_OF_A_PROCESS, free_ports
 
 SPAN = 22
 """From the first member's client port to the third member's peer port."""

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.testing import Cluster, MemberEnded
-from kvstore.testing.processes import PROGRAM, STOP_S, wait_until
+from kvstore.testing.launch.processes import PROGRAM, STOP_S, wait_until
 from tests.harness.launcher import ForkedGroup
 
 pytestmark = [
@@ -87,7 +87,8 @@ def test_what_a_fork_cannot_imitate_gets_a_real_start(tmp_path, launcher, comman
 
 KILLED = """
 import os, pathlib, signal, sys
-from kvstore.testing import Cluster, processes
+from kvstore.testing import Cluster
+from kvstore.testing.launch import processes
 from tests.harness.launcher import Launcher
 
 processes.ProcessGroup = launcher = Launcher()

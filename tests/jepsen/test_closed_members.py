@@ -14,8 +14,8 @@ from jepsen.chaos.nemesis import start_cluster
 from jepsen.programs.plan import Plan
 from kvstore.client import Client
 from kvstore.system import procfs
+from kvstore.testing.access.security import Certificates
 from kvstore.testing.calls import own_user
-from kvstore.testing.security import Certificates
 from tests.harness.etcdctl import distro_binary
 from tests.harness.linux import only_on_linux
 

@@ -19,7 +19,7 @@ from contextlib import closing, suppress
 from typing import Any
 
 from kvstore.testing import ControlPlane
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 
 CALL_SECONDS = 60.0
 RECONNECT_SECONDS = 0.1

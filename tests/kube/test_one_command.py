@@ -19,7 +19,7 @@ import pytest
 from kvstore.system import procfs
 from kvstore.testing import Cluster, ControlPlane
 from kvstore.testing.kube.programs import KUBECTL, require
-from kvstore.testing.processes import free_ports
+from kvstore.testing.launch.processes import free_ports
 from tests.cli.local_process import local
 from tests.clients.install import KUBERNETES
 from tests.docs.pages import blocks, command, commands, shows

@@ -17,9 +17,9 @@ import pytest
 
 from kvstore.testing import Cluster, ControlPlane, FaultMissed, FaultUnavailable, wait_until
 from kvstore.testing.calls.activity import Activity
-from kvstore.testing.faults import kubernetes_kinds
-from kvstore.testing.faults.kind import Scene
-from kvstore.testing.faults.settling import Settling
+from kvstore.testing.kinds import kubernetes_kinds
+from kvstore.testing.kinds.kind import Scene
+from kvstore.testing.kinds.settling import Settling
 from kvstore.testing.kube.api import HOST, MERGE, Api, ApiError
 from kvstore.testing.kube.programs import KUBECTL, require
 from kvstore.testing.kube.proxy import bodies

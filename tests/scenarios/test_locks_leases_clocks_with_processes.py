@@ -11,7 +11,7 @@ import grpc
 
 from jepsen.hunts.processes import PATIENCE_S, Processes, until_answered
 from kvstore.pb import rpc_pb2
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client, put_op
 from tests.harness.locks import Locks, status_of
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from kvstore.testing import probes
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
+from kvstore.testing.members import probes
 from tests.harness.growing import GrowingCluster, rejected
 
 IN_SYNC = "etcdserver: can only promote a learner member which is in sync with leader"

@@ -16,8 +16,8 @@ from jepsen.hunts.processes import PATIENCE_S, Processes, until_answered
 from jepsen.hunts.reads import leader_paused_between_a_read_and_its_repetition
 from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
-from kvstore.testing.links import OUTSIDE, Link, Links
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
+from kvstore.testing.net.links import OUTSIDE, Link, Links
 from kvstore.testing.world.node import ELECTION_S, Node
 from tests.harness import stories
 from tests.harness.client import put_op

@@ -17,7 +17,7 @@ from jepsen.power import disk
 from jepsen.power.disk import PowerDisk
 from kvstore.pb import rpc_pb2
 from kvstore.server.main.process import FATAL_EXIT
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import put_op
 
 KILLS = 3

@@ -9,7 +9,7 @@ from functools import partial
 import grpc
 
 from jepsen.hunts.processes import PATIENCE_S, Processes, events_of, watch_call
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client
 
 WRITES = 400

@@ -20,7 +20,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.storage.ring import open_ring
 from kvstore.system import procfs
 from kvstore.testing import Cluster, wait_until
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from tests.system.certificates import peer_certificates
 
 PATIENCE_S = 60.0

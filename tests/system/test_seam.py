@@ -15,8 +15,8 @@ LINUX_ONLY = {
     "jepsen/chaos/faults/shim.py",
     "jepsen/power/disk.py",
     "kvstore/server/storage/ring.py",
-    "kvstore/testing/namespaces.py",
-    "kvstore/testing/unshare.py",
+    "kvstore/testing/net/namespaces.py",
+    "kvstore/testing/net/unshare.py",
 }
 """Features that other systems lack altogether. Each asks the seam whether it can run."""
 

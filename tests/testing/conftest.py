@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from tests.harness.etcdctl import distro_binary
 
 

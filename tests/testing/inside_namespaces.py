@@ -17,7 +17,7 @@ import pytest
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
 from kvstore.testing import CLIENTS, Cluster, Link, wait_until
-from kvstore.testing.namespaces import NamespaceError, Namespaces
+from kvstore.testing.net.namespaces import NamespaceError, Namespaces
 
 DEADLINE_S = 40.0
 UNANSWERED_S = 0.5

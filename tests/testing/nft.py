@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 
-from kvstore.testing.namespaces import missing
+from kvstore.testing.net.namespaces import missing
 from tests.clients.install import NFT
 
 

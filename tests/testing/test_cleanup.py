@@ -12,7 +12,7 @@ import grpc
 import pytest
 
 from kvstore.testing import Cluster, wait_until
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from tests.harness.etcdctl import distro_binary
 
 pytestmark = pytest.mark.medium
@@ -37,7 +37,7 @@ def test_hangs(etcd, shared_etcd):
 """
 FORKING_PROGRAM = """
 import os, signal, sys
-from kvstore.testing.watchdog import WATCHDOG
+from kvstore.testing.launch.watchdog import WATCHDOG
 
 WATCHDOG.add(sys.argv[1])
 WATCHDOG.add(sys.argv[2])

@@ -9,7 +9,7 @@ from kvstore.cli.global_flags import FLAGS as CLIENT_FLAGS
 from kvstore.server.flags.deprecated import DEPRECATED_BY_ENV
 from kvstore.server.flags.table import BY_ENV, Kind, Status
 from kvstore.testing import Cluster
-from kvstore.testing.environment import child_environment
+from kvstore.testing.launch.environment import child_environment
 from tests.cli.local_process import local
 from tests.harness.etcdctl import distro_binary
 from tests.harness.http_client import ask

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 import pytest
 
 from kvstore.testing import Cluster, NotInTime
-from kvstore.testing.baseline import Baseline
+from kvstore.testing.fixtures.baseline import Baseline
 
 pytestmark = pytest.mark.long
 FAULTS: dict[str, Callable[[Cluster, int], object]] = {

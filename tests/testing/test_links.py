@@ -13,8 +13,8 @@ from collections.abc import Iterator
 import pytest
 
 from kvstore.server.peer.handshake import PROTOCOL_VERSION, Handshake
-from kvstore.testing.greeting import Greeting
-from kvstore.testing.links import CLIENTS, OUTSIDE, Link, Links
+from kvstore.testing.net.greeting import Greeting
+from kvstore.testing.net.links import CLIENTS, OUTSIDE, Link, Links
 from tests.harness.linux import only_on_linux
 
 ANSWER_S = 10.0

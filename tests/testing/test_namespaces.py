@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.testing.namespaces import NamespaceError, Namespaces
+from kvstore.testing.net.namespaces import NamespaceError, Namespaces
 from tests.testing.nft import why_not
 
 pytestmark = pytest.mark.long

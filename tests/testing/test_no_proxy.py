@@ -12,9 +12,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.testing import Cluster
-from kvstore.testing.environment import child_environment
-from kvstore.testing.no_proxy import PROXIES, exemptions
-from kvstore.testing.processes import free_ports
+from kvstore.testing.launch.environment import child_environment
+from kvstore.testing.launch.no_proxy import PROXIES, exemptions
+from kvstore.testing.launch.processes import free_ports
 from tests.cli.local_process import local
 from tests.harness.etcdctl import distro_binary
 from tests.jepsen.commands import chaos_here

@@ -11,7 +11,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from kvstore.testing.owners import OUTSIDE, Owners
+from kvstore.testing.net.owners import OUTSIDE, Owners
 from tests.harness.linux import only_on_linux
 
 CONNECTIONS = 100

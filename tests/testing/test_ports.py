@@ -14,10 +14,12 @@ from kvstore.cli.local_cluster import dashboard
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.ports import check_ports, client_ports
 from kvstore.testing.kube import control_plane
-from kvstore.testing.processes import PORTS_OF_A_PROCESS, free_ports
+from kvstore.testing.launch.processes import PORTS_OF_A_PROCESS, free_ports
 from tests.harness.ports import free_base_port
 
-TAKE = "from kvstore.testing.processes import free_ports; print(*free_ports(200), flush=True)"
+TAKE = (
+    "from kvstore.testing.launch.processes import free_ports; print(*free_ports(200), flush=True)"
+)
 
 
 @pytest.mark.medium

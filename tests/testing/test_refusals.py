@@ -15,9 +15,9 @@ import pytest
 
 from kvstore.system.tcp import reset_on_close
 from kvstore.testing import Cluster
-from kvstore.testing.links import CLIENTS, Link, Links
-from kvstore.testing.listener import Listener
-from kvstore.testing.processes import free_ports, wait_until
+from kvstore.testing.launch.processes import free_ports, wait_until
+from kvstore.testing.net.links import CLIENTS, Link, Links
+from kvstore.testing.net.listener import Listener
 
 HOST = "127.0.0.1"
 WAIT_S = 30.0

@@ -16,9 +16,9 @@ import pytest
 from kvstore.client import AsyncClient, Client, Closed
 from kvstore.pb import rpc_pb2
 from kvstore.testing import CLIENTS, Cluster, User, wait_until
-from kvstore.testing.lifetimes import IDLE_CLUSTERS, Pool
-from kvstore.testing.processes import free_ports
-from kvstore.testing.security import enable_auth
+from kvstore.testing.access.security import enable_auth
+from kvstore.testing.fixtures.lifetimes import IDLE_CLUSTERS, Pool
+from kvstore.testing.launch.processes import free_ports
 
 pytestmark = pytest.mark.medium
 

@@ -25,7 +25,7 @@ from kvstore.server.front.site import Site
 from kvstore.server.front.turn import Turn
 from kvstore.server.scheduling.scheduler import Scheduler
 from kvstore.server.sockets import SocketOptions, listen_tcp
-from kvstore.testing.processes import START_S, wait_until
+from kvstore.testing.launch.processes import START_S, wait_until
 from kvstore.tls.certificates import CALLED
 from kvstore.tls.contexts import ServerTls
 from tests.harness.cluster import Cluster

@@ -17,7 +17,7 @@ import pytest
 
 from kvstore.server.bootstrap import join
 from kvstore.server.peer.transport import PeerTransport
-from kvstore.testing.processes import START_S
+from kvstore.testing.launch.processes import START_S
 from kvstore.tls.certificates import BOTH, Authority
 from kvstore.tls.contexts import with_own_certificate
 from kvstore.tls.settings import TlsSettings

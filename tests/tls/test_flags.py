@@ -17,7 +17,7 @@ import pytest
 from kvstore.api import errors
 from kvstore.client import Client, Tls
 from kvstore.pb import rpc_pb2
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 from kvstore.tls.certificates import BOTH, CALLED, CALLS, CLOCK_SKEW
 from tests.harness.cluster import Cluster
 from tests.server.auth.matrix_world import PASSWORD, World, plain

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.testing.processes import START_S, free_ports, wait_until
+from kvstore.testing.launch.processes import START_S, free_ports, wait_until
 from kvstore.tls import trust
 from kvstore.tls.contexts import ClientTls, ServerTls, shown_by
 from kvstore.tls.settings import TlsSettings

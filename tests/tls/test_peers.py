@@ -19,8 +19,8 @@ from kvstore.server.peer.handshake import Verdict, encode_answer
 from kvstore.server.peer.resolver import Resolver
 from kvstore.server.peer.secure import PeerTls
 from kvstore.server.peer.transport import MAX_BUFFERED_BYTES, PeerTransport
-from kvstore.testing.certs import PEER, Folder, make_certificates
-from kvstore.testing.processes import START_S, free_ports, wait_until
+from kvstore.testing.access.certs import PEER, Folder, make_certificates
+from kvstore.testing.launch.processes import START_S, free_ports, wait_until
 from kvstore.tls.certificates import BOTH, Authority, Pair
 from kvstore.tls.contexts import ServerTls
 from kvstore.tls.settings import TlsSettings

@@ -20,7 +20,7 @@ from kvstore.server.front.site import Site
 from kvstore.server.front.turn import Turn
 from kvstore.server.peer.transport import PeerTransport
 from kvstore.server.sockets import SocketOptions, listen_tcp
-from kvstore.testing.processes import START_S, free_ports, wait_until
+from kvstore.testing.launch.processes import START_S, free_ports, wait_until
 from kvstore.tls import trust
 from kvstore.tls.contexts import ServerTls
 from kvstore.tls.settings import TlsSettings

@@ -7,7 +7,7 @@ from typing import Any
 
 from kvstore.pb import rpc_pb2 as pb
 from kvstore.testing import Cluster
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client, delete_op, put_op
 from tests.upgrade.versions import Version
 

@@ -30,8 +30,9 @@ from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.backend.readonly import LmdbFile
 from kvstore.server.storage.errors import StorageError
 from kvstore.server.storage.wal import Wal
-from kvstore.testing import Cluster, membership
-from kvstore.testing.processes import wait_until
+from kvstore.testing import Cluster
+from kvstore.testing.launch.processes import wait_until
+from kvstore.testing.members import membership
 from raft import NORMAL
 from tests.harness.client import Client
 from tests.server.storage.disks import mounted_tmpfs

@@ -8,9 +8,9 @@ from pathlib import Path
 
 from kvstore.peer.handshake import Standing
 from kvstore.peer.transport import PeerHandler, PeerTransport, SnapshotReader
+from kvstore.testing.processes import Place, free_ports
 
 from kvstore.testing import Member
-from kvstore.testing.processes import Place, free_ports
 from raft import NORMAL, HardState, Log, Message, MessageKind, SnapshotMeta
 
 

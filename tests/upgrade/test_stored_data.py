@@ -15,7 +15,7 @@ import pytest
 from kvstore.client import PermissionDenied
 from kvstore.pb.rpc_pb2 import NOSPACE, AlarmRequest
 from kvstore.testing import Cluster, User
-from kvstore.testing.processes import free_ports, wait_until
+from kvstore.testing.launch.processes import free_ports, wait_until
 from tests.cli import local_process
 from tests.harness.client import Client
 from tests.harness.ports import free_base_port

@@ -14,7 +14,7 @@ from jepsen.workloads import WORKLOADS
 from kvstore.server.formats import LEVEL
 from kvstore.server.main.outside import FATAL_EXIT
 from kvstore.testing import Cluster
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client
 from tests.upgrade.rolling import roll
 from tests.upgrade.versions import LAST_RELEASE, NEXT_VERSION, PRESENT, Version

@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from kvstore.testing.processes import Member
+from kvstore.testing.launch.processes import Member
 
 ROOT = Path(__file__).parents[2]
 RELEASES = dict(

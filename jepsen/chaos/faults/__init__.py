@@ -24,9 +24,9 @@ from jepsen.chaos.faults import (
     snapshots,
 )
 from jepsen.chaos.faults.base import Done, Fault
-from kvstore.testing.faults import kubernetes_kinds
-from kvstore.testing.faults.catalogue import defaults
-from kvstore.testing.faults.kind import Mix
+from kvstore.testing.kinds import kubernetes_kinds
+from kvstore.testing.kinds.catalogue import defaults
+from kvstore.testing.kinds.kind import Mix
 
 FAULTS: dict[str, type[Fault]] = {
     kind.name: kind

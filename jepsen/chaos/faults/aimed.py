@@ -17,7 +17,8 @@ from jepsen.chaos.faults import changes
 from jepsen.chaos.faults.base import Done, Fault, Resource, fewer_than_three
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
-from kvstore.testing import Cluster, membership
+from kvstore.testing import Cluster
+from kvstore.testing.members import membership
 
 ATTEMPTS: Final = 8
 WORK_S: Final = 1.0

@@ -11,9 +11,9 @@ from typing import ClassVar, Final
 from jepsen.chaos.faults.base import Done, Fault, NothingToHit
 from jepsen.chaos.faults.links import LinkFault, cannot_delay
 from kvstore.testing import Cluster, FaultMissed, Injection
-from kvstore.testing.faults import kubernetes_kinds
-from kvstore.testing.faults.catalogue import KINDS
-from kvstore.testing.faults.kind import Kind, Requires, Scene, Script
+from kvstore.testing.kinds import kubernetes_kinds
+from kvstore.testing.kinds.catalogue import KINDS
+from kvstore.testing.kinds.kind import Kind, Requires, Scene, Script
 from kvstore.testing.recording.run import Reach
 
 _POLL_S: Final = 0.02

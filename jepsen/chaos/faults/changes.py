@@ -10,7 +10,8 @@ from typing import Final
 
 from jepsen.chaos.faults import shim
 from jepsen.chaos.faults.base import ChangeStuck, Done, Excuse
-from kvstore.testing import Cluster, MemberEnded, NotInTime, membership
+from kvstore.testing import Cluster, MemberEnded, NotInTime
+from kvstore.testing.members import membership
 
 JOIN_ATTEMPTS: Final = 5
 _CRASH: Final = re.compile(r"Traceback \(most recent|^goroutine \d+ ", re.MULTILINE)

@@ -25,7 +25,8 @@ from jepsen.power import disk
 from jepsen.verdict import Finding
 from kvstore.pb import rpc_pb2
 from kvstore.system.files import preallocate
-from kvstore.testing import Cluster, probes
+from kvstore.testing import Cluster
+from kvstore.testing.members import probes
 
 SYNC_DELAY_S = (0.02, 0.5)
 END_S = 10.0

@@ -18,7 +18,8 @@ from jepsen.chaos.faults.links import LinkFault, cut
 from jepsen.client import PIPELINE
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
-from kvstore.testing import Cluster, NotInTime, membership, probes, wait_until
+from kvstore.testing import Cluster, NotInTime, wait_until
+from kvstore.testing.members import membership, probes
 
 AWAY_S: Final = 7.0
 """Longer than a member lets a request wait, so clients also see its time-outs."""

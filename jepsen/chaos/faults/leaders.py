@@ -11,7 +11,8 @@ from jepsen.chaos.faults.base import LEADER_S, RECOVERY_S, Done, Resource, fewer
 from jepsen.chaos.faults.links import LinkFault, cannot_delay, cut, slow
 from jepsen.chaos.faults.syncs import STALL_S, SyncFault
 from jepsen.verdict import Finding
-from kvstore.testing import Cluster, Link, NotInTime, probes, wait_until
+from kvstore.testing import Cluster, Link, NotInTime, wait_until
+from kvstore.testing.members import probes
 
 STALLED_S: Final = 5.0
 """Longer than the workloads' leases, so they expire by the old leader's clock."""

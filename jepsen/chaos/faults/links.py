@@ -1,6 +1,6 @@
 """Faults on links between members: cut, slow, lossy, flapping, half-open.
 
-They use what a `kvstore.testing.network.Network` can do to a directed link. The effect is the
+They use what a `kvstore.testing.net.network.Network` can do to a directed link. The effect is the
 number of bytes held back or dropped, or of connections broken.
 """
 
@@ -13,7 +13,7 @@ from random import Random
 
 from jepsen.chaos.faults.base import Done, Fault, Resource, fewer_than_three
 from kvstore.testing import CLIENTS, Cluster, Link
-from kvstore.testing.network import Ability
+from kvstore.testing.net.network import Ability
 
 DELAY_S = 0.1
 JITTER_S = 0.1

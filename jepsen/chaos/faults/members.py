@@ -18,8 +18,9 @@ from jepsen.chaos.faults.base import (
 from jepsen.chaos.faults.syncs import STALL_S, SyncFault
 from jepsen.verdict import Finding
 from kvstore.pb import rpc_pb2
-from kvstore.testing import Cluster, membership
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing import Cluster
+from kvstore.testing.launch.processes import PROGRAM
+from kvstore.testing.members import membership
 
 IMPATIENT_S = 0.5
 """How long an operator waits for a change that has no quorum."""

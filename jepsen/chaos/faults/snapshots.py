@@ -25,7 +25,7 @@ from jepsen.verdict import Finding
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, MemberEnded, NotInTime
-from kvstore.testing.environment import child_environment
+from kvstore.testing.launch.environment import child_environment
 
 TIMEOUT_S: Final = 60.0
 HASHES_OF: Final = ("3.5.", "3.6.")

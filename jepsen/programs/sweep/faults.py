@@ -28,8 +28,8 @@ from jepsen.programs.sweep.copies import (
     SampleCopy,
 )
 from jepsen.programs.sweep.workload import MATCHED_S, Workload
-from kvstore.testing.faults.kubernetes_kinds import past_lease_s
-from kvstore.testing.faults.steps import Step
+from kvstore.testing.kinds.kubernetes_kinds import past_lease_s
+from kvstore.testing.kinds.steps import Step
 from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.text.words import count
 

@@ -22,7 +22,7 @@ from jepsen.programs.sweep.copies import (
 )
 from jepsen.programs.sweep.faults import Round
 from jepsen.programs.sweep.workload import Workload
-from kvstore.testing.faults.kubernetes_kinds import past_lease_s
+from kvstore.testing.kinds.kubernetes_kinds import past_lease_s
 from kvstore.testing.recording.records import Fault
 
 _WORK_EVERY: Final = 0.4

@@ -19,7 +19,7 @@ from jepsen.programs.samples import Action, Refused, Sample
 from jepsen.programs.sweep.copies import Copies, SampleCopy
 from jepsen.programs.sweep.parts import Parts
 from jepsen.programs.sweep.writes import Writes
-from kvstore.testing.faults.kubernetes_kinds import past_lease_s
+from kvstore.testing.kinds.kubernetes_kinds import past_lease_s
 from kvstore.testing.kube import faults, manifests
 from kvstore.testing.kube.api import ApiError, Object
 from kvstore.testing.recording import requests

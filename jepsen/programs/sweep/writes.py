@@ -17,7 +17,7 @@ from jepsen.programs.sweep.copies import (
     SampleCopy,
     Write,
 )
-from kvstore.testing.faults.failing_writes import LINGER
+from kvstore.testing.kinds.failing_writes import LINGER
 from kvstore.testing.kube.proxy import bodies
 from kvstore.testing.kube.proxy.writes import Attempt, WriteRule
 from kvstore.text.kube.objects import decode

@@ -20,10 +20,10 @@ from typing import Final
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.layout import HOST, LocalLayout
 from kvstore.system.ports import has_listener
-from kvstore.testing.certs import Folder
-from kvstore.testing.cluster import Cluster
+from kvstore.testing.access.certs import Folder
+from kvstore.testing.clusters.cluster import Cluster
 from kvstore.testing.faults.injection import Target
-from kvstore.testing.processes import START_S, Member, NotInTime, wait_until
+from kvstore.testing.launch.processes import START_S, Member, NotInTime, wait_until
 
 SERVED_FILE: Final = "served"
 """File in the data directory that is there once the cluster has served. From then on, a member

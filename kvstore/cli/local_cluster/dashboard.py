@@ -18,8 +18,8 @@ from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.layout import HOST
 from kvstore.server.main.welcome import DASHBOARD_VARIABLE
 from kvstore.system.ports import require_free
-from kvstore.testing.environment import child_environment
-from kvstore.testing.security import ROOT
+from kvstore.testing.access.security import ROOT
+from kvstore.testing.launch.environment import child_environment
 
 LOG_FILE: Final = "dashboard.log"
 STOP_S: Final = 3.0

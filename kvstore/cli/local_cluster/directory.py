@@ -12,7 +12,7 @@ from typing import Final
 
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.system.posix import fcntl
-from kvstore.testing.watchdog import WATCHDOG
+from kvstore.testing.launch.watchdog import WATCHDOG
 
 SHAPE_FILE: Final = "local.json"
 """File in the data directory that records the options it was made with."""

@@ -16,9 +16,9 @@ import grpc
 from kvstore.api import errors
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.fault_socket import Answer, Request
-from kvstore.testing.faults.catalogue import CATALOGUE
+from kvstore.testing.access.rpc_errors import needs_login
 from kvstore.testing.faults.injection import HIT_S, FaultMissed, FaultUnavailable, Injection
-from kvstore.testing.rpc_errors import needs_login
+from kvstore.testing.kinds.catalogue import CATALOGUE
 from kvstore.text.table import table
 
 MAX_ENDED: Final = 20

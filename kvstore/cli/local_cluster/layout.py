@@ -11,10 +11,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from kvstore.testing.certs import AUTHORITY, SERVER, Folder
-from kvstore.testing.layout import Layout
-from kvstore.testing.processes import Member, free_ports
-from kvstore.testing.security import ROOT, Certificates
+from kvstore.testing.access.certs import AUTHORITY, SERVER, Folder
+from kvstore.testing.access.security import ROOT, Certificates
+from kvstore.testing.launch.processes import Member, free_ports
+from kvstore.testing.members.layout import Layout
 from kvstore.tls.certificates import Authority, Pair
 
 HOST: Final = "127.0.0.1"

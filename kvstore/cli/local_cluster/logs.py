@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from kvstore.testing.processes import Member
+from kvstore.testing.launch.processes import Member
 
 _ELECTED: Final = re.compile(r"(\S+)\tinfo\t\S+\t[0-9a-f]+ became leader at term \d+")
 

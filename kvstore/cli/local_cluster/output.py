@@ -13,10 +13,10 @@ from typing import Final, TextIO
 
 from kvstore.cli.local_cluster.cluster import LocalCluster, has_data
 from kvstore.cli.local_cluster.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR
-from kvstore.testing.certs import Folder
-from kvstore.testing.no_proxy import exemptions
-from kvstore.testing.processes import Member
-from kvstore.testing.security import ROOT
+from kvstore.testing.access.certs import Folder
+from kvstore.testing.access.security import ROOT
+from kvstore.testing.launch.no_proxy import exemptions
+from kvstore.testing.launch.processes import Member
 from kvstore.text.table import table
 
 LOG_TAIL_LINES: Final = 3

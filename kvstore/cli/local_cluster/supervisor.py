@@ -21,8 +21,8 @@ from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
 from kvstore.cli.local_cluster.logs import Logs
 from kvstore.cli.local_cluster.output import Printer, greeting, how_it_ended, log_tail, pid
 from kvstore.system.stop_signals import stop_signals
-from kvstore.testing import probes
-from kvstore.testing.processes import Member, MemberEnded
+from kvstore.testing.launch.processes import Member, MemberEnded
+from kvstore.testing.members import probes
 
 POLL_S: Final = 0.05
 START_TIMEOUT_S: Final = 60.0

@@ -8,7 +8,7 @@ import socket
 from typing import Final
 
 from kvstore.system import procfs
-from kvstore.testing.owners import Address
+from kvstore.testing.net.owners import Address
 
 _ROOT: Final = 0
 _READINGS: Final = 5

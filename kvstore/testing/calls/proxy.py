@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvstore.system.limits import OPEN_MAX, raise_open_files
+from kvstore.testing.access.security import Certificates
 from kvstore.testing.calls import connections
 from kvstore.testing.calls.call import Call, Connection, Shared
 from kvstore.testing.calls.connections import Accepted, Connections
@@ -21,10 +22,9 @@ from kvstore.testing.calls.interceptor import T
 from kvstore.testing.calls.own_user import OwnUser
 from kvstore.testing.calls.streams import Head, Stream
 from kvstore.testing.calls.tls import Contexts
-from kvstore.testing.listener import Listener
-from kvstore.testing.loop_thread import LoopThread
-from kvstore.testing.owners import Address
-from kvstore.testing.security import Certificates
+from kvstore.testing.net.listener import Listener
+from kvstore.testing.net.loop_thread import LoopThread
+from kvstore.testing.net.owners import Address
 
 PROGRAM: Final = "program"
 """The caller on the ports that the members advertise."""

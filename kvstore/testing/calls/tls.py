@@ -12,8 +12,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from kvstore.testing.peer_flags import client_context
-from kvstore.testing.security import Certificates
+from kvstore.testing.access.security import Certificates
+from kvstore.testing.net.peer_flags import client_context
 from kvstore.tls.certificates import CALLS
 
 

@@ -1,1 +1,1 @@
-"""The faults of a `Cluster`. Each is one function, which `Cluster` binds as a method."""
+"""The faults that real and simulated clusters share. Both bind these functions as methods."""

@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
-    from kvstore.testing.admin import Admin
+    from kvstore.testing.access.admin import Admin
     from kvstore.testing.calls.control import Control
     from kvstore.testing.faults.injection import Injection, Injections, Target
     from kvstore.testing.faults.links import LinkFaults
-    from kvstore.testing.links import Link
+    from kvstore.testing.net.links import Link
 
 
 class Member(Protocol):

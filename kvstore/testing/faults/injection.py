@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Final, Self
 
-from kvstore.testing.processes import NotInTime, wait_until
+from kvstore.testing.launch.processes import NotInTime, wait_until
 
 if TYPE_CHECKING:
     from kvstore.testing.faults.backend import Member

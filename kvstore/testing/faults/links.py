@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from kvstore.testing.faults.injection import FaultUnavailable, Injection, Target
 from kvstore.testing.faults.targets import resolve
-from kvstore.testing.links import Link
+from kvstore.testing.net.links import Link
 
 if TYPE_CHECKING:
     from kvstore.testing.faults.backend import Backend

@@ -11,10 +11,10 @@ import grpc
 from kvstore.api import errors
 from kvstore.client import prefix_end
 from kvstore.pb import rpc_pb2
+from kvstore.testing.access.rpc_errors import ignoring, retry
 from kvstore.testing.faults.injection import FaultMissed, Injection
 from kvstore.testing.faults.targets import require_leader
-from kvstore.testing.processes import START_S
-from kvstore.testing.rpc_errors import ignoring, retry
+from kvstore.testing.launch.processes import START_S
 
 if TYPE_CHECKING:
     from kvstore.testing.faults.backend import Backend

@@ -6,7 +6,7 @@ import functools
 from typing import TYPE_CHECKING, Final
 
 from kvstore.testing.faults.injection import FaultMissed, Target
-from kvstore.testing.processes import NotInTime
+from kvstore.testing.launch.processes import NotInTime
 
 if TYPE_CHECKING:
     from kvstore.testing.faults.backend import Backend

@@ -9,9 +9,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from kvstore.testing.environment import child_environment
 from kvstore.testing.kube.programs import ControlPlaneError
-from kvstore.testing.process_group import ProcessGroup
+from kvstore.testing.launch.environment import child_environment
+from kvstore.testing.launch.process_group import ProcessGroup
 
 LOG_TAIL_LINES: Final = 10
 

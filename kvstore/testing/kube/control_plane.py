@@ -15,8 +15,7 @@ from typing import Final, Self
 from kvstore.client import Tls
 from kvstore.system.ports import require_free
 from kvstore.testing.calls.proxy import PROGRAM
-from kvstore.testing.cluster import Cluster
-from kvstore.testing.environment import child_environment
+from kvstore.testing.clusters.cluster import Cluster
 from kvstore.testing.kube import egress, faults, manifests
 from kvstore.testing.kube import nodes as simulated
 from kvstore.testing.kube.api import HOST, Api, ApiError
@@ -32,7 +31,8 @@ from kvstore.testing.kube.programs import (
     require,
 )
 from kvstore.testing.kube.proxy.ports import RequestProxy
-from kvstore.testing.processes import NotInTime, free_ports, wait_until
+from kvstore.testing.launch.environment import child_environment
+from kvstore.testing.launch.processes import NotInTime, free_ports, wait_until
 from kvstore.testing.report.sentences import describe
 
 NODES: Final = "nodes"

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from kvstore.testing.certs import (
+from kvstore.testing.access.certs import (
     AUTHORITY,
     DEFAULT_HOSTS,
     MAX_YEARS,

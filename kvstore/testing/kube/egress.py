@@ -21,7 +21,7 @@ from urllib.parse import urlsplit
 
 from kvstore.testing.kube.api import HOST
 from kvstore.testing.kube.credentials import Credentials
-from kvstore.testing.loop_thread import LoopThread
+from kvstore.testing.net.loop_thread import LoopThread
 
 FLAG: Final = "--egress-selector-config-file"
 _REFUSAL: Final = (

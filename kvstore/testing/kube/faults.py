@@ -14,7 +14,7 @@ from kvstore.testing.calls import aims
 from kvstore.testing.calls.activity import Breakpoint, Write
 from kvstore.testing.calls.proxy import PROGRAM
 from kvstore.testing.calls.rules import HANG, RESET, Rule
-from kvstore.testing.faults import rollback as restoring
+from kvstore.testing.clusters import rollback as restoring
 from kvstore.testing.faults.injection import FaultMissed, FaultUnavailable, Injection
 from kvstore.testing.kube.api import ApiError, Object
 from kvstore.testing.kube.components import Component

@@ -24,7 +24,7 @@ from kvstore.testing.kube import documents
 from kvstore.testing.kube.api import APPLY, Api, ApiError, Object
 from kvstore.testing.kube.documents import Document, fields_of, items_of, text_of
 from kvstore.testing.kube.programs import KUBECTL, ControlPlaneError, find
-from kvstore.testing.processes import NotInTime, wait_until
+from kvstore.testing.launch.processes import NotInTime, wait_until
 
 SUFFIXES: Final = (".yaml", ".yml", ".json")
 SERVED_S: Final = 60.0

@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from kvstore.client import AsyncClient
+from kvstore.testing.access.security import ROOT, User
 from kvstore.testing.faults import calls, links, store
 from kvstore.testing.faults.backend import Backend
 from kvstore.testing.faults.injection import Injection, Target
 from kvstore.testing.faults.targets import require_members
-from kvstore.testing.security import ROOT, User
 from kvstore.testing.simulation import fibers
 from kvstore.testing.simulation.chaos import Chaos
 from kvstore.testing.simulation.faults import SimulatedCluster

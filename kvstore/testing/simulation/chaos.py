@@ -17,11 +17,11 @@ from typing import Final, NamedTuple
 
 import grpc
 
-from kvstore.testing.faults.catalogue import KINDS, defaults, known
 from kvstore.testing.faults.injection import FaultMissed, Injection
-from kvstore.testing.faults.kind import Exact, Kind, Mix, Scene, Wait
-from kvstore.testing.faults.steps import Step
-from kvstore.testing.processes import NotInTime
+from kvstore.testing.kinds.catalogue import KINDS, defaults, known
+from kvstore.testing.kinds.kind import Exact, Kind, Mix, Scene, Wait
+from kvstore.testing.kinds.steps import Step
+from kvstore.testing.launch.processes import NotInTime
 from kvstore.testing.simulation import freezes
 from kvstore.testing.simulation.event_loop import running
 from kvstore.testing.simulation.faults import SimulatedCluster

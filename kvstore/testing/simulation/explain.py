@@ -13,7 +13,7 @@ from typing import Final
 
 from kvstore.api.version import own_version
 from kvstore.testing.checks.finding import Found
-from kvstore.testing.faults.catalogue import KINDS
+from kvstore.testing.kinds.catalogue import KINDS
 from kvstore.testing.recording import causes, file
 from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.recording.run import Line

@@ -20,13 +20,13 @@ from kvstore.api.rpcs import find_rpc
 from kvstore.pb import rpc_pb2
 from kvstore.server.node.member import load_applied
 from kvstore.server.snapshot.export import export
-from kvstore.testing.admin import Admin, Metadata
+from kvstore.testing.access.admin import Admin, Metadata
+from kvstore.testing.access.security import ROOT, User
 from kvstore.testing.faults.injection import FaultMissed, Injection, Injections, Target
 from kvstore.testing.faults.links import LinkFaults
 from kvstore.testing.faults.targets import resolve
-from kvstore.testing.processes import START_S, NotInTime
+from kvstore.testing.launch.processes import START_S, NotInTime
 from kvstore.testing.recording.records import Fault
-from kvstore.testing.security import ROOT, User
 from kvstore.testing.simulation.channel import rpc_error
 from kvstore.testing.simulation.event_loop import SimulationError, running
 from kvstore.testing.simulation.members import Member

@@ -22,7 +22,7 @@ from kvstore.server.snapshot import schema
 from kvstore.server.snapshot.errors import SnapshotError
 from kvstore.server.snapshot.load import load
 from kvstore.server.storage.backend.memory import MemoryBackend
-from kvstore.testing.links import Link
+from kvstore.testing.net.links import Link
 from kvstore.testing.recording.records import Sample
 from kvstore.testing.recording.run import Change
 from kvstore.testing.simulation.invariants import Contents

@@ -13,11 +13,11 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Concatenate, Final, NoReturn, ParamSpec
 
+from kvstore.testing.access.security import User, parse_users
 from kvstore.testing.checks import rules
 from kvstore.testing.checks.patience import PATIENCE_S
-from kvstore.testing.faults.catalogue import KINDS
-from kvstore.testing.faults.steps import unnamed_note
-from kvstore.testing.security import User, parse_users
+from kvstore.testing.kinds.catalogue import KINDS
+from kvstore.testing.kinds.steps import unnamed_note
 from kvstore.testing.simulation import explain, failure, settings, workers
 from kvstore.testing.simulation.escapes import refuse_real_times
 from kvstore.testing.simulation.event_loop import SimulationError, current

@@ -15,18 +15,18 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 from unittest import mock
 
+from kvstore.testing.access.security import ROOT, User
 from kvstore.testing.checks import calm
 from kvstore.testing.checks.verdict import CALM_S, Verdict, judge
-from kvstore.testing.environment import child_environment
-from kvstore.testing.faults import steps
-from kvstore.testing.faults.catalogue import KINDS, known
-from kvstore.testing.faults.steps import Step
-from kvstore.testing.processes import START_S
+from kvstore.testing.kinds import steps
+from kvstore.testing.kinds.catalogue import KINDS, known
+from kvstore.testing.kinds.steps import Step
+from kvstore.testing.launch.environment import child_environment
+from kvstore.testing.launch.processes import START_S
 from kvstore.testing.recording.calls import Span
 from kvstore.testing.recording.records import NS_PER_S
 from kvstore.testing.recording.run import Exit, Recording
 from kvstore.testing.recording.run import Process as RecordedProcess
-from kvstore.testing.security import ROOT, User
 from kvstore.testing.simulation import output
 from kvstore.testing.simulation.api import Simulation
 from kvstore.testing.simulation.chaos import Chaos

@@ -12,8 +12,8 @@ from functools import partial
 import grpc
 
 from kvstore.pb import rpc_pb2
-from kvstore.testing.faults.members import kill_together
-from kvstore.testing.processes import START_S, NotInTime, wait_until
+from kvstore.testing.clusters.member_faults import kill_together
+from kvstore.testing.launch.processes import START_S, NotInTime, wait_until
 from tests.bench.repairs.fleet import ASK_S, Fleet
 from tests.bench.repairs.outcome import names
 from tests.bench.repairs.procedure import CHANGES, Action, Role, Step

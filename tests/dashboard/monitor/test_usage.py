@@ -8,7 +8,7 @@ from kvstore.client import Put
 from kvstore.dashboard.monitor import usage
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, User, wait_until
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from tests.cli.here import kvstore, output
 from tests.client.peers import etcd_binary
 

@@ -9,7 +9,7 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, User
-from kvstore.testing.processes import free_ports
+from kvstore.testing.launch.processes import free_ports
 from tests.dashboard.monitor.shell import WAIT_S, environment
 from tests.dashboard.web.dashboards import dashboard_of
 

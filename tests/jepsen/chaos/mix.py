@@ -19,7 +19,7 @@ from jepsen.chaos.faults import FAULTS
 from jepsen.chaos.invocation import ask
 from jepsen.chaos.runner import Plan, Result, run
 from kvstore.cli.main import GC_OBJECTS
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 
 MIX: Final = Plan(
     seed=4,

@@ -19,8 +19,9 @@ from jepsen.chaos.server_command import summary
 from jepsen.history import Outcome
 from jepsen.mutants.launch import program
 from jepsen.workloads import WORKLOADS
-from kvstore.testing import CLIENTS, Cluster, NotInTime, membership
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing import CLIENTS, Cluster, NotInTime
+from kvstore.testing.launch.processes import PROGRAM
+from kvstore.testing.members import membership
 from kvstore.testing.recording import records
 from kvstore.testing.recording.records import Validity
 from tests.harness.etcdctl import distro_binary

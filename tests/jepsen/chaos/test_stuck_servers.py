@@ -17,7 +17,8 @@ from jepsen.chaos.progress import LinesOnly
 from jepsen.chaos.recorder import Recorder
 from jepsen.chaos.runner import Plan, Result, run
 from jepsen.verdict import Verdict
-from kvstore.testing import Cluster, NotInTime, membership, wait_until
+from kvstore.testing import Cluster, NotInTime, wait_until
+from kvstore.testing.members import membership
 from kvstore.testing.recording.records import Fault, Validity
 from tests.jepsen.commands import chaos_here
 

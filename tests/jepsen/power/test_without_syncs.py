@@ -11,7 +11,7 @@ from jepsen.power import disk
 from jepsen.power.run import powered_cluster
 from kvstore.server.storage.durable import sync_path
 from kvstore.testing import MemberEnded, wait_until
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM
 from tests.harness.client import Client
 
 pytestmark = pytest.mark.skipif(bool(disk.missing()), reason=disk.missing() or "-")

@@ -8,7 +8,7 @@ from jepsen.chaos.faults import FOR_CONTROLLERS
 from jepsen.cli import arguments
 from jepsen.programs.outcome import Outcome, judge
 from jepsen.programs.plan import Plan
-from kvstore.testing.faults.steps import Step
+from kvstore.testing.kinds.steps import Step
 from kvstore.testing.recording.calls import Call, Hit
 from kvstore.testing.recording.records import Fault
 from kvstore.testing.recording.run import Process, Reach, Recording

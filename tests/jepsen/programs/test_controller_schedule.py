@@ -4,7 +4,7 @@ import pytest
 
 from jepsen.chaos.faults import FOR_CONTROLLERS, FOR_PROGRAMS, KUBERNETES_MIX
 from jepsen.programs import schedule
-from kvstore.testing.faults import lagging
+from kvstore.testing.kinds import lagging
 
 
 def closing(*names):

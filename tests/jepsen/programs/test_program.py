@@ -15,7 +15,7 @@ from jepsen.chaos.faults import ALL_FAULTS, FAULTS, PROGRAM_MIX
 from jepsen.cli import arguments
 from jepsen.programs import schedule, shrink
 from kvstore.testing import wait_until
-from kvstore.testing.faults.catalogue import CATALOGUE
+from kvstore.testing.kinds.catalogue import CATALOGUE
 from tests.harness.etcdctl import distro_binary
 from tests.jepsen.commands import ENVIRONMENT, HANG_S, chaos, chaos_here, start
 

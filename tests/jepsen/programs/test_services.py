@@ -9,7 +9,7 @@ import pytest
 from jepsen.chaos.faults import ALL_FAULTS
 from jepsen.cli import arguments
 from jepsen.programs import ports, restarts
-from kvstore.testing.processes import free_ports
+from kvstore.testing.launch.processes import free_ports
 from tests.harness.recordings import load
 from tests.jepsen.commands import chaos_here
 

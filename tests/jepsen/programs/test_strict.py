@@ -11,7 +11,7 @@ from jepsen.chaos.faults import PROGRAM_MIX
 from jepsen.cli import arguments
 from jepsen.programs import schedule, shrink
 from kvstore.testing.checks.verdict import judge
-from kvstore.testing.faults.catalogue import KINDS
+from kvstore.testing.kinds.catalogue import KINDS
 from tests.harness.recordings import load
 from tests.jepsen.commands import chaos_here
 

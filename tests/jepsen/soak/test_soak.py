@@ -13,7 +13,7 @@ import pytest
 from jepsen.chaos.faults import FAULTS
 from jepsen.soak.cli import soak
 from jepsen.soak.turns import CUTS, MOST_CUTS, SIZES, Ended, Turn, carry_out, turns
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 
 
 def turn(directory: Path, seed: int, program: str) -> Turn:

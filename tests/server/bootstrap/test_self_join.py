@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.server.bootstrap.datadir import JOINING
 from kvstore.testing import Cluster, wait_until
-from kvstore.testing.processes import PROGRAM, Member, Place, free_ports
+from kvstore.testing.launch.processes import PROGRAM, Member, Place, free_ports
 from tests.client.peers import etcd_binary
 
 WAIT_S = 120

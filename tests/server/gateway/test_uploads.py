@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from kvstore.server.http2 import unfinished
-from kvstore.testing.processes import wait_until
+from kvstore.testing.launch.processes import wait_until
 from tests.server.front.service import RawClient
 from tests.server.gateway.server import WAIT_S, Running
 

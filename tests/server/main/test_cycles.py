@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from kvstore.testing import Cluster
-from kvstore.testing.processes import NotInTime, wait_until
+from kvstore.testing.launch.processes import NotInTime, wait_until
 from tests.harness.census import PROGRAM, take_census
 from tests.harness.endings import ENDINGS, LEASE, Visitor
 

@@ -19,7 +19,7 @@ from kvstore.server.peer.handshake import (
 from kvstore.server.peer.http import Page, Pages
 from kvstore.server.peer.snapshots import SnapshotReader
 from kvstore.server.peer.transport import PeerTransport
-from kvstore.testing.processes import free_ports
+from kvstore.testing.launch.processes import free_ports
 from raft import Message, MessageKind, SnapshotMeta
 
 CLUSTER = 0xC1

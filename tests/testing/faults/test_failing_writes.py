@@ -2,7 +2,7 @@
 
 from random import Random
 
-from kvstore.testing.faults.failing_writes import MAX_NAMES, FailingWrites
+from kvstore.testing.kinds.failing_writes import MAX_NAMES, FailingWrites
 from kvstore.testing.kube.proxy.writes import Attempt
 from kvstore.testing.recording import requests
 from kvstore.testing.recording.calls import Call

@@ -8,8 +8,8 @@ import pytest
 
 from kvstore.client import ClientError
 from kvstore.testing import Cluster, FaultMissed, wait_until
-from kvstore.testing.faults.catalogue import CATALOGUE
-from kvstore.testing.processes import PROGRAM
+from kvstore.testing.kinds.catalogue import CATALOGUE
+from kvstore.testing.launch.processes import PROGRAM
 
 DEADLINE_S = 40.0
 

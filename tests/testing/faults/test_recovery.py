@@ -10,7 +10,7 @@ from kvstore.client import AsyncClient, ClientError
 from kvstore.testing import simulate
 from kvstore.testing.calls import refusal
 from kvstore.testing.calls.refusal import REFUSAL_S, Refusal
-from kvstore.testing.faults.catalogue import KINDS
+from kvstore.testing.kinds.catalogue import KINDS
 from kvstore.testing.recording.causes import Causes
 from kvstore.testing.recording.records import Fault
 from kvstore.testing.recording.run import Reach, Recording

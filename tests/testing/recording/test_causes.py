@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.testing.faults.catalogue import KINDS
+from kvstore.testing.kinds.catalogue import KINDS
 from kvstore.testing.recording import causes
 from kvstore.testing.recording.calls import Call, Hit
 from kvstore.testing.recording.records import Fault

@@ -23,9 +23,9 @@ from kvstore.testing.kube.programs import APISERVER
 from kvstore.testing.kube.proxy.exchange import Exchange, Shared, break_off
 from kvstore.testing.kube.proxy.watches import OpenWatch
 from kvstore.testing.kube.proxy.writes import WriteRule
-from kvstore.testing.listener import Listener, Probe
-from kvstore.testing.loop_thread import LoopThread
-from kvstore.testing.owners import Address
+from kvstore.testing.net.listener import Listener, Probe
+from kvstore.testing.net.loop_thread import LoopThread
+from kvstore.testing.net.owners import Address
 from kvstore.testing.recording.calls import Call, Ending
 from kvstore.testing.recording.recorder import Recorder
 

@@ -1,0 +1,1 @@
+"""Access to a test cluster: its certificates, its users, and calls as root."""

@@ -1,0 +1,74 @@
+"""Calls to single members of a test cluster, as root once authentication is enabled."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, Protocol
+
+import grpc
+
+from kvstore.api import errors
+from kvstore.pb import rpc_pb2
+from kvstore.testing.access.rpc_errors import ignoring, needs_login, retry
+from kvstore.testing.access.security import ROOT, User, enable_auth
+
+CALL_S: Final = 5.0
+"""Default timeout of one call, seconds."""
+Metadata = tuple[tuple[str, str], ...]
+Send = Callable[[int, str, Any, float, Metadata], Any]
+"""Makes one call: to a member's number, with an RPC's name, a request and a timeout."""
+
+
+class _Member(Protocol):
+    @property
+    def learner(self) -> bool: ...
+
+
+class _Cluster(Protocol):
+    root_password: str
+
+    @property
+    def members(self) -> Sequence[_Member]: ...
+    def leader(self) -> int: ...
+
+
+class Admin:
+    """Keeps one token for all members: a member without a majority accepts it but issues none."""
+
+    def __init__(self, cluster: _Cluster, users: Mapping[str, User], send: Send) -> None:
+        self.users = users
+        self.users_pending = bool(users)
+        self._cluster, self._send = cluster, send
+        self._metadata: Metadata = ()
+
+    def call(self, number: int, rpc: str, request: Any, timeout_s: float = CALL_S) -> Any:
+        """Call a member, and log in if it demands that. Raises grpc.RpcError."""
+        try:
+            return self._send(number, rpc, request, timeout_s, self._metadata)
+        except grpc.RpcError as error:
+            if not needs_login(error):
+                raise
+            if not self._cluster.root_password and not self._metadata:
+                error.add_note("Authentication is enabled: set the cluster's root_password.")
+                raise
+        self._log_in(number)
+        return self._send(number, rpc, request, timeout_s, self._metadata)
+
+    def add_users(self, number: int, timeout_s: float) -> None:
+        """Add the cluster's users, if any, and enable authentication. Raises NotInTime."""
+        if self.users:
+            enable = partial(enable_auth, partial(self.call, number), self.users)
+            retry(enable, timeout_s, "the users are added")
+            retry(partial(self._log_in, number), timeout_s, "root logs in")
+        self.users_pending = False
+
+    def _log_in(self, number: int) -> None:
+        """Get a new token from a member, or from the leader on behalf of a learner."""
+        cluster = self._cluster
+        request = rpc_pb2.AuthenticateRequest(name=ROOT, password=cluster.root_password)
+        issuer = cluster.leader() if cluster.members[number].learner else number
+        self._metadata = ()
+        with ignoring(errors.AUTH_NOT_ENABLED):
+            token = self._send(issuer, "Auth/Authenticate", request, CALL_S, ()).token
+            self._metadata = (("token", token),)

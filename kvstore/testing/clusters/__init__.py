@@ -1,0 +1,1 @@
+"""`Cluster`, which runs real members, and the faults that act on their processes."""

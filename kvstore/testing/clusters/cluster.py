@@ -1,0 +1,431 @@
+"""A cluster for tests: real processes on free ports, and the faults that can hit them.
+
+    with Cluster(3, directory) as cluster:
+        cluster.start()
+        leader = cluster.leader()
+        with cluster.partitioned([leader]):      # the leader alone, the others together
+            ...                                  # the application under test goes on
+        cluster.kill(leader)
+
+Members are numbered from 0 and keep their numbers: a removed member keeps its own, and an added one
+gets the next. All waits have a deadline and raise `NotInTime`; nothing here sleeps for a fixed
+time.
+
+The proxies of `links` stand between the members, so partitions and slow links need no privileges.
+The trade-off: every peer message passes through one more process, which costs throughput. Use
+``links=False`` where that matters, or ``network="namespaces"`` if you have root.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Literal, Self
+
+import grpc
+
+from kvstore.client import AsyncClient, Client, open_channel
+from kvstore.pb import rpc_pb2
+from kvstore.system import needs_posix, silence_grpc_forks
+from kvstore.testing.access.admin import Admin
+from kvstore.testing.access.security import ROOT, User, parse_users
+from kvstore.testing.calls.own_user import OwnUser
+from kvstore.testing.clusters.member_faults import heal, kill, kill_together, pause, restart
+from kvstore.testing.clusters.rollback import rollback, snapshot
+from kvstore.testing.faults.calls import (
+    compact_watch,
+    cut_watch,
+    delay,
+    expire_tokens,
+    fail,
+    fail_release,
+    lose_answer,
+    silence_watch,
+)
+from kvstore.testing.faults.injection import Injection, Injections, Target
+from kvstore.testing.faults.links import LinkFaults, cut, partition, slow
+from kvstore.testing.faults.store import expire_lease, nospace
+from kvstore.testing.faults.targets import followers, require_members, resolve
+from kvstore.testing.launch.no_proxy import OWN_EXEMPTIONS
+from kvstore.testing.launch.processes import PROGRAM, START_S, STOP_S, Member, NotInTime
+from kvstore.testing.members import membership, probes
+from kvstore.testing.members.clients import Clients
+from kvstore.testing.members.journal import Journal
+from kvstore.testing.members.layout import Layout
+from kvstore.testing.members.probes import ASK_S
+from kvstore.testing.net.links import Links
+from kvstore.testing.net.namespaces import Namespaces
+
+silence_grpc_forks()
+
+
+class Cluster:
+    """Members on this machine. Leaving the context kills them; their data stays in `directory`.
+
+    If the environment names a proxy, ``no_proxy`` exempts this machine from `start` to `close`.
+
+    Attributes:
+        tls: the files that a client needs, or None without TLS.
+        root_password: for `client`, `status` and membership changes. Set it if the test enables
+            authentication itself; the other methods need no password.
+    """
+
+    _new_layout: Callable[..., Layout] = Layout
+    _disposable = False
+    """Whether nobody needs the data after a power cut, so that the members need not sync it."""
+    _sets_no_proxy = True
+
+    def __init__(
+        self,
+        size: int,
+        directory: Path,
+        *,
+        program: Sequence[str] = PROGRAM,
+        flags: Sequence[str] = (),
+        links: bool = True,
+        client_links: bool = False,
+        call_faults: bool = False,
+        network: Literal["proxies", "namespaces"] = "proxies",
+        tls: bool | Literal["mutual"] = False,
+        peer_tls: bool = False,
+        users: Mapping[str, str | User] | None = None,
+        _own_user: OwnUser | None = None,
+        _client_ports: Sequence[int] = (),
+    ) -> None:
+        """Args:
+        size: number of members, 1 to 9.
+        directory: for the members' data and logs.
+        program: the command to start; it must accept etcd's flags.
+        flags: for every member. They come after the generated ones, so they win. With
+            ``--peer-cert-file`` or ``--peer-auto-tls`` among them, members connect over TLS.
+        links: put proxies between the members.
+        client_links: also put proxies between the members and clients that dial `endpoints` (this
+            class itself bypasses them).
+        call_faults: put a proxy there that understands etcd's calls, for `lose_answer`, `fail`,
+            `delay`, `silence_watch`, `compact_watch` and `expire_tokens`.
+        network: "namespaces" gives each member its own address in a kernel network, which includes
+            all links; this class then uses the links to clients, too. Needs root and
+            `unshare.enter`; raises NamespaceError (see `kvstore.testing.net.namespaces`).
+        tls: serve clients over TLS; "mutual" also demands a client certificate.
+        peer_tls: with `tls`, also demand a certificate on the ports for other members.
+        users: enable authentication with these users. A password alone gives access to all keys, a
+            `User` to some. Root is always added, by default with the password "root".
+        """
+        if why := needs_posix("a test cluster"):
+            raise RuntimeError(why)
+        if size not in range(1, 10):
+            raise ValueError(f"size: {size!r} is not in 1..9")
+        for option, words in (("program", program), ("flags", flags)):
+            if isinstance(words, str | Path) and words:
+                raise ValueError(f"{option}: expected a list, such as [{str(words)!r}]")
+        self.program = tuple(map(str, program))
+        self.flags = tuple(map(str, flags))
+        self._channels: dict[int, grpc.Channel] = {}
+        self.directory = directory
+        parsed = parse_users(users or {})
+        self.root_password = parsed[ROOT].password if parsed else ""
+        self._admin = Admin(self, parsed, partial(probes.send_by_grpc, self))
+        self._layout = layout = self._new_layout(
+            directory,
+            links,
+            client_links,
+            network,
+            tls,
+            call_faults,
+            peer_tls,
+            _own_user,
+            _client_ports,
+        )
+        self._clients_made = Clients(self, layout.scheme, parsed)
+        self.tls = layout.certificates.client if layout.certificates else None
+        self.links, self.calls = layout.links, layout.calls
+        self.to_clients = client_links or network == "namespaces"
+        try:
+            self.members = [self._member(i) for i in range(size)]
+        except BaseException:
+            self._close_proxies()
+            raise
+        self._journal = Journal(self.members)
+        self._injections = Injections(self.members, self._journal.record)
+        self._link_faults = LinkFaults(self)
+
+    def _member(self, number: int) -> Member:
+        return self._layout.member(number, self.flags)
+
+    _require = require_members
+
+    def _begin(self, operation: str, *numbers: int) -> None:
+        """Check the members of an operation, and record it for `report`."""
+        self._require(*numbers)
+        self._journal.record(" ".join([operation, *(self.members[i].name for i in numbers)]))
+
+    @property
+    def numbers(self) -> list[int]:
+        """Numbers of the members that belong to the cluster, which excludes removed ones."""
+        return [i for i, member in enumerate(self.members) if not member.removed]
+
+    # Addresses.
+
+    @property
+    def endpoints(self) -> list[str]:
+        """``host:port`` of every member's client port, running or not."""
+        return [self.members[i].endpoint for i in self.numbers]
+
+    @property
+    def client_urls(self) -> list[str]:
+        """`endpoints` with ``http://`` or ``https://``."""
+        return self._clients_made.urls(self.numbers)
+
+    def client(self, *numbers: int, **options: Any) -> Client:
+        """Return a new client of members (by default all), which is closed with the cluster.
+
+        `options` go to `Client`. With users it logs in as root; ``user="app"`` selects another
+        one, whose password is filled in, and ``user=""`` none.
+        """
+        return self._clients_made.open(numbers, options)
+
+    def async_client(self, *numbers: int, **options: Any) -> AsyncClient:
+        """Like `client`, for asyncio."""
+        return self._clients_made.open_async(numbers, options)
+
+    def channel(self, number: int) -> grpc.Channel:
+        """Return a reusable gRPC channel to one member, which bypasses any proxy for clients."""
+        self._require(number)
+        if number not in self._channels:
+            endpoint = self.members[number].own_endpoint
+            self._channels[number] = open_channel(endpoint, self.tls)
+        return self._channels[number]
+
+    def command(self, number: int) -> list[str]:
+        """Return the full command line of a member."""
+        member = self.members[number]
+        program = member.program or self.program
+        skips_syncs = self._disposable and program == PROGRAM  # others may lack the flag
+        return [
+            *member.place.inside,
+            *program,
+            *self._layout.flags(member, [self.members[i] for i in self.numbers]),
+            *(["--bcrypt-cost=4"] if self._admin.users else []),  # the cheapest logins
+            *(["--unsafe-no-fsync"] if skips_syncs else []),
+            *self.flags,
+        ]
+
+    # Processes.
+
+    def start(self, *numbers: Target, wait: bool = True, timeout_s: float = START_S) -> None:
+        """Start members (by default all that are not running) and wait until they serve."""
+        chosen = self.resolve(*numbers) or [i for i in self.numbers if not self.members[i].running]
+        self._begin("start", *chosen)
+        if self._sets_no_proxy:
+            OWN_EXEMPTIONS.hold(self)
+        for number in chosen:
+            command = self.command(number)
+            if isinstance(self.links, Links):
+                self.links.set_command(number, command)
+            pid = self.members[number].start(command)
+            if self.links is not None:
+                self.links.set_pid(number, pid)
+        if wait:
+            self.wait_ready(*chosen, timeout_s=timeout_s)
+
+    def stop(self, number: Target, timeout_s: float = STOP_S) -> int:
+        """Send SIGTERM to a member, wait until it ends and return its exit code."""
+        [chosen] = self.resolve(number)
+        self._begin("stop", chosen)
+        self.members[chosen].signal(signal.SIGTERM)
+        return self.members[chosen].wait_exit(timeout_s)
+
+    def resume(self, number: Target) -> None:
+        """Resume a paused member with SIGCONT."""
+        [chosen] = self.resolve(number)
+        self._begin("resume", chosen)
+        self.members[chosen].signal(signal.SIGCONT)
+
+    @contextlib.contextmanager
+    def paused(self, number: Target) -> Iterator[None]:
+        """Keep a member paused while the context is open."""
+        [chosen] = self.resolve(number)
+        self.pause(chosen)
+        try:
+            yield
+        finally:
+            self.resume(chosen)
+
+    # Members that come and go.
+
+    def add_member(self, *, learner: bool = False, timeout_s: float = membership.CHANGE_S) -> int:
+        """Add a member, start it and wait until it serves; return its number.
+
+            number = cluster.add_member(learner=True)   # gets the data, does not vote
+            cluster.promote_member(number)
+            cluster.remove_member(number)
+
+        etcd may refuse a change for up to 5 s after the previous one, until all members count as
+        healthy, so this method retries. Raises NotInTime, MemberEnded; the member is removed again
+        then.
+        """
+        number = len(self.members)
+        self.members.append(self._member(number))
+        self.members[number].removed = True
+        self._begin("add learner" if learner else "add", number)
+        try:
+            membership.add(self, number, learner, timeout_s)
+            self.start(number, timeout_s=timeout_s)
+        except Exception:
+            with contextlib.suppress(Exception):  # report the error that ended the start
+                self.remove_member(number)
+            raise
+        return number
+
+    def promote_member(self, number: int, timeout_s: float = membership.CHANGE_S) -> None:
+        """Let a learner vote once it has caught up, and wait until it serves as a voter.
+
+        Raises NotInTime, MemberEnded.
+        """
+        self._begin("promote", number)
+        membership.promote(self, number, timeout_s)
+        self.wait_ready(number, timeout_s=timeout_s)
+
+    def remove_member(self, number: int, timeout_s: float = membership.CHANGE_S) -> None:
+        """Remove a member from the cluster, running or not, and wait until its process ends.
+
+        It keeps its number; `replace_member` brings it back. Raises NotInTime.
+        """
+        self._begin("remove", number)
+        membership.remove(self, number, timeout_s)
+
+    def replace_member(
+        self, number: int, *, learner: bool = False, timeout_s: float = membership.CHANGE_S
+    ) -> None:
+        """Replace a member as after a lost disk: kill it, remove it, and add it without data.
+
+        It gets a new id. This also brings back a removed member. Returns once the member serves.
+        Raises NotInTime, MemberEnded.
+        """
+        self._begin("replace", number)
+        self.members[number].kill()
+        if not self.members[number].removed:
+            membership.remove(self, number, timeout_s)
+        membership.wipe(self, number)
+        membership.add(self, number, learner, timeout_s)
+        self.start(number, timeout_s=timeout_s)
+
+    # Faults. Each returns an `Injection`, which counts what it hit and heals it.
+
+    kill = kill
+    restart = restart
+    pause = pause
+    partition = partition
+    cut = cut
+    slow = slow
+    lose_answer = lose_answer
+    fail = fail
+    delay = delay
+    silence_watch = silence_watch
+    compact_watch = compact_watch
+    cut_watch = cut_watch
+    fail_release = fail_release
+    expire_tokens = expire_tokens
+    expire_lease = expire_lease
+    nospace = nospace
+    rollback = rollback
+
+    heal = heal
+    resolve = resolve
+    snapshot = snapshot
+
+    @property
+    def faults(self) -> list[Injection]:
+        """The faults in force, oldest first."""
+        return self._injections.active()
+
+    @contextlib.contextmanager
+    def partitioned(self, *groups: Iterable[Target]) -> Iterator[None]:
+        """Keep groups apart while the context is open, then `heal`; see `partition`."""
+        self.partition(*groups)
+        try:
+            yield
+        finally:
+            self.heal()
+
+    # Questions.
+
+    def status(self, number: int, timeout_s: float = ASK_S) -> Any:
+        """Return a member's StatusResponse. Raises grpc.RpcError."""
+        return self._admin.call(number, "Maintenance/Status", rpc_pb2.StatusRequest(), timeout_s)
+
+    def leader(self, timeout_s: float = START_S) -> int:
+        """Wait for a leader that a majority confirms, and return its number. Raises NotInTime."""
+        return probes.find_leader(self, timeout_s)
+
+    def leader_now(self) -> int | None:
+        """Like `leader`, but return None instead of waiting for an election."""
+        try:
+            return probes.find_leader(self, 0)
+        except NotInTime:
+            return None
+
+    def followers(self) -> list[int]:
+        """Return the leader's peers, except those that are down, paused or cut off from it."""
+        return followers(self)
+
+    def wait_ready(self, *numbers: int, timeout_s: float = START_S) -> None:
+        """Wait until members (by default all running ones) answer a linearizable read.
+
+        Learners need to answer only a serializable one. Time in which the member computes, or waits
+        for a processor or its disk, counts a tenth.
+
+        Raises:
+            MemberEnded: one of them has ended. NotInTime.
+        """
+        self._require(*numbers)
+        chosen = numbers or [i for i in self.numbers if self.members[i].running]
+        for number in chosen:
+            probes.wait_until_serving(self, number, timeout_s)
+        if self._admin.users_pending and chosen:
+            self._admin.add_users(chosen[0], timeout_s)
+            self.wait_ready(*chosen, timeout_s=timeout_s)  # until all have applied that
+        for proxy in (self.links, self.calls):
+            if proxy is not None and not isinstance(proxy, Namespaces):
+                proxy.refresh()  # or it might refuse the caller's next connection
+
+    def report(self) -> str:
+        """Return the faults so far, in order, and the end of each member's log."""
+        return self._journal.report()
+
+    # The end.
+
+    def close(self) -> None:
+        """Kill all running members and close everything."""
+        try:
+            self._clients_made.close()
+        finally:
+            OWN_EXEMPTIONS.release(self)
+            for channel in self._channels.values():
+                channel.close()
+            self._channels.clear()
+            kill_together(self.members)
+            self._close_proxies()
+
+    def _close_proxies(self) -> None:
+        for proxy in (self.calls, self.links):
+            if proxy is not None:
+                proxy.close()
+        self.links = self.calls = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if isinstance(error, Exception):  # not for Ctrl-C, which is not a failure
+            print(self.report())
+        self.close()

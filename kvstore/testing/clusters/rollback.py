@@ -1,0 +1,135 @@
+"""Restores a whole cluster from an older snapshot, as an operator would after a disaster."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from kvstore.testing.clusters.member_faults import kill_together, require_silence, start_again
+from kvstore.testing.faults.injection import Injection
+from kvstore.testing.launch.environment import child_environment
+from kvstore.testing.launch.processes import PROGRAM, Member, NotInTime
+
+if TYPE_CHECKING:
+    from kvstore.testing.clusters.cluster import Cluster
+
+_RESTORE_S: Final = 600.0
+
+
+def snapshot(self: Cluster) -> Path:
+    """Save a snapshot in the cluster's directory, for `rollback`; return its path."""
+    endpoint = self.members[self.leader()].own_endpoint  # past any proxy and its faults
+    with (
+        self.client(endpoints=[endpoint]) as client,
+        tempfile.NamedTemporaryFile(
+            prefix="snapshot-", suffix=".db", dir=self.directory, delete=False
+        ) as file,
+    ):
+        for part in client.snapshot():
+            file.write(part.blob)
+    return Path(file.name)
+
+
+def rollback(self: Cluster, snapshot: Path) -> Injection:
+    """Restart all members from an older snapshot: later writes are lost and revisions go back.
+
+    The members' previous data moves to a backup directory. Real etcd needs its etcdutl, beside it
+    or on PATH.
+
+    Args:
+        snapshot: a file from `snapshot()`, `kvstore snapshot save` or `etcdctl snapshot save`.
+    """
+    return restore(self, snapshot, ())
+
+
+def restore(cluster: Cluster, snapshot: Path, flags: Sequence[str]) -> Injection:
+    """Like `rollback`, with more flags for ``snapshot restore``."""
+    snapshot = Path(snapshot).absolute()
+    if not snapshot.is_file():
+        raise ValueError(f"snapshot: there is no file {snapshot}")
+    members = [cluster.members[number] for number in cluster.numbers]
+    with tempfile.TemporaryDirectory(prefix="restoring-", dir=cluster.directory) as restored:
+        for number in cluster.numbers:  # first, so that a bad file leaves the cluster untouched
+            _restore(cluster, number, snapshot, Path(restored), flags)
+        kill_together(members)
+        for number in cluster.numbers:
+            require_silence(cluster, number, "SIGKILL")
+        prefix = time.strftime("backup-%Y%m%d-%H%M%S-")
+        backup = Path(tempfile.mkdtemp(prefix=prefix, dir=cluster.directory))
+        _swap(members, Path(restored), backup)
+    for member in members:
+        member.learner = False
+    detail = f"to {snapshot.name}; the previous data is in {backup}"
+    injection = cluster._injections.add(
+        "rollback", [], detail, unit="member", hits=lambda: len(members)
+    )
+    try:
+        start_again(cluster, cluster.numbers)
+    except AssertionError as error:
+        raise type(error)(f"{error}\nThe previous data is in {backup}") from error
+    return injection
+
+
+def _swap(members: Sequence[Member], restored: Path, backup: Path) -> None:
+    """Replace the data of all members or of none."""
+    moves = [(m.data_dir, backup / m.data_dir.name) for m in members if m.data_dir.exists()]
+    moves += [(restored / member.name, member.data_dir) for member in members]
+    with ExitStack() as undo:
+        for source, target in moves:
+            source.rename(target)
+            undo.callback(target.rename, source)
+        undo.pop_all()
+
+
+def _restore(
+    cluster: Cluster, number: int, snapshot: Path, directory: Path, more: Sequence[str]
+) -> None:
+    member, peers = cluster.members[number], [cluster.members[i] for i in cluster.numbers]
+    flags = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    flags.add_argument("--initial-cluster-token", dest="token", default="etcd-cluster")
+    command = [
+        *_restore_tool(member, member.program or cluster.program),
+        *("snapshot", "restore", str(snapshot), *more),
+        f"--name={member.name}",
+        f"--data-dir={directory / member.name}",
+        f"--initial-advertise-peer-urls={member.peer_url}",
+        f"--initial-cluster={','.join(f'{peer.name}={peer.peer_url}' for peer in peers)}",
+        # The same token gives the same ids, so only the revisions tell clients what happened.
+        f"--initial-cluster-token={flags.parse_known_args(cluster.command(number))[0].token}",
+    ]
+    try:
+        done = subprocess.run(
+            command,
+            env=child_environment(),
+            capture_output=True,
+            errors="replace",
+            timeout=_RESTORE_S,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        raise NotInTime(f"not within {_RESTORE_S:g} s: {snapshot} is restored") from None
+    if done.returncode:
+        reason = done.stderr.strip().rpartition("Error: ")[2][-500:]
+        raise ValueError(f"snapshot: cannot restore {snapshot}, so nothing changed: {reason}")
+
+
+def _restore_tool(member: Member, program: Sequence[str]) -> Sequence[str]:
+    """Return the tool that writes the kind of data directory that a member has."""
+    from kvstore.server.snapshot.file import is_etcd_database  # it imports most of the server
+
+    if not is_etcd_database(member.data_dir / "member" / "snap" / "db"):
+        return PROGRAM[:-1]
+    beside = str(Path(shutil.which(program[0]) or program[0]).parent)
+    for path in (beside, os.environ.get("PATH", "")):
+        for name in ("etcdutl", "etcdctl"):  # 3.4 has no etcdutl
+            if tool := shutil.which(name, path=path):
+                return [tool]
+    raise RuntimeError(f"rollback of etcd needs etcdutl, which is neither in {beside} nor on PATH")

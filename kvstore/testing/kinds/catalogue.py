@@ -1,0 +1,36 @@
+"""All kinds of faults by name."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from difflib import get_close_matches
+from typing import Final
+
+from kvstore.testing.kinds import cluster_kinds, program_kinds, recovery_kinds
+from kvstore.testing.kinds.kind import Kind, Mix
+
+KINDS: Final = {
+    kind.name: kind
+    for module in (cluster_kinds, recovery_kinds, program_kinds)
+    for kind in vars(module).values()
+    if isinstance(kind, Kind)
+}
+"""In the order of their definitions, on which the faults of a seed depend."""
+CATALOGUE: Final = {name: kind.method for name, kind in KINDS.items() if kind.method}
+"""The methods of `Cluster`. ``kvstore fault`` and the reference read their signatures."""
+
+
+def defaults(mix: Mix) -> tuple[str, ...]:
+    """Return the names of the kinds that are in any of the mixes."""
+    return tuple(name for name, kind in KINDS.items() if kind.mixes & mix)
+
+
+def known(names: Iterable[str]) -> list[str]:
+    """Return names of kinds from a list, or from text with commas. Raises ValueError."""
+    listed = names.replace(",", " ").split() if isinstance(names, str) else list(names)
+    listed = [name.replace("_", "-") for name in listed]
+    for name in listed:
+        if name not in KINDS:
+            hint = " or ".join(get_close_matches(name, KINDS)) or ", ".join(KINDS)
+            raise ValueError(f"there is no fault {name!r}; try {hint}")
+    return listed

@@ -1,0 +1,209 @@
+"""The kinds of faults on a client of kube-apiserver.
+
+A kind has the catalogue's name if it means the same to the program, but it hits the program's own
+requests. The catalogue's faults on etcd's calls hit kube-apiserver, and have the prefix "etcd-".
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from kvstore.testing.calls.activity import Claim, Need
+from kvstore.testing.faults.injection import FaultMissed, Injection
+from kvstore.testing.kinds import cluster_kinds, failing_writes, lagging, program_kinds
+from kvstore.testing.kinds.cluster_kinds import RATE, draw_seed, soon
+from kvstore.testing.kinds.kind import Kind, Mix, Requires, Scene, Script, Wait, kind
+from kvstore.testing.kube import faults
+from kvstore.testing.recording.run import Reach
+
+if TYPE_CHECKING:
+    from kvstore.testing.kube.control_plane import ControlPlane
+
+MAX_LEASE_S: Final = 60
+"""Faults do not last longer in order to outlast a Lease."""
+TAKEOVER_S: Final = 5.0
+"""Longest time after a Lease's end until another copy has noticed, and has taken it."""
+RENEWAL_S: Final = 10.0
+"""Longest wait for a Lease to be renewed."""
+BEHIND_S: Final = 2.0
+"""Extra time for silent watches that have not missed an event yet."""
+IDLE_S: Final = 4.0
+"""A kill does not wait for a write of a program that has not written for this long."""
+AWAIT_WRITE: Final = 4
+MAX_FAILING: Final = 30
+"""As multiples of a fault's usual time: how long fail-write waits for a new write, and may last."""
+_on_requests = partial(kind, Reach.CALLS, requires=Requires.PROXY, mixes=Mix.KUBERNETES)
+
+
+def _plane(scene: Scene) -> ControlPlane:
+    assert scene.plane is not None
+    return scene.plane
+
+
+def past_lease_s(ttl_s: int) -> float:
+    """Return how long a holder must be away, so that another copy replaces it."""
+    return ttl_s + TAKEOVER_S if ttl_s <= MAX_LEASE_S else 0.0
+
+
+def _leader(scene: Scene) -> tuple[str, list[Claim]]:
+    """Return the copy with the most Leases, since each may have one of its own, or any copy."""
+    held: dict[str, list[Claim]] = {copy.name: [] for copy in scene.copies()}
+    for claim in scene.activity.exclusive_first():
+        held.get(claim.caller, []).append(claim)
+    return max(held.items(), key=lambda each: len(each[1]), default=("", []))
+
+
+def _outage(scene: Scene, inject: Callable[[str], Injection]) -> Script:
+    """Begin just after a renewal: an earlier fault may have made the leader give up already."""
+    began = time.monotonic()
+
+    def leads() -> bool:
+        claims = _leader(scene)[1]
+        return not claims or any(claim.renewed > began for claim in claims)
+
+    yield Wait(RENEWAL_S, leads)
+    name, claims = _leader(scene)
+    if not (names := [name] if claims else [copy.name for copy in scene.copies()]):
+        raise FaultMissed("no process of the program runs")
+    injection, end = inject(scene.random.choice(names)), time.monotonic()
+    if claims:
+        ttl_s = max((claim.ttl_s for claim in claims), key=past_lease_s)
+        end += past_lease_s(ttl_s)
+        injection.detail = f"{'' if past_lease_s(ttl_s) else 'but not '}past its Lease of {ttl_s} s"
+    yield injection
+    yield Wait(end - time.monotonic())
+
+
+@_on_requests(needs=Need.CALL)
+def cut_copy(scene: Scene) -> Script:
+    """Let the requests of the leader, or of any copy, hang for longer than its Lease."""
+    yield from _outage(scene, _plane(scene).cut_copy)
+
+
+@kind(Reach.CONNECTIONS, requires=Requires.PROXY, mixes=Mix.KUBERNETES, needs=Need.CALL)
+def refuse_copy(scene: Scene) -> Script:
+    """Refuse the connections of the leader, or of any copy, for longer than its Lease."""
+    yield from _outage(scene, _plane(scene).refuse_copy)
+
+
+def _pause_holder(scene: Scene) -> Script:
+    return program_kinds.freeze_holder(scene, past_lease_s)
+
+
+# It comes only once in a round, because each try takes a whole Lease.
+pause_holder = replace(
+    program_kinds.pause_holder,
+    meaning="Freeze the holder of a Lease at its next write, until it is replaced.",
+    script=_pause_holder,
+    needs=Need.LEASE,
+    aimed=False,
+)
+
+
+def _kill_copy(scene: Scene) -> Script:
+    return program_kinds.kill_at_write(scene, lambda: scene.activity.idle_s() < IDLE_S)
+
+
+kill_copy = replace(program_kinds.kill_copy, script=_kill_copy)
+
+
+@_on_requests(needs=Need.WRITE, aimed=True, closing=1)
+def lose_answer(scene: Scene) -> Script:
+    """Apply half of the writes, but answer them with 500, 504 or a broken connection."""
+    error = scene.random.choice(["500", "504", "reset"])
+    yield _plane(scene).lose_answer(error=error, rate=RATE, seed=draw_seed(scene))
+
+
+def _fall_behind(scene: Scene, name: str) -> Script:
+    injection, watches = yield from soon(partial(faults.fall_behind, _plane(scene), name))
+    yield injection
+    yield Wait(BEHIND_S, lambda: any(watch.withheld for watch in watches))
+
+
+@_on_requests(needs=Need.WATCH)
+def cut_watch(scene: Scene) -> Script:
+    """Let all open watches fall behind, then end them or break their connections."""
+    reset = scene.random.random() < 0.5
+    yield from _fall_behind(scene, "cut-watch")
+    with contextlib.suppress(FaultMissed):  # the program has closed its watches
+        yield from soon(partial(_plane(scene).cut_watch, reset=reset))
+
+
+@_on_requests(needs=Need.WATCH, after="cut-watch")
+def compact_watch(scene: Scene) -> Script:
+    """Let all open watches fall behind and end them. Resuming them gets 410 until a new list."""
+    yield from _fall_behind(scene, "compact-watch")
+    with contextlib.suppress(FaultMissed):
+        yield from soon(_plane(scene).compact_watch)
+
+
+@_on_requests(needs=Need.WATCH, length=0)
+def silence_watch(scene: Scene) -> Script:
+    """Hold back the events of up to four resources in turn, so that one cache lags at a time."""
+    yield from lagging.in_turn(scene, _plane(scene))
+
+
+@_on_requests(needs=Need.CALL, closing=2)
+def fail(scene: Scene) -> Script:
+    """Answer half of the requests with a mix of 429, 500 and 504."""
+    yield faults.fail_in_many_ways(_plane(scene), RATE, draw_seed(scene))
+
+
+@_on_requests(needs=Need.WRITE, length=0, closing=3)
+def fail_write(scene: Scene) -> Script:
+    """Answer each distinct write with 500 for a second, one at a time."""
+    plane, rule = _plane(scene), failing_writes.FailingWrites(scene.usual_s)
+    undo = faults.proxy(plane).add_write_rule(rule)
+    injection = plane.etcd._injections.add(
+        failing_writes.NAME, [], unit="request", hits=lambda: rule.hits, undo=undo
+    )
+    yield injection
+    await_s = AWAIT_WRITE * scene.usual_s
+    yield Wait(MAX_FAILING * scene.usual_s, lambda: time.monotonic() > rule.turn_end + await_s)
+    injection.detail = f"on {', then '.join(rule.kinds)}" * bool(rule.hits)
+
+
+@_on_requests(needs=Need.CALL)
+def delay(scene: Scene) -> Script:
+    """Delay half of the answers by 0.5 to 2 s."""
+    delay_s = scene.random.randint(5, 20) / 10
+    yield _plane(scene).delay(delay_s, rate=RATE, seed=draw_seed(scene))
+
+
+def _rollback(scene: Scene) -> Script:
+    yield from cluster_kinds.roll_back(scene, _plane(scene).rollback)
+
+
+rollback = replace(cluster_kinds.rollback, script=_rollback)
+partition = replace(cluster_kinds.partition, outlasts_leases=False)
+
+
+def _beneath(on_calls: Kind, reach: Reach = Reach.MEMBERS) -> Kind:
+    """The proxy marks only kube-apiserver's calls, so the program's must show the effect."""
+    name = on_calls.name
+    meaning = f"Inject {name} between kube-apiserver and the members."
+    return replace(on_calls, name=f"etcd-{name}", meaning=meaning, reach=reach, after="", closing=0)
+
+
+IN_FRONT: Final = (
+    *(cut_copy, refuse_copy, pause_holder, lose_answer),
+    *(cut_watch, compact_watch, silence_watch, fail, delay),
+)
+"""They come first in each round of faults."""
+KINDS: Final = {
+    kind.name: kind
+    for kind in (
+        *IN_FRONT,
+        *(fail_write, kill_copy, rollback, partition),
+        *map(_beneath, (cluster_kinds.lose_answer, cluster_kinds.fail, cluster_kinds.delay)),
+        _beneath(cluster_kinds.silence_watch, Reach.WATCHES),
+        _beneath(cluster_kinds.compact_watch, Reach.WATCHES),
+        _beneath(cluster_kinds.cut_watch, Reach.WATCHES),
+    )
+}
+"""Those that differ from the catalogue's, or that it lacks."""

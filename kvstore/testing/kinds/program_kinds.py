@@ -1,0 +1,197 @@
+"""The kinds of faults on the program's own processes. Two of them are aimed at its writes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from kvstore.testing.calls import aims
+from kvstore.testing.calls.activity import MAX_START_S, Claim, Need, Write
+from kvstore.testing.calls.interceptor import Interception, Interceptor
+from kvstore.testing.faults import calls, store
+from kvstore.testing.faults.backend import Copy
+from kvstore.testing.faults.injection import FaultMissed, Injection
+from kvstore.testing.faults.targets import require_leader
+from kvstore.testing.kinds.kind import Mix, Requires, Scene, Script, Wait, kind
+from kvstore.testing.recording.run import Reach
+from kvstore.text.words import quoted
+
+AIM_S: Final = 2.0
+"""Longest wait for a write to stop."""
+HOLDER_AIM_S: Final = 8.0
+"""The same for a program that has written under a claim. An abandoned claim can hold it up."""
+EXPIRY_S: Final = 3.0
+"""Longest time by which a lease outlives its TTL, as after an election."""
+TAKEOVER_S: Final = 3.0
+"""Longest wait for another copy to act, once the lease has ended."""
+SETTLE_S: Final = 0.3
+"""Time for that copy to finish its work, and then for the stopped write to be applied."""
+JUST_NOW_S: Final = 0.03
+"""The stopped write arrives within this time of another one, if the other copy writes often."""
+PLACES: Final = 3
+"""An aimed fault stops one of so many next writes."""
+FAR_PLACES: Final = (3, 12, 12, 40)
+"""The same for a kill in the simulation, which draws one of these: chains can be long."""
+LINES: Final = 6
+"""A freeze in the code hits one of so many next lines that read a clock or call the cluster."""
+AIMED_KILLS: Final = 0.8
+"""Share of the kills that wait for a write. The others can hit any place."""
+_on_copies = partial(
+    kind, Reach.PROCESSES, requires=Requires.PROGRAM, needs=Need.COPY, repairs=True
+)
+
+
+def _any(scene: Scene, copies: list[Copy]) -> Copy:
+    draw = scene.random.random()
+    if not copies:
+        raise FaultMissed("no process of the program runs")
+    return copies[int(draw * len(copies))]
+
+
+def _named(copies: list[Copy], name: str) -> Copy | None:
+    return next((copy for copy in copies if copy.name == name), None)
+
+
+def _hit(
+    scene: Scene, name: str, copy: Copy, undo: Callable[[], None], detail: str = ""
+) -> Injection:
+    return scene.cluster._injections.on_processes(name, [copy.name], undo, detail)
+
+
+@_on_copies(mixes=Mix.COPIES | Mix.SIMULATION, length=3, outlasts_leases=True)
+def pause_copy(scene: Scene) -> Script:
+    """Freeze one copy of the program, for three times as long as other faults last."""
+    copy, paused = _any(scene, list(scene.copies())), list[Injection]()
+
+    def pause(_: str, line: str) -> None:
+        paused.append(_hit(scene, "pause-copy", copy, copy.pause(), f"at {line}" * bool(line)))
+
+    yield from _at_a_line(scene, lambda name: name == copy.name, pause, lambda: paused)
+    if not paused:
+        pause(_any(scene, [each for each in scene.copies() if each.name == copy.name]).name, "")
+    yield paused[0]
+
+
+def _at_a_line(
+    scene: Scene,
+    wanted: Callable[[str], bool],
+    pause: Callable[[str, str], object],
+    done: Callable[[], object],
+) -> Script:
+    """In half of the simulated steps, try to freeze a copy in the middle of its code."""
+    if scene.exact is not None and scene.random.random() < 0.5:
+        remove = scene.exact.at_line(wanted, pause, scene.chance.randrange(LINES))
+        try:
+            yield Wait(AIM_S, done)
+        finally:
+            remove()
+
+
+@_on_copies(mixes=Mix.SIMULATION, outlasts_leases=True)
+def cut_copy(scene: Scene) -> Script:
+    """Cut one copy of the program off from all members."""
+    copy = _any(scene, list(scene.copies()))
+    yield _hit(scene, "cut-copy", copy, copy.cut())
+
+
+@_on_copies(
+    mixes=Mix.COPIES | Mix.SIMULATION, needs=Need.LEASED_KEY, aimed=True, length=0, weight=4
+)
+def pause_holder(scene: Scene) -> Script:
+    """Freeze the holder of a lock or leased key at its next write, until it is replaced."""
+    return freeze_holder(scene, lambda ttl_s: ttl_s + EXPIRY_S)
+
+
+def _proxy(scene: Scene) -> Interceptor[Interception]:
+    """Return the one that the program's writes pass."""
+    return (scene.plane and scene.plane._proxy) or calls.proxy(scene.cluster)
+
+
+def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:
+    """The script of pause-holder. `expiry_s` returns the longest wait for the end of a TTL."""
+    activity, paused = scene.activity, list[tuple[Injection, Claim]]()
+
+    def pause(claim: Claim | None, remark: str = "") -> bool:
+        if claim is None or (copy := _named(list(scene.copies()), claim.caller)) is None:
+            return False
+        detail = f"holding {quoted(claim.key)} with a lease of {claim.ttl_s} s{remark}"
+        paused.append((_hit(scene, "pause-holder", copy, copy.pause(), detail), claim))
+        return True
+
+    def holds(name: str) -> bool:
+        return activity.held(name) is not None and _named(list(scene.copies()), name) is not None
+
+    def at_line(name: str, line: str) -> None:
+        pause(activity.held(name), f", at {line}")
+
+    yield from _at_a_line(scene, holds, at_line, lambda: paused)
+    point = aims.before_a_write(
+        lambda write: not paused and pause(write.claim), skip=scene.chance.randrange(PLACES)
+    )
+    release = _proxy(scene).stop_at(point, forward=True)
+    try:
+        yield Wait(HOLDER_AIM_S if activity.works_under_claims else AIM_S, lambda: paused)
+        if point.hit is None:
+            release()
+        # A lock may protect something outside the cluster.
+        without_a_write = (pause(c, ", but not at a write") for c in activity.exclusive_first())
+        if not paused and not any(without_a_write):
+            raise FaultMissed("no process that runs holds a leased key")
+        [(injection, claim)] = paused
+        yield injection
+        if claim.ttl_s > aims.MAX_LEASE_S and scene.may_revoke:
+            with contextlib.suppress(FaultMissed):
+                call = partial(scene.cluster._admin.call, require_leader(scene.cluster))
+                injection.detail += ", which is expired early" * store.revoke(call, claim.lease)
+        yield Wait(expiry_s(claim.ttl_s), lambda: claim.ended)
+        yield Wait(TAKEOVER_S, lambda: activity.taken_over(claim))
+        yield Wait(SETTLE_S)
+        if scene.exact is None:  # or a write that is under way might hide the stopped one
+            yield Wait(AIM_S / 2, lambda: activity.idle_s() < JUST_NOW_S)
+    finally:
+        release()
+    yield Wait(SETTLE_S)
+
+
+@_on_copies(mixes=Mix.RESTARTABLE | Mix.SIMULATION, aimed=True, length=0.25, weight=4)
+def kill_copy(scene: Scene) -> Script:
+    """Kill a copy, mostly between two writes if it makes any, and start it again."""
+    return kill_at_write(scene, bool)
+
+
+def kill_at_write(scene: Scene, at_work: Callable[[], bool]) -> Script:
+    """The script of kill-copy. It waits longer for a write while `at_work` returns True."""
+    activity, killed = scene.activity, list[Injection]()
+    recovering = scene.exact is not None and scene.exact.recovering
+
+    def recovered() -> list[Copy]:
+        """A program that starts slowly would otherwise never get to work."""
+        return [c for c in scene.copies() if recovering or activity.has_recovered(c.name)]
+
+    def kill(copy: Copy, detail: str = "") -> None:
+        activity.on_kill(copy.name)
+        killed.append(_hit(scene, "kill-copy", copy, copy.crash(), detail))
+
+    def at_write(write: Write) -> bool:
+        if copy := _named(recovered(), write.caller):
+            kill(copy, "between two writes")
+        return copy is not None
+
+    yield Wait(MAX_START_S, lambda: recovered() or not scene.copies())
+    # In the simulation, a step may come before the program's first write.
+    may_chain = activity.chains or (scene.exact is not None and Need.WRITE not in activity.shown)
+    if scene.random.random() < AIMED_KILLS and may_chain:
+        places = scene.random.choice(FAR_PLACES) if scene.exact and not recovering else PLACES
+        point = aims.between_writes(at_write, skip=scene.chance.randrange(places))
+        drop = _proxy(scene).stop_at(point, forward=False)
+        try:
+            yield Wait(AIM_S if places == PLACES else HOLDER_AIM_S, lambda: point.hit)
+            if point.hit is None and at_work():
+                yield Wait(HOLDER_AIM_S, lambda: point.hit or not at_work())
+        finally:
+            drop()
+    if not killed:
+        kill(_any(scene, recovered()))
+    yield killed[0]

@@ -1,0 +1,88 @@
+"""The kinds of faults that cause an incident, and then make the recovery from it fail for a while.
+
+They are kinds of their own, so that a fault that a user has named keeps its meaning, and a step
+says whether its recovery failed. The simulation needs none by default, since its faults overlap.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from kvstore.testing.calls.activity import Need
+from kvstore.testing.calls.refusal import RECOVERING, Refusal
+from kvstore.testing.faults import calls
+from kvstore.testing.faults.injection import Injection
+from kvstore.testing.kinds import cluster_kinds
+from kvstore.testing.kinds.kind import Kind, Mix, Requires, Scene, Script, Wait
+
+NOTICE_S: Final = 4.0
+"""Longest wait for a program to begin its recovery. Many sleep for a second or two first."""
+RENEWAL_S: Final = 20.0
+"""Most that is added to it for a program that learns of an ended lease at its next renewal."""
+RECOVERY_S: Final = 8.0
+"""Longest time for which the steps of a recovery are refused after that."""
+
+
+def _with_failing_recovery(
+    incident: Kind,
+    sign: str,
+    *,
+    name: str = "",
+    refused: frozenset[str] = RECOVERING,
+    # Go's client repeats a read after the other temporary errors, so its caller would see none.
+    error: str = "too-many-requests",
+) -> Kind:
+    """Args: sign: the method that shows a recovery, or "" if the incident's own calls do."""
+
+    def script(scene: Scene) -> Script:
+        refusal = Refusal(refused, error)
+
+        def on_incident(has_come: Callable[[], object]) -> None:
+            refusal.has_begun = has_come
+
+        scene.on_incident, allow = on_incident, calls.proxy(scene.cluster).add(refusal)
+        try:
+            yield from _to_its_end(incident.script(scene))
+            if refusal.has_begun():
+                # Clients renew a lease after a third or a half of its TTL.
+                renewal_s = min(scene.activity.ttl_s / 2, RENEWAL_S) * (
+                    incident.needs is Need.LEASE
+                )
+                yield Wait(NOTICE_S + renewal_s, lambda: not sign or sign in refusal.tried)
+                yield Wait(RECOVERY_S, lambda: refusal.is_overcome)
+        finally:
+            allow()
+
+    return replace(
+        incident,
+        name=name or f"{incident.name}+fail",
+        meaning=f"Inject {incident.name}, then refuse each step of the recovery for 2 s.",
+        script=script,
+        mixes=Mix.PROGRAM,
+        requires=Requires.PROXY,
+        method=None,
+        after=incident.after or incident.name,
+        closing=0,
+    )
+
+
+def _to_its_end(script: Script) -> Script:
+    """Run a script, and heal its injection without waiting for the driver."""
+    injection = None
+    for asked in script:
+        injection = asked if isinstance(asked, Injection) else injection
+        yield asked
+    if injection is not None:
+        injection.heal()
+
+
+fail_reload = _with_failing_recovery(cluster_kinds.compact_watch, "Watch", name="fail-reload")
+# Only a member that is going down refuses a watch, so a compaction is not followed by that.
+after_cut = _with_failing_recovery(
+    cluster_kinds.cut_watch, "Watch", refused=RECOVERING | {"Watch"}, error="stopped"
+)
+after_expiry = _with_failing_recovery(cluster_kinds.expire_lease, "LeaseGrant")
+after_logout = _with_failing_recovery(cluster_kinds.expire_tokens, "Authenticate")
+after_release = _with_failing_recovery(cluster_kinds.fail_release, "")

@@ -1,0 +1,1 @@
+"""The members of a test cluster: their addresses, health, membership, logs and clients."""

@@ -1,0 +1,142 @@
+"""Members that join and leave a running cluster, as an operator would do it.
+
+etcd checks whether the other members are healthy before it accepts a change, and refuses for some
+seconds after each change. So everything here retries until its deadline.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+from functools import partial
+from typing import Any, Final
+
+import grpc
+
+from kvstore.pb import rpc_pb2
+from kvstore.testing.access.rpc_errors import retry
+from kvstore.testing.launch.processes import NotInTime
+from kvstore.testing.members.view import ClusterView
+
+CHANGE_S: Final = 60.0
+"""Longest wait for one membership change, seconds."""
+
+
+def add(cluster: ClusterView, number: int, learner: bool, timeout_s: float) -> None:
+    """Announce a member without data to the cluster, and set how it will start."""
+    member = cluster.members[number]
+    request = rpc_pb2.MemberAddRequest(peerURLs=[member.peer_url], isLearner=learner)
+
+    def added() -> bool:
+        if id_of(cluster, number) is None:  # the answer to an earlier attempt may have been lost
+            _ask(cluster, number, "MemberAdd", request)
+        return True
+
+    retry(added, timeout_s, f"{member.name} is added")
+    # A joining etcd asks any member, and exits if that one does not know it yet.
+    for other in cluster.numbers:
+        if cluster.members[other].running:
+            heard = partial(_knows, cluster, other, member.peer_url)
+            retry(heard, timeout_s, f"{cluster.members[other].name} knows {member.name}")
+    member.removed, member.learner = False, learner
+    together = [cluster.members[i] for i in cluster.numbers]
+    member.joins = ",".join(f"{m.name}={m.peer_url}" for m in together)
+
+
+def update_initial_cluster(cluster: ClusterView, number: int) -> None:
+    """Let a member that has yet to join start with the list that the others have now."""
+    with contextlib.suppress(grpc.RpcError):
+        listed = _ask(cluster, number, "MemberList", rpc_pb2.MemberListRequest()).members
+        urls = {url for each in listed for url in each.peerURLs}
+        together = [f"{m.name}={m.peer_url}" for m in cluster.members if m.peer_url in urls]
+        cluster.members[number].joins = ",".join(together)
+
+
+def promote(cluster: ClusterView, number: int, timeout_s: float) -> None:
+    """Promote a learner to a voter once it has caught up."""
+    member = cluster.members[number]
+
+    def promoted() -> bool:
+        listed = _listed(cluster, number)
+        if listed is None or not listed.isLearner:
+            return listed is not None
+        request = rpc_pb2.MemberPromoteRequest(ID=listed.ID)
+        _ask(cluster, number, "MemberPromote", request)
+        return True
+
+    retry(promoted, timeout_s, f"{member.name} is promoted")
+    member.learner = False
+
+
+def remove(cluster: ClusterView, number: int, timeout_s: float) -> None:
+    """Remove a member. Its process ends by itself, or is killed after a while."""
+    member = cluster.members[number]
+    unlist(cluster, number, timeout_s)
+    with contextlib.suppress(NotInTime):
+        if member.process is not None:
+            member.wait_exit()
+    member.kill()
+
+
+def unlist(cluster: ClusterView, number: int, timeout_s: float) -> None:
+    """Remove a member from the member list, and leave its process alone."""
+    member = cluster.members[number]
+
+    def removed() -> bool:
+        found = id_of(cluster, number)
+        if found is not None:
+            request = rpc_pb2.MemberRemoveRequest(ID=found)
+            _ask(cluster, number, "MemberRemove", request)
+        return True
+
+    retry(removed, timeout_s, f"{member.name} is removed")
+    member.removed = True
+
+
+def wipe(cluster: ClusterView, number: int) -> None:
+    """Delete the data of a member that is not running."""
+    member = cluster.members[number]
+    if member.running:
+        raise RuntimeError(f"{member.name} is running")
+    shutil.rmtree(member.data_dir, ignore_errors=True)
+
+
+def _knows(cluster: ClusterView, other: int, url: str) -> bool:
+    request = rpc_pb2.MemberListRequest(linearizable=False)
+    answer = cluster._admin.call(other, "Cluster/MemberList", request)
+    return any(url in member.peerURLs for member in answer.members)
+
+
+def _ask(cluster: ClusterView, about: int, method: str, request: Any) -> Any:
+    """Send a request to a member other than `about`. If it does not answer, try the next."""
+    others = [i for i in cluster.numbers if i != about and cluster.members[i].running]
+    failure: grpc.RpcError | None = None
+    for number in others:
+        if cluster.members[number].learner:
+            continue
+        try:
+            return cluster._admin.call(number, f"Cluster/{method}", request)
+        except grpc.RpcError as error:
+            failure = error
+            if error.code() not in (
+                grpc.StatusCode.UNAVAILABLE,
+                grpc.StatusCode.DEADLINE_EXCEEDED,
+            ):
+                raise
+    if failure is None:
+        raise RuntimeError("no other member is running")
+    raise failure
+
+
+def _listed(cluster: ClusterView, number: int) -> Any:
+    """Return how the other members list a member, or None if they do not know it."""
+    url = cluster.members[number].peer_url
+    request = rpc_pb2.MemberListRequest(linearizable=True)
+    answer = _ask(cluster, number, "MemberList", request)
+    return next((m for m in answer.members if url in m.peerURLs), None)
+
+
+def id_of(cluster: ClusterView, number: int) -> int | None:
+    """Return a member's id, or None if the others do not list it. Raises grpc.RpcError."""
+    listed = _listed(cluster, number)
+    return None if listed is None else int(listed.ID)

@@ -1,0 +1,142 @@
+"""Finds out which members of a test cluster serve and which one leads, without a password.
+
+Both rest on a linearizable read. A member checks permissions only after a majority has confirmed
+the read index, so "permission denied" proves as much as a result does.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import re
+import ssl
+import time
+from typing import Any, Final
+
+import grpc
+
+from kvstore.client import Rpcs
+from kvstore.pb import rpc_pb2
+from kvstore.system import procfs
+from kvstore.testing.access.admin import Metadata
+from kvstore.testing.access.rpc_errors import needs_login
+from kvstore.testing.launch.processes import POLL_S, MemberEnded, NotInTime, wait_until
+from kvstore.testing.members.view import ClusterView
+
+ASK_S: Final = 1.0
+"""Timeout of one probe, seconds; waits repeat it until their own deadline."""
+_CONFIRM_S: Final = 10.0
+"""Timeout of the read that confirms a leader, which may have slow links."""
+_SAMPLE_S: Final = 0.5
+_BUSY_WEIGHT: Final = 0.1
+"""How much of a busy member's time counts. It is not 0, because a member may spin for ever."""
+_IS_LEADER: Final = re.compile(rb"^etcd_server_is_leader 1", re.MULTILINE)
+
+
+def send_by_grpc(
+    cluster: ClusterView, number: int, rpc: str, request: Any, timeout_s: float, metadata: Metadata
+) -> Any:
+    """Call a real member."""
+    call = Rpcs(cluster.channel(number))[rpc]
+    # Older grpcio reconnects promptly only while a call waits for the connection.
+    wait = cluster.members[number].running
+    return call(request, timeout=timeout_s, metadata=metadata, wait_for_ready=wait)
+
+
+def serves(cluster: ClusterView, number: int) -> bool:
+    """Return whether a member answers a read. Raises MemberEnded."""
+    member = cluster.members[number]
+    if not member.running:
+        code = member.process.returncode if member.process is not None else None
+        raise MemberEnded(f"{member.name} ended with {code}:\n{member.log_tail()}")
+    error = _read(cluster, number, ASK_S, serializable=member.learner).exception()
+    return error is None or needs_login(error)
+
+
+def wait_until_serving(cluster: ClusterView, number: int, timeout_s: float) -> None:
+    """Wait until a member answers a read, and longer if it is slow but at work.
+
+    Raises NotInTime, MemberEnded.
+    """
+    member = cluster.members[number]
+    began = sampled = time.monotonic()
+    counted_s = 0.0
+    while not serves(cluster, number):
+        time.sleep(POLL_S)
+        now = time.monotonic()
+        if now - sampled < min(_SAMPLE_S, timeout_s):
+            continue
+        assert member.process is not None
+        weight = _BUSY_WEIGHT if procfs.is_busy(member.process.pid) else 1.0
+        counted_s, sampled = counted_s + weight * (now - sampled), now
+        if counted_s >= timeout_s:
+            raise NotInTime(f"{member.name} did not serve within {now - began:.0f} s")
+
+
+def find_leader(cluster: ClusterView, timeout_s: float) -> int:
+    """Return a member that claims to lead before and after it answers a linearizable read.
+
+    The claim alone is not enough: a leader that has lost its majority keeps it for an election
+    timeout or two. Raises NotInTime.
+    """
+    reads: dict[int, grpc.Future] = {}
+
+    def leads(number: int) -> bool:
+        if not cluster.members[number].active or not claims_to_lead(cluster, number):
+            return False
+        if number not in reads:
+            reads[number] = _read(cluster, number, _CONFIRM_S)
+        try:
+            error = reads[number].exception(POLL_S if timeout_s else ASK_S)
+        except grpc.FutureTimeoutError:
+            return False  # the read stays in flight while the other members are asked
+        del reads[number]
+        # A CORRUPT alarm, too, refuses the read only after the majority has answered.
+        answered = error is None or needs_login(error) or error.code() is grpc.StatusCode.DATA_LOSS
+        return answered and claims_to_lead(cluster, number)
+
+    def leader() -> int | None:
+        return next(filter(leads, range(len(cluster.members))), None)
+
+    try:
+        return wait_until(leader, timeout_s, "a member leads a majority")
+    finally:
+        for read in reads.values():
+            read.cancel()
+
+
+def _read(
+    cluster: ClusterView, number: int, timeout_s: float, *, serializable: bool = False
+) -> grpc.Future:
+    request = rpc_pb2.RangeRequest(key=b"health", serializable=serializable)
+    call = Rpcs(cluster.channel(number))["KV/Range"]
+    # Older grpcio reconnects promptly only while a call waits for the connection.
+    return call.future(request, timeout=timeout_s, wait_for_ready=True)
+
+
+def claims_to_lead(cluster: ClusterView, number: int) -> bool:
+    """Return whether a member takes itself for the leader; False if it does not answer."""
+    call = Rpcs(cluster.channel(number))["Maintenance/Status"]
+    try:
+        status = call(rpc_pb2.StatusRequest(), timeout=ASK_S, wait_for_ready=True)
+    except grpc.RpcError as error:
+        return needs_login(error) and _IS_LEADER.search(metrics(cluster, number)) is not None
+    return bool(status.leader and status.leader == status.header.member_id)
+
+
+def metrics(cluster: ClusterView, number: int, timeout_s: float = ASK_S) -> bytes:
+    """Return a member's metrics, which need no login; b"" if it does not answer."""
+    address = cluster.members[number].own_endpoint
+    if cluster.tls is None:
+        connection = http.client.HTTPConnection(address, timeout=timeout_s)
+    else:
+        context = ssl.create_default_context(cafile=cluster.tls.cacert)
+        if cluster.tls.cert:
+            context.load_cert_chain(cluster.tls.cert, cluster.tls.key)
+        connection = http.client.HTTPSConnection(address, timeout=timeout_s, context=context)
+    with contextlib.closing(connection):
+        try:
+            connection.request("GET", "/metrics")
+            return connection.getresponse().read()
+        except (OSError, http.client.HTTPException):
+            return b""

@@ -1,0 +1,1 @@
+"""The network between a test cluster's members: TCP proxies (`links`) or `namespaces`."""
