@@ -1,4 +1,4 @@
-// One story with npm's client etcd3, for test_node_client.py: reads steps' names from the command
+// One scenario with npm's client etcd3, for test_node_client.py: reads steps' names from the command
 // line, runs them, and prints one JSON object for each. Usage: node etcd3.js ENDPOINTS STEP...
 'use strict';
 const { Etcd3, EtcdLeaseInvalidError, isRecoverableError } = require('etcd3');

@@ -206,12 +206,12 @@ def test_a_replica_takes_over_when_the_leaders_host_dies(tmp_path: Path) -> None
             wait_until(has_role(first, "primary"), DEADLINE_S, "the first host leads")
             second.start()
             wait_until(has_role(second, "replica"), DEADLINE_S, "the second one follows")
-            first.sql("create table story (line text)")
-            first.sql("insert into story values ('before')")
+            first.sql("create table scenario (line text)")
+            first.sql("insert into scenario values ('before')")
             wait_until(
                 lambda: (
-                    second.sql("select count(*) from pg_class where relname = 'story'") == "1"
-                    and second.sql("select count(*) from story") == "1"
+                    second.sql("select count(*) from pg_class where relname = 'scenario'") == "1"
+                    and second.sql("select count(*) from scenario") == "1"
                 ),
                 DEADLINE_S,
                 "the line is replicated",
@@ -225,8 +225,8 @@ def test_a_replica_takes_over_when_the_leaders_host_dies(tmp_path: Path) -> None
 
             first.die()
             wait_until(has_role(second, "primary"), DEADLINE_S, "the second host takes over")
-            second.sql("insert into story values ('after')")
-            assert second.sql("select string_agg(line, ' ' order by line) from story") == (
+            second.sql("insert into scenario values ('after')")
+            assert second.sql("select string_agg(line, ' ' order by line) from scenario") == (
                 "after before"
             )
 

@@ -190,7 +190,7 @@ BROKEN_FRAMES = {
 def test_wrong_grpc_framing_ends_the_call_alone(cluster: Cluster, framed: bytes) -> None:
     """The broken call ends without a message; the next on the same connection is answered."""
 
-    async def story() -> list[bool]:
+    async def scenario() -> list[bool]:
         ended: asyncio.Queue[bool] = asyncio.Queue()
 
         def on_end(_: Connection, ok: bool, __: float) -> None:
@@ -210,7 +210,7 @@ def test_wrong_grpc_framing_ends_the_call_alone(cluster: Cluster, framed: bytes)
         connection.transport.abort()
         return [first, second]
 
-    assert asyncio.run(asyncio.wait_for(story(), END_SECONDS)) == [False, True]
+    assert asyncio.run(asyncio.wait_for(scenario(), END_SECONDS)) == [False, True]
     assert cluster.client(0).get(b"framing").count == 0
 
 

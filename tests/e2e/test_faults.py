@@ -38,7 +38,7 @@ def test_writes_go_on_after_the_leader_is_killed(tmp_path: Path) -> None:
     """RFT-09, RFT-10, KUB-30."""
     with three_members(tmp_path) as cluster:
 
-        async def story() -> Acknowledged:
+        async def scenario() -> Acknowledged:
             async with Load(cluster) as load:
                 await load.more(100, "writes before the kill")
                 leader = cluster.leader()
@@ -48,7 +48,7 @@ def test_writes_go_on_after_the_leader_is_killed(tmp_path: Path) -> None:
                 cluster.launch(leader)
             return load.acknowledged
 
-        acknowledged = asyncio.run(story())
+        acknowledged = asyncio.run(scenario())
 
         cluster.wait_ready()
         assert_nothing_lost(cluster, acknowledged)
@@ -60,7 +60,7 @@ def test_killing_all_members_under_load_loses_nothing_acknowledged(tmp_path: Pat
     """RFT-09, RFT-10, JEP-11, JEP-12."""
     with three_members(tmp_path) as cluster:
 
-        async def story() -> Acknowledged:
+        async def scenario() -> Acknowledged:
             async with Load(cluster) as load:
                 for _ in range(2):  # the second recovery reads what the first one wrote
                     await load.more(500, "writes before the kill")
@@ -70,7 +70,7 @@ def test_killing_all_members_under_load_loses_nothing_acknowledged(tmp_path: Pat
                 await load.more(100, "writes after the second recovery")
             return load.acknowledged
 
-        acknowledged = asyncio.run(story())
+        acknowledged = asyncio.run(scenario())
 
         cluster.wait_ready()
         assert_nothing_lost(cluster, acknowledged)
@@ -169,7 +169,7 @@ def test_member_away_for_50000_writes_catches_up_by_a_snapshot(tmp_path: Path) -
         load = asyncio.run(run_load(others, "/etcdserverpb.KV/Put", missed_bodies(), 256))
         assert (load.answered, load.failed) == (MISSED_WRITES, 0)
 
-        async def story() -> Acknowledged:
+        async def scenario() -> Acknowledged:
             async with Load(cluster) as load:
                 await load.more(50, "writes before the return", not_through=away)
                 cluster.launch(away)
@@ -187,7 +187,7 @@ def test_member_away_for_50000_writes_catches_up_by_a_snapshot(tmp_path: Path) -
                 await client.close()
             return load.acknowledged
 
-        acknowledged = asyncio.run(asyncio.wait_for(story(), 90))
+        acknowledged = asyncio.run(asyncio.wait_for(scenario(), 90))
 
         assert metric(cluster, away, "etcd_network_snapshot_receive_success") >= 1
         assert_nothing_lost(cluster, acknowledged)
@@ -203,7 +203,7 @@ def test_stopping_the_leader_hands_leadership_over(tmp_path: Path) -> None:
     with Cluster(3, tmp_path, flags=[slow, "--heartbeat-interval=200"]) as cluster:
         cluster.start(timeout_s=60)
 
-        async def story() -> Acknowledged:
+        async def scenario() -> Acknowledged:
             async with Load(cluster) as load:
                 await load.more(100, "writes before the stop")
                 leader = cluster.leader()
@@ -218,7 +218,7 @@ def test_stopping_the_leader_hands_leadership_over(tmp_path: Path) -> None:
                 assert code in (0, -signal.SIGTERM), "a graceful end"
             return load.acknowledged
 
-        assert_nothing_lost(cluster, asyncio.run(story()))
+        assert_nothing_lost(cluster, asyncio.run(scenario()))
 
 
 @pytest.mark.skipif(reference_under_test(), reason="etcd waits for its election time-out")
@@ -229,7 +229,7 @@ def test_a_killed_leader_is_replaced_without_an_election_time_out(tmp_path: Path
     with Cluster(3, tmp_path, flags=[slow, "--heartbeat-interval=200"]) as cluster:
         cluster.start(timeout_s=60)
 
-        async def story() -> Acknowledged:
+        async def scenario() -> Acknowledged:
             async with Load(cluster) as load:
                 await load.more(100, "writes before the kill")
                 leader = cluster.leader()
@@ -242,7 +242,7 @@ def test_a_killed_leader_is_replaced_without_an_election_time_out(tmp_path: Path
                 await load.more(100, "writes after the kill", not_through=leader)
             return load.acknowledged
 
-        assert_nothing_lost(cluster, asyncio.run(story()))
+        assert_nothing_lost(cluster, asyncio.run(scenario()))
 
 
 def test_linearizable_reads_on_every_member_see_every_acknowledged_write(tmp_path: Path) -> None:
@@ -333,7 +333,7 @@ def test_watch_across_a_leader_kill_sees_every_event_once_in_order(tmp_path: Pat
                 if seen[i] and seen[i][-1][1] == last_key:
                     return
 
-        async def story() -> Acknowledged:
+        async def scenario() -> Acknowledged:
             clients = {i: AsyncClient(cluster.members[i].endpoint) for i in watched}
             async with Load(cluster) as load:
                 followers = [asyncio.create_task(follow(i, c)) for i, c in clients.items()]
@@ -346,7 +346,7 @@ def test_watch_across_a_leader_kill_sees_every_event_once_in_order(tmp_path: Pat
                 await client.close()
             return load.acknowledged
 
-        acknowledged = asyncio.run(story())
+        acknowledged = asyncio.run(scenario())
 
         assert_nothing_lost(cluster, acknowledged)
         history = sorted((rev, key) for key, rev in stored(cluster, watched[0]).items())

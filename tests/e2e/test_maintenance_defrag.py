@@ -115,7 +115,7 @@ def test_scenario_14685_members_killed_while_they_defragment_lose_nothing(tmp_pa
             half_copied.append(packed.exists())
             cluster.launch(i)
 
-        async def story() -> dict[bytes, tuple[int, int]]:
+        async def scenario() -> dict[bytes, tuple[int, int]]:
             async with Load(cluster) as load:
                 for kill in range(KILLS):
                     i = kill % 3
@@ -127,7 +127,7 @@ def test_scenario_14685_members_killed_while_they_defragment_lose_nothing(tmp_pa
                     await load.more(50, "writes after the restart")
             return load.acknowledged
 
-        acknowledged = asyncio.run(story())
+        acknowledged = asyncio.run(scenario())
 
         assert any(half_copied), "no kill came in the middle of a copy"
         cluster.wait_ready()

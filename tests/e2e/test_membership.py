@@ -66,7 +66,7 @@ def test_growing_to_five_and_shrinking_to_one_under_load_loses_nothing(tmp_path:
     with GrowingCluster(1, tmp_path) as cluster:
         cluster.start()
 
-        async def story() -> dict[bytes, tuple[int, int]]:
+        async def scenario() -> dict[bytes, tuple[int, int]]:
             writers = Writers(cluster)
             writers.start(0)
             await writers.more(20)
@@ -87,7 +87,7 @@ def test_growing_to_five_and_shrinking_to_one_under_load_loses_nothing(tmp_path:
                 await writers.stop(i)
             return writers.acknowledged
 
-        acknowledged = asyncio.run(story())
+        acknowledged = asyncio.run(scenario())
 
         [last] = cluster.running()
         assert [m.name for m in cluster.client(last).member_list().members] == [f"m{last}"]

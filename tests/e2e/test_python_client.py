@@ -18,19 +18,19 @@ from tests.harness.cluster import Cluster
 ANSWER_SECONDS = 20.0
 
 
-def with_aetcd(cluster: Cluster, story: Callable[[aetcd.Client], Awaitable[None]]) -> None:
-    """Run `story` with an aetcd client of each member in turn."""
+def with_aetcd(cluster: Cluster, scenario: Callable[[aetcd.Client], Awaitable[None]]) -> None:
+    """Run `scenario` with an aetcd client of each member in turn."""
 
     async def run() -> None:
         for member in cluster.members:
             async with aetcd.Client(host="127.0.0.1", port=member.place.client_port) as client:
-                await asyncio.wait_for(story(client), ANSWER_SECONDS)
+                await asyncio.wait_for(scenario(client), ANSWER_SECONDS)
 
     asyncio.run(run())
 
 
 def test_put_get_and_delete(cluster: Cluster) -> None:
-    async def story(client: aetcd.Client) -> None:
+    async def scenario(client: aetcd.Client) -> None:
         await client.put(b"aetcd/a", b"1")
         put = await client.put(b"aetcd/a", b"2", prev_kv=True)
         assert put.prev_kv.value == b"1"
@@ -40,11 +40,11 @@ def test_put_get_and_delete(cluster: Cluster) -> None:
         assert (deleted.deleted, deleted.prev_kv.value) == (1, b"2")
         assert await client.get(b"aetcd/a") is None
 
-    with_aetcd(cluster, story)
+    with_aetcd(cluster, scenario)
 
 
 def test_prefixes_come_sorted(cluster: Cluster) -> None:
-    async def story(client: aetcd.Client) -> None:
+    async def scenario(client: aetcd.Client) -> None:
         for key in (b"c", b"a", b"b"):
             await client.put(b"aetcd/p/" + key, key)
         found = await client.get_prefix(b"aetcd/p/")
@@ -52,11 +52,11 @@ def test_prefixes_come_sorted(cluster: Cluster) -> None:
         gone = await client.delete_prefix(b"aetcd/p/")
         assert gone.deleted == 3
 
-    with_aetcd(cluster, story)
+    with_aetcd(cluster, scenario)
 
 
 def test_watch_sees_put_and_delete_in_order(cluster: Cluster) -> None:
-    async def story(client: aetcd.Client) -> None:
+    async def scenario(client: aetcd.Client) -> None:
         put = await client.put(b"aetcd/w", b"start")
         watch = await client.watch_prefix(b"aetcd/w", start_revision=put.header.revision + 1)
         await client.put(b"aetcd/w1", b"one")
@@ -69,11 +69,11 @@ def test_watch_sees_put_and_delete_in_order(cluster: Cluster) -> None:
         assert events == [("PUT", b"aetcd/w1", b"one"), ("DELETE", b"aetcd/w1", b"")]
         await watch.cancel()
 
-    with_aetcd(cluster, story)
+    with_aetcd(cluster, scenario)
 
 
 def test_lease_holds_lists_and_revokes_its_keys(cluster: Cluster) -> None:
-    async def story(client: aetcd.Client) -> None:
+    async def scenario(client: aetcd.Client) -> None:
         lease = await client.lease(120)
         await client.put(b"aetcd/l", b"x", lease=lease)
         assert (await client.get(b"aetcd/l")).lease == lease.id
@@ -84,11 +84,11 @@ def test_lease_holds_lists_and_revokes_its_keys(cluster: Cluster) -> None:
         assert await client.get(b"aetcd/l") is None
         assert await lease.granted_ttl() == 0
 
-    with_aetcd(cluster, story)
+    with_aetcd(cluster, scenario)
 
 
 def test_transactions_take_one_branch(cluster: Cluster) -> None:
-    async def story(client: aetcd.Client) -> None:
+    async def scenario(client: aetcd.Client) -> None:
         do = client.transactions
         await client.put(b"aetcd/t", b"1")
         request: dict[str, Any] = {
@@ -101,13 +101,13 @@ def test_transactions_take_one_branch(cluster: Cluster) -> None:
         succeeded, answers = await client.transaction(**request)
         assert (succeeded, answers[1][0][0]) == (False, b"3")
 
-    with_aetcd(cluster, story)
+    with_aetcd(cluster, scenario)
 
 
 def test_lock_is_held_by_one(cluster: Cluster) -> None:
     """CON-18."""
 
-    async def story(client: aetcd.Client) -> None:
+    async def scenario(client: aetcd.Client) -> None:
         first, second = client.lock(b"aetcd/lock", ttl=30), client.lock(b"aetcd/lock", ttl=30)
         assert await first.acquire(timeout=5)
         assert not await second.acquire(timeout=0.2)
@@ -115,7 +115,7 @@ def test_lock_is_held_by_one(cluster: Cluster) -> None:
         assert await second.acquire(timeout=5)
         await second.release()
 
-    with_aetcd(cluster, story)
+    with_aetcd(cluster, scenario)
 
 
 @pytest.mark.parametrize(("bound", "succeeds"), [(True, True), (False, False)])

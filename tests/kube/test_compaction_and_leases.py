@@ -10,7 +10,7 @@ import grpc
 from kvstore.pb import kv_pb2
 from tests.harness.cluster import Cluster
 from tests.kube.client import Resource, get_op, put_op, version_is
-from tests.kube.stories import COMPACTED, LEASE_NOT_FOUND, fill, refused, tell
+from tests.kube.scenarios import COMPACTED, LEASE_NOT_FOUND, fill, refused, tell
 
 COMPACT_KEY = b"compact_rev_key"
 EVENT_TTL = 2  # seconds; the shortest that the default election time-out allows
@@ -48,7 +48,7 @@ def test_compactors_of_two_apiservers_take_turns_by_the_version_of_a_key(
 ) -> None:
     """KUB-23: the version counts by one; the winner compacts at what it saw a round before."""
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         async with Resource(cluster.endpoints, "second") as second:
             first, other = Compactor(client), Compactor(second)
             for n in range(1, 4):
@@ -67,7 +67,7 @@ def test_compactors_of_two_apiservers_take_turns_by_the_version_of_a_key(
             with refused(grpc.StatusCode.OUT_OF_RANGE, COMPACTED):
                 await client.compact(other.compacted[-1])
 
-    tell(cluster.endpoints, "compacting", story)
+    tell(cluster.endpoints, "compacting", scenario)
 
 
 def test_the_compaction_key_is_watched_from_the_revision_it_was_read_at(
@@ -75,7 +75,7 @@ def test_the_compaction_key_is_watched_from_the_revision_it_was_read_at(
 ) -> None:
     """KUB-24: that very revision, and though it is compacted meanwhile."""
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         await client.create("x", b"")
         read = await client.range(key=COMPACT_KEY)
         await client.compact(read.header.revision)
@@ -91,7 +91,7 @@ def test_the_compaction_key_is_watched_from_the_revision_it_was_read_at(
                 events = await watch.events(1)
         assert events[0].kv.version == version + 1
 
-    tell(cluster.endpoints, "compacted-key", story)
+    tell(cluster.endpoints, "compacted-key", scenario)
 
 
 class LeaseManager:
@@ -120,7 +120,7 @@ class LeaseManager:
 def test_events_share_leases_of_the_servers_choice(cluster: Cluster) -> None:
     """KUB-25: a thousand objects to a lease, none of which is renewed or revoked."""
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         leases = LeaseManager(client)
         for first in range(0, OBJECTS_MAX + 40, 104):
             ids = [await leases.lease(3600) for _ in range(104)]
@@ -133,13 +133,13 @@ def test_events_share_leases_of_the_servers_choice(cluster: Cluster) -> None:
         of_first = [kv for kv in (await client.list()).kvs if kv.lease == leases.granted[0]]
         assert len(of_first) == OBJECTS_MAX
 
-    tell(cluster.endpoints, "events", story)
+    tell(cluster.endpoints, "events", scenario)
 
 
 def test_events_vanish_by_themselves_and_not_before_their_time(cluster: Cluster) -> None:
     """KUB-25, KUB-26: expiry deletes what is left, is watched, and ends the lease."""
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         since = await client.current_revision()
         granted_at = time.monotonic()
         lease = (await client.grant(EVENT_TTL)).ID
@@ -163,13 +163,13 @@ def test_events_vanish_by_themselves_and_not_before_their_time(cluster: Cluster)
             await client.create("ns/late", b"", lease)
         assert (await client.count()) == 2
 
-    tell(cluster.endpoints, "expiring", story)
+    tell(cluster.endpoints, "expiring", scenario)
 
 
 def test_compaction_amid_updates_takes_nothing_that_is_current(cluster: Cluster) -> None:
     """KUB-23: what the compactor leaves is the list of now, and all history after it."""
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         revisions = await fill(client, 30)
         for n in range(3):
             seen = await client.current_revision()
@@ -185,4 +185,4 @@ def test_compaction_amid_updates_takes_nothing_that_is_current(cluster: Cluster)
                 client.key(name): revision for name, revision in revisions.items()
             }
 
-    tell(cluster.endpoints, "churned", story)
+    tell(cluster.endpoints, "churned", scenario)

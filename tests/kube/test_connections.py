@@ -14,7 +14,7 @@ import pytest
 
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.kube.client import FROM_CACHE, HEALTH_KEY, Resource
-from tests.kube.stories import tell
+from tests.kube.scenarios import tell
 from tests.kube.watching import Watch
 
 RESOURCES = 150
@@ -48,7 +48,7 @@ def test_hundreds_of_connections_each_see_their_resource_alone(cluster: Cluster)
         updated = await client.update("ns/x", b"", created.revision)
         return [created.revision, updated.revision]
 
-    async def story(_: Resource) -> None:
+    async def scenario(_: Resource) -> None:
         async with AsyncExitStack() as stack:
             names = [f"many-{n}" for n in range(RESOURCES)]
             clients = [
@@ -61,13 +61,13 @@ def test_hundreds_of_connections_each_see_their_resource_alone(cluster: Cluster)
                 *(seen(each, at) for each, at in zip(watches, revisions * 2, strict=True))
             )
 
-    tell(cluster.endpoints, "unused", story)
+    tell(cluster.endpoints, "unused", scenario)
 
 
 def test_watches_of_many_objects_share_one_stream(cluster: Cluster) -> None:
     """KUB-15, KUB-33: each gets the events of its own prefix, with the previous value."""
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         since = await client.current_revision()
         async with client.watch_stream() as stream:
             watches = [
@@ -82,27 +82,27 @@ def test_watches_of_many_objects_share_one_stream(cluster: Cluster) -> None:
                 assert (made.kv.value, gone.prev_kv.value) == (b"%d" % n, b"%d" % n)
                 assert not watch.responses
 
-    tell(cluster.endpoints, "many-watched", story)
+    tell(cluster.endpoints, "many-watched", scenario)
 
 
 @pytest.mark.skipif(reference_under_test(), reason="etcd 3.5.1 is what apiserver avoids here")
 def test_every_member_announces_a_version_that_apiserver_trusts(cluster: Cluster) -> None:
     """KUB-27: a plain triple, new enough for progress requests."""
 
-    async def story(_: Resource) -> None:
+    async def scenario(_: Resource) -> None:
         for endpoint in cluster.endpoints:
             async with Resource([endpoint], "status") as single:
                 announced = re.fullmatch(r"(\d+)\.(\d+)\.(\d+)", (await single.status()).version)
                 assert announced
                 assert tuple(map(int, announced.groups())) >= OLDEST_WITH_SAFE_PROGRESS
 
-    tell(cluster.endpoints, "status", story)
+    tell(cluster.endpoints, "status", scenario)
 
 
 def test_health_and_size_are_answered_on_an_unwritten_key(cluster: Cluster) -> None:
     """KUB-28: the health key is never written; the size is that of the member asked."""
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         for endpoint in cluster.endpoints:
             async with Resource([endpoint], "health") as single:
                 answer = await single.health()
@@ -111,20 +111,20 @@ def test_health_and_size_are_answered_on_an_unwritten_key(cluster: Cluster) -> N
         await client.create("x", b"")
         assert (await client.range(key=HEALTH_KEY)).count == 0
 
-    tell(cluster.endpoints, "health", story)
+    tell(cluster.endpoints, "health", scenario)
 
 
 def test_keepalive_pings_are_answered_while_nothing_else_is_sent(cluster: Cluster) -> None:
     """KUB-29: apiserver drops a connection whose ping has no answer within ten seconds."""
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         async with client.watch_stream() as stream:
             await stream.watch(client.prefix, 1 + await client.current_revision())
             await asyncio.gather(
                 *(asyncio.to_thread(ping, endpoint) for endpoint in cluster.endpoints)
             )
 
-    tell(cluster.endpoints, "pings", story)
+    tell(cluster.endpoints, "pings", scenario)
 
 
 def ping(endpoint: str) -> None:

@@ -21,7 +21,7 @@ WRITERS = 4
 OBJECTS = 20
 WRITES_EACH_PHASE = 150
 SAMPLED_REVISIONS = 8
-STORY_SECONDS = 120.0
+SCENARIO_SECONDS = 120.0
 RESOURCE = "pods"
 
 RETRIED_TEXTS = {
@@ -126,7 +126,7 @@ def test_caches_stay_exact_while_the_leader_is_killed_and_comes_back(tmp_path: P
     with Cluster(3, tmp_path, flags=[progress_flag("100ms")]) as cluster:
         cluster.start()
 
-        async def story() -> None:
+        async def scenario() -> None:
             async with AsyncExitStack() as stack:
                 client = await stack.enter_async_context(Resource(cluster.endpoints, RESOURCE))
                 assert await client.current_revision() == 1
@@ -165,8 +165,8 @@ def test_caches_stay_exact_while_the_leader_is_killed_and_comes_back(tmp_path: P
                 assert unknown <= {DROPPED}
 
         async def bounded() -> None:
-            async with asyncio.timeout(STORY_SECONDS):
-                await story()
+            async with asyncio.timeout(SCENARIO_SECONDS):
+                await scenario()
 
         asyncio.run(bounded())
         wait_until(lambda: cluster.leader_now() is not None, 30, "there is a leader")

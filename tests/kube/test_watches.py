@@ -10,7 +10,7 @@ import pytest
 from kvstore.pb import kv_pb2
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.kube.client import FROM_CACHE, Resource
-from tests.kube.stories import fill, tell
+from tests.kube.scenarios import fill, tell
 from tests.kube.watch_cache import WatchCache, as_objects
 from tests.kube.watching import Watch, WatchLost, is_create, is_progress
 
@@ -21,7 +21,7 @@ QUIET_WRITES = 5
 def test_a_watch_tells_each_change_with_what_was_there_before(cluster: Cluster) -> None:
     """KUB-14, KUB-16: from RV + 1, previous values on all but creations, the delete's revision."""
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         await client.create("ns/early", b"not seen")
         since = await client.current_revision()
         async with client.watch_stream() as stream:
@@ -40,13 +40,13 @@ def test_a_watch_tells_each_change_with_what_was_there_before(cluster: Cluster) 
         assert gone.type == kv_pb2.Event.DELETE
         assert (gone.kv.mod_revision, gone.prev_kv.value) == (deleted.revision, b"2")
 
-    tell(cluster.endpoints, "watched", story)
+    tell(cluster.endpoints, "watched", scenario)
 
 
 def test_a_single_object_is_watched_alone(cluster: Cluster) -> None:
     """KUB-14: a watch of one name has no range."""
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         since = await client.current_revision()
         async with client.watch_stream() as stream:
             watch = await stream.watch(client.key("ns/a"), since + 1, prefix=False)
@@ -57,7 +57,7 @@ def test_a_single_object_is_watched_alone(cluster: Cluster) -> None:
             events = await watch.events(2)
         assert [event.kv.value for event in events] == [b"ns/a", b"again"]
 
-    tell(cluster.endpoints, "single", story)
+    tell(cluster.endpoints, "single", scenario)
 
 
 def test_a_watch_after_the_newest_revision_is_silent_until_the_next_write(
@@ -65,7 +65,7 @@ def test_a_watch_after_the_newest_revision_is_silent_until_the_next_write(
 ) -> None:
     """KUB-21: on a member that has not yet applied that revision, too."""
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         for endpoint in cluster.endpoints * 3:
             async with (
                 Resource([endpoint], "quiet") as single,
@@ -77,7 +77,7 @@ def test_a_watch_after_the_newest_revision_is_silent_until_the_next_write(
                 (event,) = await watch.events(1)
                 assert event.kv.mod_revision == deleted.revision
 
-    tell(cluster.endpoints, "quiet", story)
+    tell(cluster.endpoints, "quiet", scenario)
 
 
 def test_a_watch_without_a_revision_lists_by_more_and_goes_on_from_there(
@@ -85,7 +85,7 @@ def test_a_watch_without_a_revision_lists_by_more_and_goes_on_from_there(
 ) -> None:
     """KUB-22: pages by the field `more`, then everything after the first page's revision."""
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         revisions = await fill(client, 7)
         pin, start, seen = 0, client.prefix, []
         while True:
@@ -105,14 +105,14 @@ def test_a_watch_without_a_revision_lists_by_more_and_goes_on_from_there(
             (event,) = await watch.events(1)
         assert event.kv.mod_revision == late.revision
 
-    tell(cluster.endpoints, "initial", story)
+    tell(cluster.endpoints, "initial", scenario)
 
 
 def test_a_watch_from_a_compacted_revision_ends_with_that_revision(cluster: Cluster) -> None:
     """KUB-20: apiserver answers 410 and its client lists anew. All calls go to one member: another
     may apply the compaction later, and sends events until then."""
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         revisions = sorted((await fill(client, 5)).values())
         await client.compact(revisions[-1])
         async with client.watch_stream() as stream:
@@ -123,7 +123,7 @@ def test_a_watch_from_a_compacted_revision_ends_with_that_revision(cluster: Clus
         async with WatchCache(cluster.endpoints, "compacted") as cache:
             assert await cache.consistent_list() == as_objects(await client.list())
 
-    tell(cluster.endpoints[:1], "compacted", story)
+    tell(cluster.endpoints[:1], "compacted", scenario)
 
 
 def test_progress_comes_for_a_quiet_watch_and_after_all_it_covers(cluster: Cluster) -> None:
@@ -137,7 +137,7 @@ def test_progress_comes_for_a_quiet_watch_and_after_all_it_covers(cluster: Clust
                 count += 1
                 await asyncio.sleep(0.01)
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         stop = asyncio.Event()
         busy = asyncio.create_task(write_elsewhere(stop))
         async with client.watch_stream(FROM_CACHE) as stream:
@@ -166,14 +166,14 @@ def test_progress_comes_for_a_quiet_watch_and_after_all_it_covers(cluster: Clust
         stop.set()
         await busy
 
-    tell(cluster.endpoints, "bookmarks", story)
+    tell(cluster.endpoints, "bookmarks", scenario)
 
 
 @pytest.mark.skipif(reference_under_test(), reason=NO_SAFE_PROGRESS)
 def test_a_list_from_the_cache_holds_everything_written_before_it(cluster: Cluster) -> None:
     """KUB-18, KUB-19: on each member, while others write to the resource and around it."""
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         async with AsyncExitStack() as stack:
             caches = [
                 await stack.enter_async_context(WatchCache([endpoint], "fresh", page_keys=7))
@@ -193,14 +193,14 @@ def test_a_list_from_the_cache_holds_everything_written_before_it(cluster: Clust
                 assert (cache.lists, cache.lost) == (1, [])
                 assert cache.progress > 0
 
-    tell(cluster.endpoints, "fresh", story)
+    tell(cluster.endpoints, "fresh", scenario)
 
 
 @pytest.mark.skipif(reference_under_test(), reason=NO_SAFE_PROGRESS)
 def test_progress_answers_reach_idle_watches_of_a_shared_stream(cluster: Cluster) -> None:
     """KUB-19: one request for the whole stream; the revision is the current one though all idle."""
 
-    async def story(client: Resource) -> None:
+    async def scenario(client: Resource) -> None:
         async with Resource(cluster.endpoints, "busy") as other, client.watch_stream() as stream:
             since = await client.current_revision()
             watches = [
@@ -211,7 +211,7 @@ def test_progress_answers_reach_idle_watches_of_a_shared_stream(cluster: Cluster
             for watch in watches:
                 await progress_reaches(watch, written.revision)
 
-    tell(cluster.endpoints, "shared", story)
+    tell(cluster.endpoints, "shared", scenario)
 
 
 async def progress_reaches(watch: Watch, revision: int) -> None:

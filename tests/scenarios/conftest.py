@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from jepsen.hunts.processes import Processes
-from tests.harness.story import ended_stories  # noqa: F401
+from tests.harness.scenario import ended_scenarios  # noqa: F401
 
 
 @pytest.fixture(scope="module")

@@ -19,10 +19,10 @@ from kvstore.pb import rpc_pb2
 from kvstore.testing.launch.processes import wait_until
 from kvstore.testing.net.links import OUTSIDE, Link, Links
 from kvstore.testing.world.node import ELECTION_S, Node
-from tests.harness import stories
+from tests.harness import scenario_requests
 from tests.harness.client import put_op
 from tests.harness.sampling import rest_long
-from tests.harness.story import Story
+from tests.harness.scenario import Scenario
 
 
 @pytest.mark.parametrize("lead_s", [0.0, 0.001, 0.003, 0.01])
@@ -32,13 +32,13 @@ def test_scenario_20418_a_leader_paused_in_its_read_index_answers_nothing_stale(
 ) -> None:
     """Scenario 35 (20418, PR 21399, 21375, 14258): reads begin on the leader and a follower, and
     are repeated; the leader pauses in the middle, others lead and write, it comes back."""
-    story = Story(seed)
-    old, other = story.leader, story.followers[0]
+    scenario = Scenario(seed)
+    old, other = scenario.leader, scenario.followers[0]
     began: list[tuple[Node, int]] = []
     served = 0
 
     def read(node: Node) -> None:
-        newest = max(n.store.revision for n in story.nodes)
+        newest = max(n.store.revision for n in scenario.nodes)
         began.append((node, newest))
 
         def done(error: Status | None) -> None:
@@ -49,23 +49,23 @@ def test_scenario_20418_a_leader_paused_in_its_read_index_answers_nothing_stale(
 
         node.member.read_index(done)
 
-    stories.put(story, old, b"k")
+    scenario_requests.put(scenario, old, b"k")
     for node in (old, other):
         read(node)
-    story.run(lead_s)
+    scenario.run(lead_s)
     old.pause(10.0)
     for _ in range(5):
         read(old)  # queued in its sockets while it stands still
-    successor = stories.leader_of(story, story.followers)
+    successor = scenario_requests.leader_of(scenario, scenario.followers)
     read(successor)  # nothing may be committed in its term yet
-    last = stories.put(story, successor, b"k")
+    last = scenario_requests.put(scenario, successor, b"k")
     read(old)
     read(other)
     for _ in range(120):
-        story.run(0.1)
+        scenario.run(0.1)
         read(old)
-    story.until(lambda: old.store.revision == last)
-    story.run(3.0)
+    scenario.until(lambda: old.store.revision == last)
+    scenario.run(3.0)
     assert served > 0
     assert len(began) > 100
 
@@ -73,39 +73,39 @@ def test_scenario_20418_a_leader_paused_in_its_read_index_answers_nothing_stale(
 def test_scenario_8243_members_that_come_back_disturb_nobody() -> None:
     """Scenario 36: one that was cut off for long has no larger term, and the leader stays."""
     for seed in range(5):
-        story = Story(seed)
-        away, leader = story.followers[0], story.leader
+        scenario = Scenario(seed)
+        away, leader = scenario.followers[0], scenario.leader
         term = leader.member.raft.term
-        story.isolate(away)
-        story.until(lambda away=away: not away.member.raft.leader)
-        story.run(20 * ELECTION_S)
+        scenario.isolate(away)
+        scenario.until(lambda away=away: not away.member.raft.leader)
+        scenario.run(20 * ELECTION_S)
         assert away.member.raft.term == term
-        story.simulation.network.heal()
-        story.run(5 * ELECTION_S)
+        scenario.simulation.network.heal()
+        scenario.run(5 * ELECTION_S)
         assert leader.member.is_leader
-        assert [node.member.raft.term for node in story.nodes] == [term] * 3
+        assert [node.member.raft.term for node in scenario.nodes] == [term] * 3
 
 
 def test_scenario_14893_a_leader_comes_whatever_terms_and_logs_there_are() -> None:
     """Scenario 36 (14893, openraft 1796): after each member in turn was alone, with entries that
     nobody else has, some are crashed and all come back."""
     for seed in range(5):
-        story = Story(seed)
-        for node in story.nodes:
-            story.isolate(node)
+        scenario = Scenario(seed)
+        for node in scenario.nodes:
+            scenario.isolate(node)
             if node.member.is_leader:
                 for number in range(3):  # only in its own log
-                    story.put(node, b"lost %d %d" % (number, node.id))
-            rest = [other for other in story.nodes if other is not node]
-            story.until(lambda rest=rest: any(n.member.is_leader for n in rest))
+                    scenario.put(node, b"lost %d %d" % (number, node.id))
+            rest = [other for other in scenario.nodes if other is not node]
+            scenario.until(lambda rest=rest: any(n.member.is_leader for n in rest))
             node.crash()
-            story.simulation.network.heal()
-            story.run(1.0)
+            scenario.simulation.network.heal()
+            scenario.run(1.0)
             node.start()
-        began = story.simulation.loop.now
-        leader = stories.leader_of(story, story.nodes)
-        stories.put(story, leader, b"after all")
-        assert story.simulation.loop.now - began < 10 * ELECTION_S
+        began = scenario.simulation.loop.now
+        leader = scenario_requests.leader_of(scenario, scenario.nodes)
+        scenario_requests.put(scenario, leader, b"after all")
+        assert scenario.simulation.loop.now - began < 10 * ELECTION_S
 
 
 def test_scenario_9586_a_real_member_that_comes_back_has_no_larger_term(three: Processes) -> None:

@@ -8,9 +8,9 @@ import pytest
 
 from kvstore.api.errors import EtcdError, Status
 from kvstore.pb import rpc_pb2
-from tests.harness import stories
+from tests.harness import scenario_requests
 from tests.harness.kv_member import KvMember, lmdb_member, memory_member, put_op, range_op
-from tests.harness.story import Story
+from tests.harness.scenario import Scenario
 
 STEP = 2
 """Keys in one slice of a compaction: small, so that there are many places to crash at."""
@@ -101,20 +101,20 @@ def _transaction(member: KvMember, old: int) -> object:
 
 def test_scenario_18667_a_cluster_answers_alike_too() -> None:
     """Scenario 20: the same through the log, on members of which one was cut off meanwhile."""
-    story = Story(2)
-    leader, lagging = story.leader, story.followers[0]
+    scenario = Scenario(2)
+    leader, lagging = scenario.leader, scenario.followers[0]
     for _ in range(30):
-        stories.put(story, leader, b"a")
-    story.leave_behind(lagging)
-    stories.compact(story, leader, 20)
+        scenario_requests.put(scenario, leader, b"a")
+    scenario.leave_behind(lagging)
+    scenario_requests.compact(scenario, leader, 20)
     request = rpc_pb2.TxnRequest(success=[put_op(b"x", b"1"), range_op(b"a", revision=10)])
-    answer = stories.ask(story, leader, stories.Kind.TXN, request)
+    answer = scenario_requests.ask(scenario, leader, scenario_requests.Kind.TXN, request)
     assert isinstance(answer, Status)
     assert "compacted" in answer.message
-    last = stories.put(story, leader, b"a")
-    story.simulation.network.heal()
-    story.until(lambda: all(node.store.revision == last for node in story.nodes))
-    assert all(node.store.get(b"x") is None for node in story.nodes)
+    last = scenario_requests.put(scenario, leader, b"a")
+    scenario.simulation.network.heal()
+    scenario.until(lambda: all(node.store.revision == last for node in scenario.nodes))
+    assert all(node.store.get(b"x") is None for node in scenario.nodes)
 
 
 def test_scenario_18799_a_failing_transaction_writes_nothing(member: KvMember) -> None:

@@ -7,20 +7,20 @@ from random import Random
 import pytest
 
 from kvstore.api import errors
-from tests.harness import stories
+from tests.harness import scenario_requests
 from tests.harness.sampling import rest_long
-from tests.harness.stories import Watch
-from tests.harness.story import Story
+from tests.harness.scenario import Scenario
+from tests.harness.scenario_requests import Watch
 from tests.server.watch.world import TERM, World, revisions, summary
 
 ALL = b"\0"
 WRITES = 200
-"""More than any member of a story keeps in its log: who misses them gets a snapshot."""
+"""More than any member of a scenario keeps in its log: who misses them gets a snapshot."""
 
 
 @pytest.fixture(params=rest_long(range(2)))
-def story(request: pytest.FixtureRequest) -> Story:
-    return Story(request.param)
+def scenario(request: pytest.FixtureRequest) -> Scenario:
+    return Scenario(request.param)
 
 
 def test_scenario_11496_revision_0_is_from_now_and_1_is_all_history() -> None:
@@ -58,64 +58,64 @@ def test_scenario_20693_a_negative_revision_is_refused_and_others_lose_nothing()
     assert revisions(other.take()) == [2, 3, 4, 5, 6]
 
 
-def cut_off_and_brought_back(story: Story, watch_from: int) -> tuple[Watch, int, int]:
+def cut_off_and_brought_back(scenario: Scenario, watch_from: int) -> tuple[Watch, int, int]:
     """Watch on a member that is cut off until only a snapshot can bring it back.
 
     Returns the watch, the member's revision while it was cut off and the cluster's since then.
     """
-    lagging = story.followers[0]
-    before = [stories.put(story, story.leader, b"before") for _ in range(5)]
-    story.until(lambda: lagging.store.revision == before[-1])
-    watch = Watch(story, lagging, watch_from)
-    story.leave_behind(lagging)
+    lagging = scenario.followers[0]
+    before = [scenario_requests.put(scenario, scenario.leader, b"before") for _ in range(5)]
+    scenario.until(lambda: lagging.store.revision == before[-1])
+    watch = Watch(scenario, lagging, watch_from)
+    scenario.leave_behind(lagging)
     for _ in range(WRITES):
-        last = stories.put(story, story.leader, b"while it was away")
+        last = scenario_requests.put(scenario, scenario.leader, b"while it was away")
     watch.ask_progress()
     watch.take()
     assert lagging.store.revision == before[-1]
-    story.simulation.network.heal()
-    counts = story.simulation.checks.counts
-    story.until(lambda: lagging.store.revision == last)
+    scenario.simulation.network.heal()
+    counts = scenario.simulation.checks.counts
+    scenario.until(lambda: lagging.store.revision == last)
     assert counts.get("snapshot installed", 0) + counts.get(
         "snapshot installed while committing", 0
     )
     return watch, before[-1], last
 
 
-def test_scenario_20221_a_future_start_survives_a_snapshot(story: Story) -> None:
+def test_scenario_20221_a_future_start_survives_a_snapshot(scenario: Scenario) -> None:
     """Scenario 11: no event before it, no progress before it is reached."""
     start = 2 + WRITES // 2
-    watch, old, last = cut_off_and_brought_back(story, start)
+    watch, old, last = cut_off_and_brought_back(scenario, start)
     assert old < start < last
     assert watch.events == watch.progress == []
     watch.ask_progress()
-    story.until(lambda: watch.has(last))
+    scenario.until(lambda: watch.has(last))
     assert [revision for revision, _ in watch.events] == list(range(start, last + 1))
     watch.check_progress()
     assert all(revision >= start for revision, _ in watch.progress)
 
 
-def test_scenario_20221_a_start_beyond_the_snapshot_too(story: Story) -> None:
+def test_scenario_20221_a_start_beyond_the_snapshot_too(scenario: Scenario) -> None:
     """Scenario 11: the snapshot brings nothing for this watch; the next revision does."""
     start = 2 + 5 + WRITES + 2
-    watch, _, last = cut_off_and_brought_back(story, start)
+    watch, _, last = cut_off_and_brought_back(scenario, start)
     assert last < start
     watch.ask_progress()
-    story.run(3.0)
+    scenario.run(3.0)
     watch.take()
     assert watch.events == watch.progress == []
     while last < start:
-        last = stories.put(story, story.leader, b"later")
-    story.until(lambda: watch.has(start))
+        last = scenario_requests.put(scenario, scenario.leader, b"later")
+    scenario.until(lambda: watch.has(start))
     assert watch.events == [(start, b"later")]
 
 
-def test_scenario_15271_a_watch_never_goes_back_at_a_snapshot(story: Story) -> None:
+def test_scenario_15271_a_watch_never_goes_back_at_a_snapshot(scenario: Scenario) -> None:
     """Scenario 14: nothing twice, nothing left out, live events follow."""
-    watch, old, last = cut_off_and_brought_back(story, 0)
-    story.until(lambda: watch.has(last))
-    live = stories.put(story, story.leader, b"live")
-    story.until(lambda: watch.has(live))
+    watch, old, last = cut_off_and_brought_back(scenario, 0)
+    scenario.until(lambda: watch.has(last))
+    live = scenario_requests.put(scenario, scenario.leader, b"live")
+    scenario.until(lambda: watch.has(live))
     assert [revision for revision, _ in watch.events] == list(range(old + 1, live + 1))
     watch.check_progress()
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from kvstore.pb.auth_pb2 import Permission
-from tests.harness.story import (
-    Story,
-    ended_stories,  # noqa: F401
+from tests.harness.scenario import (
+    Scenario,
+    ended_scenarios,  # noqa: F401
 )
-from tests.harness.story_users import KEY, change
+from tests.harness.scenario_users import KEY, change
 
 SEED = 3
 """One is enough here: a long test runs hundreds on all cores."""
@@ -25,13 +25,13 @@ def sim_seed(request: pytest.FixtureRequest) -> int:
 
 
 @pytest.fixture
-def guarded() -> Story:
+def guarded() -> Scenario:
     """Authentication is on, and user ``reader`` may read one key."""
-    story = Story(0)
-    change(story, "RoleAdd", name="readers")
-    change(story, "RoleGrantPermission", name="readers", perm=Permission(key=KEY))
+    scenario = Scenario(0)
+    change(scenario, "RoleAdd", name="readers")
+    change(scenario, "RoleGrantPermission", name="readers", perm=Permission(key=KEY))
     for user, role in ("root", "root"), ("reader", "readers"):
-        change(story, "UserAdd", name=user, hashedPassword="unused")
-        change(story, "UserGrantRole", user=user, role=role)
-    change(story, "AuthEnable")
-    return story
+        change(scenario, "UserAdd", name=user, hashedPassword="unused")
+        change(scenario, "UserGrantRole", user=user, role=role)
+    change(scenario, "AuthEnable")
+    return scenario

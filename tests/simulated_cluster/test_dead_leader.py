@@ -9,32 +9,32 @@ from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
 from kvstore.testing.world.node import ELECTION_S
 from kvstore.testing.world.surroundings import Surroundings
-from tests.harness.story import Story
+from tests.harness.scenario import Scenario
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_a_dead_leader_is_replaced_before_an_election_time_out(seed: int) -> None:
-    story = Story(seed)
-    story.run(ELECTION_S)
-    story.leader.crash()
-    answers = [story.put(follower, follower.name.encode()) for follower in story.followers]
-    story.until(lambda: all(answers), ELECTION_S)
+    scenario = Scenario(seed)
+    scenario.run(ELECTION_S)
+    scenario.leader.crash()
+    answers = [scenario.put(follower, follower.name.encode()) for follower in scenario.followers]
+    scenario.until(lambda: all(answers), ELECTION_S)
     assert all(isinstance(answer, bytes) for [answer] in answers)
 
 
 def test_a_leader_that_is_told_to_move_is_not_taken_for_dead() -> None:
     """CLU-12: nobody listens at its new address yet, and its connections break as well."""
-    story = Story(0, around=Surroundings(streams=True))
-    streams = story.simulation.network.streams
+    scenario = Scenario(0, around=Surroundings(streams=True))
+    streams = scenario.simulation.network.streams
     assert streams is not None
     for number in range(10):
         answers: list[Result] = []
-        for node in story.nodes:
+        for node in scenario.nodes:
             body = encode_update(node.id, (f"http://update{number}/{node.name}",))
-            story.leader.member.propose(Kind.MEMBER_UPDATE, body, answers.append)
-        story.until(lambda answers=answers: len(answers) == len(story.nodes))
-        story.run(0.3)
+            scenario.leader.member.propose(Kind.MEMBER_UPDATE, body, answers.append)
+        scenario.until(lambda answers=answers: len(answers) == len(scenario.nodes))
+        scenario.run(0.3)
         streams.sever()
-        story.run(0.7)
-        assert "leader found dead" not in story.simulation.checks.counts
-    assert "http://update9/n1" in str(story.leader.cluster.members)
+        scenario.run(0.7)
+        assert "leader found dead" not in scenario.simulation.checks.counts
+    assert "http://update9/n1" in str(scenario.leader.cluster.members)

@@ -39,8 +39,8 @@ from kvstore.server.rpc.reader import PLACES_OF_A_CLIENT, Read
 from kvstore.server.scheduling.scheduler import BUDGET_S
 from kvstore.testing.world.rpc import OK
 from tests.harness.sampling import rest_long
-from tests.harness.story import Story
-from tests.harness.story_users import change
+from tests.harness.scenario import Scenario
+from tests.harness.scenario_users import change
 
 MANY = 100
 
@@ -85,7 +85,7 @@ class Client:
         self.answers.append((self.peer, status))
 
 
-class Readers(Story):
+class Readers(Scenario):
     """A leader on which every read takes all the time that an iteration has."""
 
     def __init__(self, *, slow: bool = True) -> None:
@@ -138,10 +138,10 @@ class Readers(Story):
 
 @pytest.mark.parametrize("name", rest_long(READS, after=2))
 def test_one_read_overtakes_the_many_of_another_client(name: str) -> None:
-    story = Readers()
-    story.ask("greedy", READS[name], MANY)
-    story.ask("modest", READS[name])
-    answers = story.answered()
+    scenario = Readers()
+    scenario.ask("greedy", READS[name], MANY)
+    scenario.ask("modest", READS[name])
+    answers = scenario.answered()
     assert {status for _, status in answers} == {OK}
     assert answers.index(("modest", OK)) <= 2 * PLACES_OF_A_CLIENT
 
@@ -151,89 +151,89 @@ def test_one_read_overtakes_the_many_of_another_client(name: str) -> None:
 def test_a_long_read_gets_the_next_place_beside_a_client_that_waits_for_many(
     request_: Message,
 ) -> None:
-    story = Readers(slow=False)
-    story.ask("greedy", request_, MANY)
-    story.ask("modest", request_)
-    assert story.answered().index(("modest", OK)) <= 3 * PLACES_OF_A_CLIENT
+    scenario = Readers(slow=False)
+    scenario.ask("greedy", request_, MANY)
+    scenario.ask("modest", request_)
+    assert scenario.answered().index(("modest", OK)) <= 3 * PLACES_OF_A_CLIENT
 
 
 def test_a_full_queue_refuses_only_clients_that_wait_in_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lanes, "QUEUED_BYTES", 10 * (lanes.CALL_BYTES + SHORT.ByteSize()))
-    story = Readers()
+    scenario = Readers()
     for _ in range(2):
-        story.core.scheduler.renew()
-        story.ask("greedy", SHORT, 16)  # the first one need not wait
-        story.ask("modest", SHORT)
-        assert Counter(story.answered()) == {
+        scenario.core.scheduler.renew()
+        scenario.ask("greedy", SHORT, 16)  # the first one need not wait
+        scenario.ask("modest", SHORT)
+        assert Counter(scenario.answered()) == {
             ("greedy", OK): 11,
             ("greedy", REQUEST_TOO_MANY_REQUESTS): 5,
             ("modest", OK): 1,
         }
-    assert story.core.reader.refused == 10
+    assert scenario.core.reader.refused == 10
 
 
 @pytest.mark.parametrize("name", rest_long(READS, after=2))
 def test_a_client_with_many_unread_answers_gets_more_once_it_reads(name: str) -> None:
-    story = Readers()
-    story.client("slow").backed_up = True
-    story.ask("slow", READS[name], 3)
-    story.ask("other", READS[name], 3)
-    story.run(1.0)
-    assert story.answers == [("other", OK)] * 3
-    story.client("slow").backed_up = False
-    assert story.answered()[3:] == [("slow", OK)] * 3
+    scenario = Readers()
+    scenario.client("slow").backed_up = True
+    scenario.ask("slow", READS[name], 3)
+    scenario.ask("other", READS[name], 3)
+    scenario.run(1.0)
+    assert scenario.answers == [("other", OK)] * 3
+    scenario.client("slow").backed_up = False
+    assert scenario.answered()[3:] == [("slow", OK)] * 3
 
 
 @pytest.mark.parametrize("name", rest_long(READS, after=2))
 def test_nothing_is_read_or_kept_for_a_client_that_has_left(name: str) -> None:
-    story = Readers()
-    before, client = story.core.store.ranges, story.client("slow")
+    scenario = Readers()
+    before, client = scenario.core.store.ranges, scenario.client("slow")
     client.backed_up = True
-    story.ask("slow", READS[name], 3)
-    story.run(1.0)
+    scenario.ask("slow", READS[name], 3)
+    scenario.run(1.0)
     for call in client.streams.values():
         call.leave()
-    story.until(lambda: not story.core.reader._new.clients)
-    assert story.core.store.ranges == before
+    scenario.until(lambda: not scenario.core.reader._new.clients)
+    assert scenario.core.store.ranges == before
 
 
 def test_a_read_that_has_waited_fails_alone() -> None:
-    story = Readers()
+    scenario = Readers()
     future = RangeRequest(key=b"k", revision=10**9, serializable=True)
     for request in (SHORT, future, in_txn(future), SHORT):
-        story.ask("client", request)
-    assert Counter(status for _, status in story.answered()) == {OK: 2, FUTURE_REV: 2}
+        scenario.ask("client", request)
+    assert Counter(status for _, status in scenario.answered()) == {OK: 2, FUTURE_REV: 2}
 
 
 def test_an_election_never_names_a_leader_that_went_while_its_read_waited() -> None:
     """The search ends in one turn of the event loop, and its task goes on in a later one."""
-    story = Readers()
-    story.ask("writer", PutRequest(key=b"e/1"))
-    story.answered()
-    client, applier = story.client("slow"), story.leader.member.applier
+    scenario = Readers()
+    scenario.ask("writer", PutRequest(key=b"e/1"))
+    scenario.answered()
+    client, applier = scenario.client("slow"), scenario.leader.member.applier
     client.backed_up = True
-    story.ask("slow", LeaderRequest(name=b"e"))
-    story.run(1.0)
+    scenario.ask("slow", LeaderRequest(name=b"e"))
+    scenario.run(1.0)
 
     def delete_after_the_search() -> None:
         apply_delete_range(applier.store, applier.lessor, DeleteRangeRequest(key=b"e/1"))
 
-    story.after_each_slice(delete_after_the_search)
+    scenario.after_each_slice(delete_after_the_search)
     client.backed_up = False
-    assert story.answered()[0][1].message == ELECTION_NO_LEADER.message
+    assert scenario.answered()[0][1].message == ELECTION_NO_LEADER.message
 
 
 @pytest.mark.parametrize("name", ["long", "long transaction"])
 def test_a_long_read_ends_by_the_newest_rules(name: str) -> None:
     """Authentication is enabled between two of its slices."""
-    story = Readers()
-    reader = story.core.reader
+    scenario = Readers()
+    reader = scenario.core.reader
     reader._long.pending = True  # no further turn
-    story.ask("stranger", READS[name])
-    story.until(lambda: bool(reader._placed))
-    change(story, "UserAdd", name="root", hashedPassword="unused")
-    change(story, "UserGrantRole", user="root", role="root")
-    change(story, "AuthEnable")
+    scenario.ask("stranger", READS[name])
+    scenario.until(lambda: bool(reader._placed))
+    change(scenario, "UserAdd", name="root", hashedPassword="unused")
+    change(scenario, "UserGrantRole", user="root", role="root")
+    change(scenario, "AuthEnable")
     reader._long.pending = False
-    story.core.loop.call_soon(reader._long.later)
-    assert story.answered() == [("stranger", USER_EMPTY)]
+    scenario.core.loop.call_soon(reader._long.later)
+    assert scenario.answered() == [("stranger", USER_EMPTY)]

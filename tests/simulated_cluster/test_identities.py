@@ -12,8 +12,8 @@ from kvstore.pb.rpc_pb2 import MemberAddRequest
 from kvstore.server.bootstrap import identity_file
 from kvstore.testing.world.surroundings import Surroundings
 from raft import untagged
-from tests.harness.stories import call, put
-from tests.harness.story import Story
+from tests.harness.scenario import Scenario
+from tests.harness.scenario_requests import call, put
 
 SMALL = ("--seeds=1", "--members=3", "--chaos=2", "--plain", "--no-changes", "--no-files")
 IDLE = ("--clients=0", "--transactors=0", "--watchers=0")
@@ -62,30 +62,30 @@ def test_nine_seeds_in_ten_have_identities_unless_the_command_says_otherwise(opt
 
 @either_transport
 def test_each_restart_records_the_next_claim(streams):
-    story = Story(0, around=Surroundings(streams=streams))
-    node = story.followers[0]
+    scenario = Scenario(0, around=Surroundings(streams=streams))
+    node = scenario.followers[0]
     for number in 2, 3:
-        story.run(0.1)  # the last claim becomes durable
+        scenario.run(0.1)  # the last claim becomes durable
         node.crash()
         node.start()
-        story.until(lambda: node.serves)
+        scenario.until(lambda: node.serves)
         assert node.cluster.members[node.id].claim.number == number
 
 
 @either_transport
 def test_a_directory_of_another_history_gets_no_entries(streams):
-    story = Story(0, around=Surroundings(streams=streams))
-    node = story.followers[0]
-    revision = put(story, node, b"before")
-    story.run(0.1)
+    scenario = Scenario(0, around=Surroundings(streams=streams))
+    node = scenario.followers[0]
+    revision = put(scenario, node, b"before")
+    scenario.run(0.1)
     node.crash()
     own = node.parts.identities.own
     identity_file.save(node.identity_file.folder, replace(own, history=replace(own.history, id=1)))
     node.start()
-    story.run(0.5)
-    put(story, story.leader, b"after")
-    story.run(1.0)
-    refused = story.leader.parts.transport.stats.refused(story.simulation.loop.now)
+    scenario.run(0.5)
+    put(scenario, scenario.leader, b"after")
+    scenario.run(1.0)
+    refused = scenario.leader.parts.transport.stats.refused(scenario.simulation.loop.now)
     assert refused == [(node.id, "history")]
     assert node.store.revision <= revision
     assert not node.serves
@@ -93,13 +93,13 @@ def test_a_directory_of_another_history_gets_no_entries(streams):
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_second_member_is_admitted_although_a_third_was_added_at_the_same_time(seed):
-    story = Story(seed, members=1, around=Surroundings(streams=True))
-    first = story.leader
-    story.run(6.0)
+    scenario = Scenario(seed, members=1, around=Surroundings(streams=True))
+    first = scenario.leader
+    scenario.run(6.0)
     for url in "http://x:2380", "http://y:2380":
-        call(story, first, "/etcdserverpb.Cluster/MemberAdd", MemberAddRequest(peerURLs=[url]))
-    story.run(3.0)
+        call(scenario, first, "/etcdserverpb.Cluster/MemberAdd", MemberAddRequest(peerURLs=[url]))
+    scenario.run(3.0)
     [added] = first.cluster.members.keys() - {first.id}
-    second = story.simulation._join("second", added)
+    second = scenario.simulation._join("second", added)
     second.start()
-    story.until(lambda: second.serves, 20.0)
+    scenario.until(lambda: second.serves, 20.0)

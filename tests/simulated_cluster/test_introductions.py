@@ -9,17 +9,17 @@ from kvstore.server.identity.values import decode_introduction, encode
 from kvstore.server.members.claim import Claim
 from kvstore.server.members.terms import Position
 from kvstore.server.node.retirement import TOLD_LIMIT_S
-from tests.harness.story import Story
+from tests.harness.scenario import Scenario
 
 TAG_BIT = 1 << 50
 NOT_CLAIMED = "the cluster has yet to give its id to this directory"
 
 
 def settled(members=3):
-    story = Story(1, members=members)
-    story.until(lambda: all(node.parts.identities.recorded.is_set() for node in story.nodes))
-    story.run(1)
-    return story
+    scenario = Scenario(1, members=members)
+    scenario.until(lambda: all(node.parts.identities.recorded.is_set() for node in scenario.nodes))
+    scenario.run(1)
+    return scenario
 
 
 def introduction(sender, receiver):
@@ -33,14 +33,14 @@ def objection(receiver, sender, theirs, *, listed=True):
 
 
 def test_another_branch_is_refused_at_any_committed_index_even_a_compacted_one():
-    story = settled()
-    leader, peer = story.leader, story.followers[0]
+    scenario = settled()
+    leader, peer = scenario.leader, scenario.followers[0]
     theirs = introduction(peer, leader)
     first, term = theirs.committed
     for number in range(100):
-        story.put(leader, b"%d" % number)
-        story.run(0.05)
-    story.until(lambda: leader.member.raft.log.snapshot_index > first + 1)
+        scenario.put(leader, b"%d" % number)
+        scenario.run(0.05)
+    scenario.until(lambda: leader.member.raft.log.snapshot_index > first + 1)
 
     for index in range(first, leader.member.raft.commit_index + 1):
         same, other = (
@@ -54,11 +54,11 @@ def test_another_branch_is_refused_at_any_committed_index_even_a_compacted_one()
 @pytest.mark.parametrize("serves", [False, True])
 @pytest.mark.parametrize("branch", ["same", "other", "unverified"])
 def test_only_a_peer_on_its_branch_stops_a_member_and_never_one_that_serves(branch, serves):
-    story = settled()
-    member, peer = story.followers
+    scenario = settled()
+    member, peer = scenario.followers
     if not serves:
-        story.isolate(member)
-        story.until(lambda: not member.member.raft.leader)
+        scenario.isolate(member)
+        scenario.until(lambda: not member.member.raft.leader)
     identities = member.parts.identities
     index, term = introduction(member, peer).committed
     committed = {
@@ -76,20 +76,20 @@ def test_only_a_peer_on_its_branch_stops_a_member_and_never_one_that_serves(bran
 
 @pytest.mark.parametrize("voters", [2, 3, 4, 5])
 def test_moved_members_go_on_without_a_claim_only_once_they_are_a_majority(voters):
-    story = settled(voters)
-    member, *peers = story.nodes
+    scenario = settled(voters)
+    member, *peers = scenario.nodes
     moved = []
     for peer in peers:
         before = introduction(peer, member)
         claim = Claim(before.identity.claim.number + 1, token=peer.id)
         identity = replace(before.identity, claim=claim, urls=("http://new:1",), moved=True)
         moved.append((peer, replace(before, identity=identity, process=before.process + 1)))
-    story.isolate(member)
+    scenario.isolate(member)
     member.crash()  # it forgets the original processes, which might still be running
     member.start()
     for peer, theirs in moved:
         assert objection(member, peer, theirs, listed=False) == NOT_CLAIMED
-    story.run(2 * HEAD_START_S)
+    scenario.run(2 * HEAD_START_S)
 
     for count, (peer, theirs) in enumerate(moved, 1):
         expected = "" if 2 * count > voters else NOT_CLAIMED
@@ -99,13 +99,13 @@ def test_moved_members_go_on_without_a_claim_only_once_they_are_a_majority(voter
 @pytest.mark.parametrize("has_leader", [False, True])
 def test_one_peer_that_reports_a_removal_stops_only_a_member_without_a_leader(has_leader):
     """After a rollback, the removal may be on the branch that was discarded."""
-    story = settled()
-    member, peer = story.followers
+    scenario = settled()
+    member, peer = scenario.followers
     if not has_leader:
-        story.isolate(member)
-        story.until(lambda: not member.member.raft.leader)
+        scenario.isolate(member)
+        scenario.until(lambda: not member.member.raft.leader)
 
     member.enter(lambda: member.parts.membership.told_removed(peer.id))
-    story.run(TOLD_LIMIT_S + 1)
+    scenario.run(TOLD_LIMIT_S + 1)
 
     assert member.up == has_leader

@@ -21,8 +21,8 @@ from kvstore.server.rpc import places
 from kvstore.server.scheduling.scheduler import BUDGET_S
 from kvstore.testing.world.node import REQUEST_TIMEOUT_S, Node
 from kvstore.testing.world.rpc import OK, Exchange
-from tests.harness.story import Story
-from tests.harness.story_leases import grant, revoke
+from tests.harness.scenario import Scenario
+from tests.harness.scenario_leases import grant, revoke
 
 LOCK, UNLOCK = "/v3lockpb.Lock/Lock", "/v3lockpb.Lock/Unlock"
 CAMPAIGN = "/v3electionpb.Election/Campaign"
@@ -41,12 +41,12 @@ class Client:
     later, and then to a new key of the same name.
     """
 
-    def __init__(self, story: Story, leases: Sequence[int], random: Random) -> None:
+    def __init__(self, scenario: Scenario, leases: Sequence[int], random: Random) -> None:
         self.held = 0
         """The revision that created the key while the lock is held."""
         self.granted = 0
         self.stopped = False
-        self._story = story
+        self._scenario = scenario
         self._leases = list(leases)
         self._random = random
         self._calls: dict[Exchange, None] = {}
@@ -57,7 +57,7 @@ class Client:
         return NAME + b"/%x" % self._leases[-1]
 
     def _after(self, seconds: float, work: Callable[[], None]) -> None:
-        self._story.simulation.loop.after(seconds, f"client of {self.key!r}", work)
+        self._scenario.simulation.loop.after(seconds, f"client of {self.key!r}", work)
 
     def _rest(self) -> None:
         self._after(self._random.expovariate(5), self._ask)
@@ -66,7 +66,7 @@ class Client:
         """Ask one member or two, and give up after a while or never."""
         if self.stopped:
             return
-        for node in self._random.choices(self._story.nodes, k=self._random.choice((1, 1, 2))):
+        for node in self._random.choices(self._scenario.nodes, k=self._random.choice((1, 1, 2))):
             self._lock(node, self._granted)
         if self._random.random() < 0.7:
             self._after(self._random.expovariate(4), partial(self._give_up, dict(self._calls)))
@@ -81,7 +81,7 @@ class Client:
 
         request = lock_pb2.LockRequest(name=NAME, lease=self._leases[-1]).SerializeToString()
         timeout_s = self._random.choice((0.0, 0.0, 0.1, 1.0))
-        loop = self._story.simulation.loop
+        loop = self._scenario.simulation.loop
         exchange = unary(loop, node, LOCK, "client", request, done, timeout_s=timeout_s)
         self._calls[exchange] = None
 
@@ -97,7 +97,7 @@ class Client:
         """Hold the lock for a while; drop the slower call at once or later, or ask once more."""
         if self.held:
             return
-        checks = self._story.simulation.checks
+        checks = self._scenario.simulation.checks
         kv = checks.value_at(self.key, len(checks.revisions) + 1)
         assert kv is not None, f"{self.key!r} was granted, and is gone"
         self.held = kv.create_revision
@@ -106,7 +106,7 @@ class Client:
         if random.random() < 0.5:
             self._after(random.expovariate(50), partial(self._give_up, dict(self._calls)))
         if random.random() < 0.3:
-            self._lock(random.choice(self._story.nodes), lambda: None)
+            self._lock(random.choice(self._scenario.nodes), lambda: None)
             self._after(random.expovariate(100), partial(self._give_up, dict(self._calls)))
         self._after(random.expovariate(2), self._unlock)
 
@@ -124,46 +124,51 @@ class Client:
                 self._leases.pop()
             self._rest()
 
-        node = self._random.choice(self._story.nodes)
+        node = self._random.choice(self._scenario.nodes)
         request = lock_pb2.UnlockRequest(key=self.key).SerializeToString()
-        unary(self._story.simulation.loop, node, UNLOCK, "client", request, done, timeout_s=1.0)
+        unary(self._scenario.simulation.loop, node, UNLOCK, "client", request, done, timeout_s=1.0)
 
 
-def disturb(story: Story, random: Random, until: float) -> None:
+def disturb(scenario: Scenario, random: Random, until: float) -> None:
     """Let members stand still, and cut links, until a time."""
-    loop, network = story.simulation.loop, story.simulation.network
+    loop, network = scenario.simulation.loop, scenario.simulation.network
     if loop.now >= until:
         network.heal()
         return
-    node, other = random.sample(story.nodes, 2)
+    node, other = random.sample(scenario.nodes, 2)
     match random.randrange(4):
         case 0 | 1:
             node.pause(random.expovariate(1))
         case 2:
-            story.isolate(node)
+            scenario.isolate(node)
         case 3:
             network.cut(node.id, other.id)
     loop.after(random.expovariate(1), "heals", network.heal)
-    loop.after(random.expovariate(0.5), "disturbs", partial(disturb, story, random, until))
+    loop.after(random.expovariate(0.5), "disturbs", partial(disturb, scenario, random, until))
 
 
-# Stories: one lease, and calls that do not know of each other.
+# Scenarios: one lease, and calls that do not know of each other.
 
 
 @pytest.fixture(params=range(3))
-def story(request: pytest.FixtureRequest) -> Story:
+def scenario(request: pytest.FixtureRequest) -> Scenario:
     """Three members, and a lease 1."""
-    story = Story(request.param)
-    grant(story, 1)
-    grant(story, 2)
-    return story
+    scenario = Scenario(request.param)
+    grant(scenario, 1)
+    grant(scenario, 2)
+    return scenario
 
 
 class Asked:
     """One call for the lock, or a campaign for a seat."""
 
     def __init__(
-        self, story: Story, node: Node, lease: int, value: bytes | None = None, timeout_s: float = 0
+        self,
+        scenario: Scenario,
+        node: Node,
+        lease: int,
+        value: bytes | None = None,
+        timeout_s: float = 0,
     ) -> None:
         self.status: Status | None = None
         self.response = b""
@@ -173,7 +178,7 @@ class Asked:
             path = CAMPAIGN
             campaign = election_pb2.CampaignRequest(name=NAME, lease=lease, value=value)
             request = campaign.SerializeToString()
-        loop = story.simulation.loop
+        loop = scenario.simulation.loop
         self._exchange = unary(loop, node, path, "client", request, self._done, timeout_s=timeout_s)
 
     def _done(self, status: Status, response: bytes) -> None:
@@ -183,39 +188,39 @@ class Asked:
         self._exchange.cancel()
 
 
-def granted(story: Story, node: Node, lease: int) -> Asked:
-    call = Asked(story, node, lease)
-    story.until(lambda: call.status is not None)
+def granted(scenario: Scenario, node: Node, lease: int) -> Asked:
+    call = Asked(scenario, node, lease)
+    scenario.until(lambda: call.status is not None)
     assert call.status == OK
     return call
 
 
-def keys(story: Story) -> list[bytes]:
+def keys(scenario: Scenario) -> list[bytes]:
     """The line as the cluster has it."""
-    checks = story.simulation.checks
+    checks = scenario.simulation.checks
     return [kv.key for kv in checks.range_at(b"l/", b"l0", len(checks.revisions) + 1)]
 
 
-def waits(story: Story, *leases: int) -> None:
+def waits(scenario: Scenario, *leases: int) -> None:
     """Wait for a line of these leases."""
-    story.until(lambda: keys(story) == [b"l/%x" % lease for lease in leases])
+    scenario.until(lambda: keys(scenario) == [b"l/%x" % lease for lease in leases])
 
 
-def test_a_grant_on_a_lagging_member_has_a_higher_revision_than_the_one_before(story):
+def test_a_grant_on_a_lagging_member_has_a_higher_revision_than_the_one_before(scenario):
     """CON-06: the member learns of the call's key and of the holder's release at once."""
-    lagging = story.followers[0]
-    granted(story, story.leader, 1)
-    grant(story, 3)
-    second = Asked(story, story.leader, 2)
-    waits(story, 1, 2)
-    story.simulation.network.cut(story.leader.id, lagging.id)
-    third = Asked(story, lagging, 3)
-    waits(story, 1, 2, 3)
-    revoke(story, 1)
-    story.until(lambda: second.status == OK)
-    revoke(story, 2)
-    story.simulation.network.heal()
-    story.until(lambda: third.status == OK)
+    lagging = scenario.followers[0]
+    granted(scenario, scenario.leader, 1)
+    grant(scenario, 3)
+    second = Asked(scenario, scenario.leader, 2)
+    waits(scenario, 1, 2)
+    scenario.simulation.network.cut(scenario.leader.id, lagging.id)
+    third = Asked(scenario, lagging, 3)
+    waits(scenario, 1, 2, 3)
+    revoke(scenario, 1)
+    scenario.until(lambda: second.status == OK)
+    revoke(scenario, 2)
+    scenario.simulation.network.heal()
+    scenario.until(lambda: third.status == OK)
     earlier, later = (lock_pb2.LockResponse.FromString(call.response) for call in (second, third))
     assert later.header.revision > earlier.header.revision
 
@@ -223,25 +228,27 @@ def test_a_grant_on_a_lagging_member_has_a_higher_revision_than_the_one_before(s
 @pytest.mark.parametrize(
     ("value", "refusal"), [(None, LOCK_SESSION_EXPIRED), (b"v", ELECTION_NOT_LEADER)]
 )
-def test_a_member_grants_nothing_that_it_cannot_confirm(story, value, refusal):
+def test_a_member_grants_nothing_that_it_cannot_confirm(scenario, value, refusal):
     """CON-05: its own store has the call first in line, while another client holds the lock."""
-    lagging = story.followers[0]
-    call = Asked(story, lagging, 1, value)
-    story.until(lambda: lagging.store.get(b"l/1") is not None)
-    story.isolate(lagging)
-    revoke(story, 1)
-    granted(story, story.leader, 2)
-    story.run(2 * REQUEST_TIMEOUT_S)
+    lagging = scenario.followers[0]
+    call = Asked(scenario, lagging, 1, value)
+    scenario.until(lambda: lagging.store.get(b"l/1") is not None)
+    scenario.isolate(lagging)
+    revoke(scenario, 1)
+    granted(scenario, scenario.leader, 2)
+    scenario.run(2 * REQUEST_TIMEOUT_S)
     assert call.status is None
-    story.simulation.network.heal()
-    story.until(lambda: call.status is not None)
+    scenario.simulation.network.heal()
+    scenario.until(lambda: call.status is not None)
     assert call.status == refusal
 
 
-def test_of_many_locks_taken_at_once_a_turn_of_the_event_loop_takes_a_few(story: Story) -> None:
+def test_of_many_locks_taken_at_once_a_turn_of_the_event_loop_takes_a_few(
+    scenario: Scenario,
+) -> None:
     """Heartbeats leave in between."""
-    leader, count, a_turn = story.leader, 80, 8
-    loop, propose, calls = story.simulation.loop, leader.member.propose, []
+    leader, count, a_turn = scenario.leader, 80, 8
+    loop, propose, calls = scenario.simulation.loop, leader.member.propose, []
     proposed: Counter[int] = Counter()
 
     def propose_slowly(*arguments: Any) -> int:
@@ -257,135 +264,139 @@ def test_of_many_locks_taken_at_once_a_turn_of_the_event_loop_takes_a_few(story:
 
     leader.member.propose = propose_slowly  # type: ignore[method-assign, assignment]
     leader.aio.call_soon(begin)
-    story.until(lambda: bool(calls) and all(call.done() for call in calls))
+    scenario.until(lambda: bool(calls) and all(call.done() for call in calls))
     assert proposed.total() >= count
     assert max(proposed.values()) <= a_turn
 
 
 def test_a_call_given_up_at_a_member_that_lags_leaves_the_lock_to_another_call(
-    story: Story,
+    scenario: Scenario,
 ) -> None:
     """CON-06: its member hears of the request, and that nobody wants it any more, afterwards."""
-    lagging, other = story.followers
+    lagging, other = scenario.followers
     lagging.pause(1.0)
-    first = Asked(story, lagging, 1)
-    story.run(0.1)
+    first = Asked(scenario, lagging, 1)
+    scenario.run(0.1)
     first.cancel()
-    granted(story, other, 1)
-    story.run(5.0)
-    assert keys(story) == [b"l/1"]
+    granted(scenario, other, 1)
+    scenario.run(5.0)
+    assert keys(scenario) == [b"l/1"]
 
 
-def test_the_slower_of_two_calls_can_be_dropped_at_any_moment(story: Story) -> None:
+def test_the_slower_of_two_calls_can_be_dropped_at_any_moment(scenario: Scenario) -> None:
     """CON-06: the client holds the lock through the other member."""
     for wait_ms in range(0, 12, 2):
-        granted(story, story.leader, 1)
-        slower = Asked(story, story.followers[0], 1)
-        story.run(wait_ms / 1000)
+        granted(scenario, scenario.leader, 1)
+        slower = Asked(scenario, scenario.followers[0], 1)
+        scenario.run(wait_ms / 1000)
         slower.cancel()
-        story.run(1.0)
-        assert keys(story) == [b"l/1"]
+        scenario.run(1.0)
+        assert keys(scenario) == [b"l/1"]
 
 
-def test_of_two_calls_at_one_member_the_one_that_is_dropped_takes_nothing(story: Story) -> None:
+def test_of_two_calls_at_one_member_the_one_that_is_dropped_takes_nothing(
+    scenario: Scenario,
+) -> None:
     """CON-06: they wait side by side, one is granted the lock while the other is given up."""
-    node = story.followers[0]
-    granted(story, node, 2)
-    calls = [Asked(story, node, 1), Asked(story, node, 1)]
-    waits(story, 1, 2)
+    node = scenario.followers[0]
+    granted(scenario, node, 2)
+    calls = [Asked(scenario, node, 1), Asked(scenario, node, 1)]
+    waits(scenario, 1, 2)
     unlock = lock_pb2.UnlockRequest(key=b"l/2").SerializeToString()
-    unary(story.simulation.loop, node, UNLOCK, "client", unlock, lambda status, _: None)
-    story.until(lambda: any(call.status for call in calls))
+    unary(scenario.simulation.loop, node, UNLOCK, "client", unlock, lambda status, _: None)
+    scenario.until(lambda: any(call.status for call in calls))
     for call in calls:
         call.cancel()
-    story.run(1.0)
-    assert keys(story) == [b"l/1"]
+    scenario.run(1.0)
+    assert keys(scenario) == [b"l/1"]
 
 
-def test_calls_given_up_at_all_members_in_an_outage_leave_no_key(story: Story) -> None:
+def test_calls_given_up_at_all_members_in_an_outage_leave_no_key(scenario: Scenario) -> None:
     """CON-06: though what they wrote takes place long after the request time-out."""
-    for node in story.nodes:
-        story.isolate(node)
-    calls = [Asked(story, node, 1, timeout_s=0.5) for node in story.nodes]
-    story.until(lambda: all(call.status for call in calls))
-    story.run(3 * REQUEST_TIMEOUT_S)
-    story.simulation.network.heal()
-    granted(story, story.leader, 2)
-    story.run(5.0)
-    assert keys(story) == [b"l/2"]
+    for node in scenario.nodes:
+        scenario.isolate(node)
+    calls = [Asked(scenario, node, 1, timeout_s=0.5) for node in scenario.nodes]
+    scenario.until(lambda: all(call.status for call in calls))
+    scenario.run(3 * REQUEST_TIMEOUT_S)
+    scenario.simulation.network.heal()
+    granted(scenario, scenario.leader, 2)
+    scenario.run(5.0)
+    assert keys(scenario) == [b"l/2"]
 
 
-def test_a_write_that_takes_place_after_the_time_out_is_undone(story: Story) -> None:
+def test_a_write_that_takes_place_after_the_time_out_is_undone(scenario: Scenario) -> None:
     """CON-06: it is on its way to followers that stand still."""
-    for follower in story.followers:
+    for follower in scenario.followers:
         follower.pause(3 * REQUEST_TIMEOUT_S)
-    call = Asked(story, story.leader, 1, timeout_s=0.2)
-    story.run(2 * REQUEST_TIMEOUT_S)
+    call = Asked(scenario, scenario.leader, 1, timeout_s=0.2)
+    scenario.run(2 * REQUEST_TIMEOUT_S)
     assert call.status is not None
-    assert keys(story) == []
-    story.until(lambda: keys(story) == [b"l/1"])
-    waits(story)
+    assert keys(scenario) == []
+    scenario.until(lambda: keys(scenario) == [b"l/1"])
+    waits(scenario)
 
 
-def test_a_call_without_a_lease_leaves_none_when_it_is_given_up(story: Story) -> None:
+def test_a_call_without_a_lease_leaves_none_when_it_is_given_up(scenario: Scenario) -> None:
     """CON-03, CON-06: at whatever moment; nobody but the server knows the lease."""
-    leader = story.leader  # through another member the end may overtake the beginning
-    granted(story, leader, 1)
+    leader = scenario.leader  # through another member the end may overtake the beginning
+    granted(scenario, leader, 1)
     for wait_ms in range(0, 20, 2):
-        call = Asked(story, leader, 0)
-        story.run(wait_ms / 1000)
+        call = Asked(scenario, leader, 0)
+        scenario.run(wait_ms / 1000)
         call.cancel()
-    story.run(1.0)
+    scenario.run(1.0)
     assert sorted(leader.lessor.ids()) == [1, 2]
-    assert keys(story) == [b"l/1"]
+    assert keys(scenario) == [b"l/1"]
 
 
-def test_a_lost_write_is_waited_for_no_longer_than_its_lease_lives(story: Story) -> None:
+def test_a_lost_write_is_waited_for_no_longer_than_its_lease_lives(scenario: Scenario) -> None:
     """CON-06: it might still take place, and then its key must go."""
-    leader, others = story.leader, story.followers
-    story.isolate(leader)
-    call = Asked(story, leader, 1, timeout_s=0.2)
-    story.until(lambda: any(node.member.is_leader for node in others))
-    story.simulation.network.heal()
-    story.run(2 * REQUEST_TIMEOUT_S + places.LEASE_CHECK_S)
+    leader, others = scenario.leader, scenario.followers
+    scenario.isolate(leader)
+    call = Asked(scenario, leader, 1, timeout_s=0.2)
+    scenario.until(lambda: any(node.member.is_leader for node in others))
+    scenario.simulation.network.heal()
+    scenario.run(2 * REQUEST_TIMEOUT_S + places.LEASE_CHECK_S)
     assert call.status is not None
     assert leader.member.pending == 1
-    story.leader = next(node for node in story.nodes if node.member.is_leader)
-    revoke(story, 1)
-    story.run(2 * places.LEASE_CHECK_S)
+    scenario.leader = next(node for node in scenario.nodes if node.member.is_leader)
+    revoke(scenario, 1)
+    scenario.run(2 * places.LEASE_CHECK_S)
     assert leader.member.pending == 0
 
 
-def test_a_candidate_that_proclaims_anew_and_gives_up_leaves_no_key(story: Story) -> None:
+def test_a_candidate_that_proclaims_anew_and_gives_up_leaves_no_key(scenario: Scenario) -> None:
     """CON-06, CON-10: whichever of its calls wrote the key last."""
-    first, second = story.followers
-    granted(story, first, 2)
-    calls = [Asked(story, first, 1, b"one")]
-    waits(story, 1, 2)
-    calls.append(Asked(story, first, 1, b"two"))
-    calls.append(Asked(story, second, 1, b"three"))
-    story.run(1.0)
+    first, second = scenario.followers
+    granted(scenario, first, 2)
+    calls = [Asked(scenario, first, 1, b"one")]
+    waits(scenario, 1, 2)
+    calls.append(Asked(scenario, first, 1, b"two"))
+    calls.append(Asked(scenario, second, 1, b"three"))
+    scenario.run(1.0)
     for call in calls:
         call.cancel()
-    waits(story, 2)
+    waits(scenario, 2)
 
 
-def test_a_place_that_others_wrote_is_written_again_before_it_is_granted(story: Story) -> None:
+def test_a_place_that_others_wrote_is_written_again_before_it_is_granted(
+    scenario: Scenario,
+) -> None:
     """CON-05: so that the end of the other call cannot take the lock any more."""
-    first, second = story.followers
-    granted(story, first, 2)
-    call = Asked(story, first, 1)
-    waits(story, 1, 2)
-    other = Asked(story, second, 1)
-    story.run(1.0)
+    first, second = scenario.followers
+    granted(scenario, first, 2)
+    call = Asked(scenario, first, 1)
+    waits(scenario, 1, 2)
+    other = Asked(scenario, second, 1)
+    scenario.run(1.0)
     second.pause(2.0)  # it waits as well, and does not hear of its turn
     unlock = lock_pb2.UnlockRequest(key=b"l/2").SerializeToString()
-    unary(story.simulation.loop, first, UNLOCK, "client", unlock, lambda status, _: None)
-    story.until(lambda: call.status is not None)
+    unary(scenario.simulation.loop, first, UNLOCK, "client", unlock, lambda status, _: None)
+    scenario.until(lambda: call.status is not None)
     assert call.status == OK
     other.cancel()
-    story.run(5.0)
-    assert keys(story) == [b"l/1"]
+    scenario.run(5.0)
+    assert keys(scenario) == [b"l/1"]
 
 
 # At random.
@@ -395,15 +406,15 @@ def test_a_place_that_others_wrote_is_written_again_before_it_is_granted(story: 
 @pytest.mark.long
 def test_a_granted_lock_stays_until_it_is_unlocked(seed: int) -> None:
     """CON-04, CON-05, CON-06."""
-    story, random = Story(seed), Random(seed)
-    checks, loop = story.simulation.checks, story.simulation.loop
+    scenario, random = Scenario(seed), Random(seed)
+    checks, loop = scenario.simulation.checks, scenario.simulation.loop
     for lease in range(CLIENTS * LEASES):
-        grant(story, lease + 1, ttl=10_000)
+        grant(scenario, lease + 1, ttl=10_000)
     clients = [
-        Client(story, range(first + 1, CLIENTS * LEASES + 1, CLIENTS), random)
+        Client(scenario, range(first + 1, CLIENTS * LEASES + 1, CLIENTS), random)
         for first in range(CLIENTS)
     ]
-    disturb(story, random, loop.now + RUN_S)
+    disturb(scenario, random, loop.now + RUN_S)
     seen = len(checks.revisions)
 
     def broken() -> bool:

@@ -12,7 +12,7 @@ from jepsen.sim.simulator import Outcome, Simulation
 from kvstore.server.sockets import PEER_TIMEOUT_S
 from kvstore.server.storage.room import MARGIN_BYTES
 from kvstore.testing.world.surroundings import Surroundings
-from tests.harness.story import Story
+from tests.harness.scenario import Scenario
 
 SMALL = Plan(1, members=3, clients=2, transactors=0, watchers=1, chaos_s=15.0, changes=False)
 
@@ -22,8 +22,8 @@ def simulate(around: Surroundings, plan: Plan = SMALL) -> Outcome:
 
 
 def test_applying_and_answering_take_time_in_proportion_to_the_data() -> None:
-    story = Story(0, around=Surroundings(handled_bytes_per_s=1e6))
-    node, now = story.leader, story.simulation.loop.now
+    scenario = Scenario(0, around=Surroundings(handled_bytes_per_s=1e6))
+    node, now = scenario.leader, scenario.simulation.loop.now
     node.machine.handle(100_000)
     assert node.process.paused_until == pytest.approx(now + 0.1, abs=0.001)
     node.machine.handle(50_000)
@@ -31,18 +31,20 @@ def test_applying_and_answering_take_time_in_proportion_to_the_data() -> None:
 
 
 def test_copying_takes_time_in_proportion_to_the_store() -> None:
-    story = Story(0, around=Surroundings(copied_bytes_per_s=1e6))
-    before = story.leader.machine.copy_s()
-    answers = [story.put(story.leader, b"k" * 10_000 + b"%d" % number) for number in range(10)]
-    story.until(lambda: all(answers))
+    scenario = Scenario(0, around=Surroundings(copied_bytes_per_s=1e6))
+    before = scenario.leader.machine.copy_s()
+    answers = [
+        scenario.put(scenario.leader, b"k" * 10_000 + b"%d" % number) for number in range(10)
+    ]
+    scenario.until(lambda: all(answers))
     # Each put of these is stored as its key, and its value is the key.
-    assert story.leader.machine.copy_s() == pytest.approx(before + 0.2, abs=0.01)
+    assert scenario.leader.machine.copy_s() == pytest.approx(before + 0.2, abs=0.01)
 
 
 def test_each_link_has_a_length_of_its_own_in_either_direction() -> None:
-    story = Story(0, around=Surroundings(distance_s=0.02))
-    ids = [node.id for node in story.nodes]
-    network = story.simulation.network
+    scenario = Scenario(0, around=Surroundings(distance_s=0.02))
+    ids = [node.id for node in scenario.nodes]
+    network = scenario.simulation.network
     lengths = [network.distance(a, b) for a in ids for b in ids if a != b]
     assert len({*lengths}) == len(lengths)
     assert all(0.0 < length < 0.02 for length in lengths)
@@ -51,19 +53,19 @@ def test_each_link_has_a_length_of_its_own_in_either_direction() -> None:
 @pytest.mark.parametrize("streams", [False, True])
 def test_a_member_without_disk_space_takes_its_snapshot_later(streams: bool) -> None:
     """With the rules of `server.storage.room`: the sender needs none, and the receiver little."""
-    story = Story(0, around=Surroundings(streams=streams))
-    behind, counts = story.followers[0], story.simulation.checks.counts
-    story.leave_behind(behind)
-    answers = [story.put(story.leader, b"receiver %d" % n) for n in range(200)]
-    story.until(lambda: all(answers))
-    story.run(2 * PEER_TIMEOUT_S)  # else the connection still brings the entries
-    behind.backend.free_bytes = story.leader.backend.free_bytes = 0
-    story.simulation.network.heal()
-    story.run(20.0)
-    assert behind.member.applied_index < story.leader.member.raft.log.snapshot_index
+    scenario = Scenario(0, around=Surroundings(streams=streams))
+    behind, counts = scenario.followers[0], scenario.simulation.checks.counts
+    scenario.leave_behind(behind)
+    answers = [scenario.put(scenario.leader, b"receiver %d" % n) for n in range(200)]
+    scenario.until(lambda: all(answers))
+    scenario.run(2 * PEER_TIMEOUT_S)  # else the connection still brings the entries
+    behind.backend.free_bytes = scenario.leader.backend.free_bytes = 0
+    scenario.simulation.network.heal()
+    scenario.run(20.0)
+    assert behind.member.applied_index < scenario.leader.member.raft.log.snapshot_index
     assert "snapshot installed" not in counts
     behind.backend.free_bytes = 2 * MARGIN_BYTES
-    story.until(partial(counts.__contains__, "snapshot installed"))
+    scenario.until(partial(counts.__contains__, "snapshot installed"))
 
 
 def test_a_process_that_holds_too_much_is_killed_and_the_others_serve() -> None:

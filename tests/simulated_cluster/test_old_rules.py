@@ -25,8 +25,8 @@ from kvstore.server.auth.checks import RULES, Access
 from kvstore.server.auth.jwt_tokens import JwtTokens
 from kvstore.testing.world.node import Node
 from kvstore.testing.world.rpc import OK
-from tests.harness.story import Story
-from tests.harness.story_users import KEY, change, log_in
+from tests.harness.scenario import Scenario
+from tests.harness.scenario_users import KEY, change, log_in
 
 LEASE = 7
 SEAT = {"leader": {"name": b"name", "key": KEY, "rev": 1, "lease": LEASE}}
@@ -56,7 +56,7 @@ CHECKED = sorted(PATHS.keys() - LOCAL - {"Authenticate"})
 REFUSALS = {status.message for status in (USER_EMPTY, PERMISSION_DENIED, AUTH_OLD_REVISION)}
 
 
-class Guarded(Story):
+class Guarded(Scenario):
     """A cluster with a leased key and two users of role root. Authentication is still off."""
 
     def __init__(self) -> None:
@@ -130,44 +130,46 @@ def not_refused(answers: dict[str, Status]) -> dict[str, Status]:
 
 @pytest.mark.parametrize("who", ["stranger", "former admin"])
 def test_a_member_that_lags_refuses_by_the_newest_rules(who: str) -> None:
-    story = Guarded()
-    token = story.lock_out(who)
+    scenario = Guarded()
+    token = scenario.lock_out(who)
     # LeaseTimeToLive times out: its question to the leader is lost on the cut link.
     names = refused_calls(who, without={"LeaseTimeToLive"})
-    assert not_refused(story.answers(story.behind, names, token)) == {}
+    assert not_refused(scenario.answers(scenario.behind, names, token)) == {}
 
 
 @pytest.mark.parametrize("who", ["stranger", "former admin"])
 def test_a_call_that_waits_for_a_leader_is_refused_by_the_newest_rules(who: str) -> None:
-    story = Guarded()
-    token = story.lock_out(who)
-    story.until(lambda: not story.behind.member.raft.leader)
+    scenario = Guarded()
+    token = scenario.lock_out(who)
+    scenario.until(lambda: not scenario.behind.member.raft.leader)
     earlier = {"MemberAdd": UNHEALTHY, "MemberPromote": MEMBER_NOT_LEARNER}
-    answers = story.answers(story.behind, refused_calls(who, without=LOCAL_WITHOUT_LEADER), token)
+    answers = scenario.answers(
+        scenario.behind, refused_calls(who, without=LOCAL_WITHOUT_LEADER), token
+    )
     assert not_refused(answers).items() <= earlier.items()
 
 
 def test_a_login_sees_that_authentication_was_enabled_elsewhere() -> None:
     """AUT-03: after "not enabled", the client would go on without a token."""
-    story = Guarded()
-    story.lock_out("stranger")
-    assert story.answer(story.behind, "Authenticate") == AUTH_FAILED
+    scenario = Guarded()
+    scenario.lock_out("stranger")
+    assert scenario.answer(scenario.behind, "Authenticate") == AUTH_FAILED
 
 
 @pytest.mark.medium
 @pytest.mark.parametrize("signed", [False, True])
 @pytest.mark.parametrize("name", ["Put", "Txn", "LeaseGrant", "Lock", "AuthDisable"])
 def test_a_token_is_good_at_a_member_that_has_missed_auth_enable(name: str, signed: bool) -> None:
-    story = Guarded()
-    for node in story.nodes if signed else ():
+    scenario = Guarded()
+    for node in scenario.nodes if signed else ():
         tokens = JwtTokens("HS256", private=b"s" * 64, public=b"", ttl_s=300)
         node.member.applier.users.store.tokens = tokens
-    story.lock_out("stranger")
-    assert story.answer(story.behind, name, log_in(story, "admin")) == OK
+    scenario.lock_out("stranger")
+    assert scenario.answer(scenario.behind, name, log_in(scenario, "admin")) == OK
 
 
 @pytest.mark.parametrize("token", ["nonsense", "made-up.1", "made-up.999999"])
 def test_any_token_is_ignored_while_authentication_is_off(token: str) -> None:
     """AUT-03."""
-    story = Guarded()
-    assert story.answer(story.behind, "Put", token) == OK
+    scenario = Guarded()
+    assert scenario.answer(scenario.behind, "Put", token) == OK

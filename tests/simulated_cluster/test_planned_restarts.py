@@ -13,58 +13,58 @@ from kvstore.testing.world.node import ELECTION_S, Node
 from kvstore.testing.world.rpc import OK, REFUSED, Exchange
 from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.sampling import rest_long
-from tests.harness.story import Story
+from tests.harness.scenario import Scenario
 
 PAUSE_S = 0.01
 """Between two requests: less than one takes, so that one is always in flight."""
 
 
 @pytest.fixture(params=rest_long(range(3)))
-def story(request: pytest.FixtureRequest) -> Story:
-    return Story(request.param, around=Surroundings(streams=True, distance_s=0.005))
+def scenario(request: pytest.FixtureRequest) -> Scenario:
+    return Scenario(request.param, around=Surroundings(streams=True, distance_s=0.005))
 
 
-def restart(story: Story, node: Node) -> list[Result]:
+def restart(scenario: Scenario, node: Node) -> list[Result]:
     """Stop a member and start it again, and write through the others meanwhile."""
     ended: list[float] = []
     answers: list[list[Result]] = []
-    others = [other for other in story.nodes if other is not node]
+    others = [other for other in scenario.nodes if other is not node]
 
     def write() -> None:
-        answers.append(story.put(others[len(answers) % 2], b"%s %d" % (key, len(answers))))
-        story.run(PAUSE_S)
+        answers.append(scenario.put(others[len(answers) % 2], b"%s %d" % (key, len(answers))))
+        scenario.run(PAUSE_S)
 
-    key = f"{node.name} {story.simulation.loop.now}".encode()
+    key = f"{node.name} {scenario.simulation.loop.now}".encode()
     write()
-    node.terminate(lambda: ended.append(story.simulation.loop.now))
-    while not ended or story.simulation.loop.now < ended[0] + ELECTION_S:
+    node.terminate(lambda: ended.append(scenario.simulation.loop.now))
+    while not ended or scenario.simulation.loop.now < ended[0] + ELECTION_S:
         write()
     node.start()
-    story.until(lambda: all(answers) and node.serves)
+    scenario.until(lambda: all(answers) and node.serves)
     return [answer for [answer] in answers]
 
 
 @pytest.mark.long
-def test_no_write_fails_while_members_are_restarted_one_by_one(story: Story) -> None:
+def test_no_write_fails_while_members_are_restarted_one_by_one(scenario: Scenario) -> None:
     """MNT-30, RFT-07: `Node.terminate` checks that a member has answered and stored everything."""
-    for node in (story.leader, *story.followers):
-        open_call = story.put(node, f"open {node.name}".encode())
-        answers = restart(story, node)
+    for node in (scenario.leader, *scenario.followers):
+        open_call = scenario.put(node, f"open {node.name}".encode())
+        answers = restart(scenario, node)
         assert open_call
         assert answers
         assert [answer for answer in answers if isinstance(answer, Status)] == []
 
 
-def calls_until_the_end(story: Story, node: Node, path: str, request: bytes) -> list[Status]:
+def calls_until_the_end(scenario: Scenario, node: Node, path: str, request: bytes) -> list[Status]:
     """Stop a member, and call it until it has stopped. Return all statuses."""
-    loop, statuses, ended = story.simulation.loop, [], []
+    loop, statuses, ended = scenario.simulation.loop, [], []
     node.terminate(lambda: ended.append(loop.now))
     count = 0
     while not ended:
         unary(loop, node, path, "client", request, lambda status, _: statuses.append(status))
         count += 1
-        story.run(PAUSE_S)
-    story.until(lambda: len(statuses) == count)
+        scenario.run(PAUSE_S)
+    scenario.until(lambda: len(statuses) == count)
     return statuses
 
 
@@ -75,36 +75,36 @@ GET = ("/etcdserverpb.KV/Range", rpc_pb2.RangeRequest(key=b"k").SerializeToStrin
 @pytest.mark.medium
 @pytest.mark.parametrize("call", rest_long([PUT, GET]), ids=["put", "get"])
 def test_a_stopping_member_finishes_all_calls_that_it_has_taken(
-    story: Story, call: tuple[str, bytes]
+    scenario: Scenario, call: tuple[str, bytes]
 ) -> None:
     """RFT-07: gRPC repeats those that it refuses, but none that failed."""
-    for node in (story.leader, *story.followers):
-        statuses = calls_until_the_end(story, node, *call)
+    for node in (scenario.leader, *scenario.followers):
+        statuses = calls_until_the_end(scenario, node, *call)
         node.start()
-        story.until(lambda node=node: node.serves)
+        scenario.until(lambda node=node: node.serves)
         assert OK in statuses
         assert {status for status in statuses if status != OK} <= {
             Status(Code.UNAVAILABLE, REFUSED)
         }
 
 
-def test_a_call_that_cannot_end_is_answered_before_the_member_stops(story: Story) -> None:
+def test_a_call_that_cannot_end_is_answered_before_the_member_stops(scenario: Scenario) -> None:
     """RFT-07, GEN-10: DRAIN_S; there is no majority."""
-    loop, node, answers = story.simulation.loop, story.followers[0], []
-    story.isolate(node)
-    story.run(ELECTION_S * 3)
+    loop, node, answers = scenario.simulation.loop, scenario.followers[0], []
+    scenario.isolate(node)
+    scenario.run(ELECTION_S * 3)
     unary(loop, node, *PUT[:1], "client", PUT[1], lambda status, _: answers.append(status))
-    story.run(0.1)
+    scenario.run(0.1)
     node.terminate(lambda: None)
-    story.until(lambda: bool(answers))
+    scenario.until(lambda: bool(answers))
     assert answers[0] != OK
 
 
-def test_a_watch_ends_only_when_the_port_is_closed(story: Story) -> None:
+def test_a_watch_ends_only_when_the_port_is_closed(scenario: Scenario) -> None:
     """RFT-07: else its client would open it here again."""
-    node, ends = story.followers[0], []
+    node, ends = scenario.followers[0], []
     watch = Exchange(
-        story.simulation.loop,
+        scenario.simulation.loop,
         node,
         "/etcdserverpb.Watch/Watch",
         "client",
@@ -113,42 +113,42 @@ def test_a_watch_ends_only_when_the_port_is_closed(story: Story) -> None:
     )
     create = rpc_pb2.WatchCreateRequest(key=b"k")
     watch.send(rpc_pb2.WatchRequest(create_request=create).SerializeToString())
-    story.run(0.1)
+    scenario.run(0.1)
     node.terminate(lambda: None)
-    story.until(lambda: bool(ends))
+    scenario.until(lambda: bool(ends))
     assert ends == [(STOPPED, False)]
 
 
 def test_a_member_serves_until_clients_are_back_on_the_one_restarted_before_it(
-    story: Story,
+    scenario: Scenario,
 ) -> None:
     """RECONNECT_S."""
-    loop = story.simulation.loop
-    first, second = story.followers
+    loop = scenario.simulation.loop
+    first, second = scenario.followers
     ended: list[float] = []
     first.terminate(lambda: ended.append(loop.now))
-    story.until(lambda: bool(ended))
+    scenario.until(lambda: bool(ended))
     first.start()
-    story.until(lambda: first.id in second.parts.transport.stats.connected and first.serves)
+    scenario.until(lambda: first.id in second.parts.transport.stats.connected and first.serves)
     connected = second.parts.transport.stats.connected[first.id]
     second.terminate(lambda: None)
-    story.until(lambda: not second.serves)
+    scenario.until(lambda: not second.serves)
     assert loop.now >= connected + RECONNECT_S
 
 
-def test_a_leader_hands_over_before_it_waits_for_clients_to_reconnect(story: Story) -> None:
+def test_a_leader_hands_over_before_it_waits_for_clients_to_reconnect(scenario: Scenario) -> None:
     """MNT-30."""
-    loop, leader, (restarted, other) = story.simulation.loop, story.leader, story.followers
+    loop, leader, (restarted, other) = scenario.simulation.loop, scenario.leader, scenario.followers
     connected, ended = leader.parts.transport.stats.connected, []
     restarted.terminate(lambda: ended.append(loop.now))
-    story.until(lambda: bool(ended))
+    scenario.until(lambda: bool(ended))
     restarted.start()
-    story.until(lambda: restarted.id in connected and restarted.serves)
+    scenario.until(lambda: restarted.id in connected and restarted.serves)
     clients_are_back = connected[restarted.id] + RECONNECT_S
 
     leader.terminate(lambda: None)
 
-    story.until(lambda: other.parts.member.is_leader)
+    scenario.until(lambda: other.parts.member.is_leader)
     assert loop.now < clients_are_back
-    story.until(lambda: not leader.serves)
+    scenario.until(lambda: not leader.serves)
     assert loop.now >= clients_are_back

@@ -29,8 +29,8 @@ from kvstore.server.rpc import kv
 from kvstore.server.storage.backend.contract import REVISIONS
 from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.kv_member import put_op, range_op
-from tests.harness.story import STORIES, Story
-from tests.harness.story_users import carry_out, change, log_in
+from tests.harness.scenario import SCENARIOS, Scenario
+from tests.harness.scenario_users import carry_out, change, log_in
 from tests.harness.txn_bodies import ENCODINGS, KEYS, LEASES, txn_body
 
 TXN = "/etcdserverpb.KV/Txn"
@@ -57,11 +57,13 @@ class Server:
     e, and read those and "read"."""
 
     def __init__(self, *, auth: bool = False, members: int = 1) -> None:
-        self.story = story = Story(0, members=members, around=Surroundings(real_sizes=True))
-        self.node, self.parts = story.leader, story.leader.parts
+        self.scenario = scenario = Scenario(
+            0, members=members, around=Surroundings(real_sizes=True)
+        )
+        self.node, self.parts = scenario.leader, scenario.leader.parts
         self.client, self.sent, self.tokens = Client(), 0, dict[str, str]()
         self.events: list[object] = []
-        for node in story.nodes:  # past the simulator's checks, which need values to be unique
+        for node in scenario.nodes:  # past the simulator's checks, which need values to be unique
             node.parts.store.on_events = partial(node.parts.core.hub.note, raft_term=1)
         self.parts.store.on_events = self._note
         for lease in LEASES:
@@ -70,15 +72,15 @@ class Server:
             self.own(Kind.PUT, rpc_pb2.PutRequest(key=key, value=b"first", lease=lease))
         self.settle()
         if auth:
-            change(story, "RoleAdd", name="user")
+            change(scenario, "RoleAdd", name="user")
             both = Permission(permType=Permission.READWRITE, key=b"a", range_end=b"e")
             for permission in both, Permission(key=b"read"):
-                change(story, "RoleGrantPermission", name="user", perm=permission)
+                change(scenario, "RoleGrantPermission", name="user", perm=permission)
             for name in "root", "user":
-                change(story, "UserAdd", name=name, hashedPassword="unused")
-                change(story, "UserGrantRole", user=name, role=name)
-            change(story, "AuthEnable")
-            self.tokens = {name: log_in(story, name) for name in ("root", "user")}
+                change(scenario, "UserAdd", name=name, hashedPassword="unused")
+                change(scenario, "UserGrantRole", user=name, role=name)
+            change(scenario, "AuthEnable")
+            self.tokens = {name: log_in(scenario, name) for name in ("root", "user")}
 
     def _note(self, first: int, changes: Changes) -> None:
         self.events += enumerate(changes, first)
@@ -106,7 +108,7 @@ class Server:
         self.node.enter(partial(self.node.member.propose, kind, body, self._next()))
 
     def settle(self) -> None:
-        self.story.until(lambda: len(self.client.results) == self.sent)
+        self.scenario.until(lambda: len(self.client.results) == self.sent)
 
     def state(self) -> dict[str, object]:
         """Return all that the two paths must agree on."""
@@ -115,9 +117,9 @@ class Server:
         timings = [self.parts.core.timings[Kind.TXN], method.serve.__self__.read_only_txn_times]
         histograms = [histogram for t in timings for histogram in (t.ok, t.failed)]
         histograms += [*machine.apply_times.ok.values(), *machine.apply_times.failed.values()]
-        others = [node.parts for node in self.story.followers]
+        others = [node.parts for node in self.scenario.followers]
         applied = machine.applied_index
-        self.story.until(lambda: all(other.member.applied_index == applied for other in others))
+        self.scenario.until(lambda: all(other.member.applied_index == applied for other in others))
         return {
             "followers, which answer nobody": [
                 (o.store.hash_kv(0), o.store.txns, list(map(o.lessor.lease_of, KEYS)))
@@ -174,7 +176,7 @@ def disturb(random: Random, server: Server, *, late: bool) -> None:
             server.node.member.quota.limit = 1
         case 6 if server.tokens:
             revoke = rpc_pb2.AuthUserRevokeRoleRequest(name="user", role="user")
-            carry_out(server.story, encode_operation("UserRevokeRole", revoke))  # may be refused
+            carry_out(server.scenario, encode_operation("UserRevokeRole", revoke))  # may be refused
 
 
 @pytest.mark.medium
@@ -201,8 +203,8 @@ def test_both_paths_agree() -> None:
             patch.setattr(Applier, "begin_txn", lambda *args: count("applied", begin, *args))
             patch.setattr(quick, "read_only_answer", partial(count, "read", read))
             assert play(seed, auth=auth, checked=checked) == general
-        while STORIES:
-            STORIES.pop().simulation.close()
+        while SCENARIOS:
+            SCENARIOS.pop().simulation.close()
 
     agree()
     for (_, checked), taken in counts.items():
@@ -216,10 +218,10 @@ def test_a_simple_read_waits_while_its_client_is_backed_up() -> None:
     slow.backed_up = True
     server.call(body, client=slow)
     server.call(body)
-    server.story.run(1.0)
+    server.scenario.run(1.0)
     assert not slow.results
     slow.backed_up = False
-    server.story.until(lambda: bool(slow.results))
+    server.scenario.until(lambda: bool(slow.results))
     assert list(slow.results.values()) == [server.client.results[server.sent]]
 
 
@@ -239,7 +241,7 @@ def test_a_simple_read_is_checked_again_in_its_turn() -> None:
     server = Server(auth=True)
     server.client.backed_up = True
     server.call(rpc_pb2.TxnRequest(success=[range_op(b"a")]).SerializeToString(), "user")
-    change(server.story, "UserRevokeRole", name="user", role="user")
+    change(server.scenario, "UserRevokeRole", name="user", role="user")
     server.client.backed_up = False
     server.settle()
     assert server.client.results[server.sent] == PERMISSION_DENIED

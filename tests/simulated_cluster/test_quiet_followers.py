@@ -6,7 +6,7 @@ from kvstore.pb import rpc_pb2 as pb
 from kvstore.server.node import member
 from kvstore.testing.world.rpc import Exchange
 from raft import Raft
-from tests.harness.story import Story
+from tests.harness.scenario import Scenario
 
 GET = pb.RangeRequest(key=b"k", serializable=True)
 REQUESTS = {
@@ -25,11 +25,11 @@ REQUESTS = {
 }
 
 
-def revision_seen(story, node, kind):
+def revision_seen(scenario, node, kind):
     name, request, response = REQUESTS[kind]
     answers = []
     exchange = Exchange(
-        story.simulation.loop,
+        scenario.simulation.loop,
         node,
         f"/etcdserverpb.{name}",
         "client",
@@ -37,19 +37,19 @@ def revision_seen(story, node, kind):
         on_end=lambda status: None,
     )
     exchange.send(request.SerializeToString(), last=kind != "watch")
-    story.until(answers.__len__, seconds=1.0)
+    scenario.until(answers.__len__, seconds=1.0)
     return response.FromString(answers[0]).header.revision
 
 
-def write(story):
-    story.until(story.put(story.leader, b"%d" % story.leader.store.revision).__len__)
-    return story.leader.store.revision
+def write(scenario):
+    scenario.until(scenario.put(scenario.leader, b"%d" % scenario.leader.store.revision).__len__)
+    return scenario.leader.store.revision
 
 
 @pytest.fixture
-def story(monkeypatch):
+def scenario(monkeypatch):
     """Return a cluster without heartbeats, which would carry the commit index."""
-    made = Story(0)
+    made = Scenario(0)
     made.run(2.0)
     monkeypatch.setattr(Raft, "tick", lambda self: None)
     return made
@@ -57,23 +57,25 @@ def story(monkeypatch):
 
 @pytest.mark.parametrize("kind", REQUESTS)
 def test_its_first_request_sees_the_last_write_and_later_writes_come_at_once(
-    story, monkeypatch, kind
+    scenario, monkeypatch, kind
 ):
     monkeypatch.setattr(member, "BATCH_S", 60.0)
     for _ in range(3):
-        revision = write(story)
-    quiet = min(story.followers, key=lambda node: node.member.raft.last_index)
-    assert quiet.member.raft.last_index < story.leader.member.raft.last_index
-    assert revision_seen(story, quiet, kind) == revision
-    revision = write(story)
-    story.until(lambda: quiet.store.revision == revision, seconds=1.0)
+        revision = write(scenario)
+    quiet = min(scenario.followers, key=lambda node: node.member.raft.last_index)
+    assert quiet.member.raft.last_index < scenario.leader.member.raft.last_index
+    assert revision_seen(scenario, quiet, kind) == revision
+    revision = write(scenario)
+    scenario.until(lambda: quiet.store.revision == revision, seconds=1.0)
 
 
 @pytest.mark.parametrize("kind", REQUESTS)
-def test_it_answers_without_the_leader_and_only_its_first_request_waits(story, monkeypatch, kind):
-    quiet = story.followers[0]
-    story.isolate(quiet)
+def test_it_answers_without_the_leader_and_only_its_first_request_waits(
+    scenario, monkeypatch, kind
+):
+    quiet = scenario.followers[0]
+    scenario.isolate(quiet)
     assert quiet.member.local_reads.behind
-    assert revision_seen(story, quiet, kind) == 1
+    assert revision_seen(scenario, quiet, kind) == 1
     monkeypatch.setattr(member, "BATCH_S", 60.0)
-    assert revision_seen(story, quiet, kind) == 1
+    assert revision_seen(scenario, quiet, kind) == 1

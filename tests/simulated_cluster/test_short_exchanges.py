@@ -7,44 +7,46 @@ from kvstore.server.main.activity import QUIET_S
 from kvstore.server.node import member, proposals, state_machine
 from kvstore.testing.world.rpc import OK
 from raft import Raft
-from tests.harness.stories import Watch, call
-from tests.harness.story import Story
+from tests.harness.scenario import Scenario
+from tests.harness.scenario_requests import Watch, call
 
 
 def test_a_follower_with_watchers_applies_a_write_before_the_others_hear_of_it(monkeypatch):
     monkeypatch.setattr(member, "BATCH_S", 60.0)
-    story = Story(0)
-    story.run(2.0)
-    watched, other = story.followers
-    Watch(story, watched)
+    scenario = Scenario(0)
+    scenario.run(2.0)
+    watched, other = scenario.followers
+    Watch(scenario, watched)
     monkeypatch.setattr(Raft, "tick", lambda self: None)  # heartbeats carry commits, too
-    story.put(story.leader)
-    story.run(1.0)
+    scenario.put(scenario.leader)
+    scenario.run(1.0)
     assert (watched.store.revision, other.store.revision) == (2, 1)
 
 
 def test_a_follower_gets_everything_at_once_only_while_it_has_clients():
-    story = Story(0)
-    follower, eager = story.followers[0], []
+    scenario = Scenario(0)
+    follower, eager = scenario.followers[0], []
     for pause_s in (0.0, 2 * QUIET_S):
-        call(story, follower, "/etcdserverpb.KV/Range", RangeRequest(key=b"k", serializable=True))
-        story.run(pause_s + 0.1)
-        story.until(story.put(story.leader, b"%f" % pause_s).__len__)
-        story.run(0.1)
-        eager.append(story.leader.member.raft.progress(follower.member.raft.id).eager)
+        call(
+            scenario, follower, "/etcdserverpb.KV/Range", RangeRequest(key=b"k", serializable=True)
+        )
+        scenario.run(pause_s + 0.1)
+        scenario.until(scenario.put(scenario.leader, b"%f" % pause_s).__len__)
+        scenario.run(0.1)
+        eager.append(scenario.leader.member.raft.progress(follower.member.raft.id).eager)
     assert eager == [True, False]
 
 
 @pytest.mark.parametrize("stalled", [0, 1])
 def test_a_stalled_follower_is_overtaken_without_a_heartbeat(monkeypatch, stalled):
-    story = Story(0)
-    story.run(2.0)
+    scenario = Scenario(0)
+    scenario.run(2.0)
     monkeypatch.setattr(Raft, "tick", lambda self: None)
-    story.until(story.put(story.leader, b"first").__len__)
-    story.until(story.read(story.leader).__len__)
-    story.isolate(story.followers[stalled])
-    written, read = story.put(story.leader), story.read(story.leader)
-    story.until(lambda: written and read, seconds=1.0)
+    scenario.until(scenario.put(scenario.leader, b"first").__len__)
+    scenario.until(scenario.read(scenario.leader).__len__)
+    scenario.isolate(scenario.followers[stalled])
+    written, read = scenario.put(scenario.leader), scenario.read(scenario.leader)
+    scenario.until(lambda: written and read, seconds=1.0)
     assert (type(written[0]), read) == (bytes, [None])
 
 
@@ -59,21 +61,23 @@ def test_a_proposer_parses_a_transaction_again_only_if_it_had_no_room_for_it(
     monkeypatch.setattr(proposals, limit, value)
     parsed, read = [], getattr(state_machine, parser)
     monkeypatch.setattr(state_machine, parser, lambda *a: parsed.append(a) or read(*a))
-    story = Story(0)
+    scenario = Scenario(0)
     prev_kv = parser == "read_request"  # such a transaction is not simple
     puts = [RequestOp(request_put=PutRequest(key=key, prev_kv=prev_kv)) for key in (b"a", b"b")]
-    answers = call(story, story.followers[0], "/etcdserverpb.KV/Txn", TxnRequest(success=puts))
-    story.until(lambda: answers and all(node.store.revision == 2 for node in story.nodes))
+    answers = call(
+        scenario, scenario.followers[0], "/etcdserverpb.KV/Txn", TxnRequest(success=puts)
+    )
+    scenario.until(lambda: answers and all(node.store.revision == 2 for node in scenario.nodes))
     assert (answers[0][0], len(parsed)) == (OK, parsed_when_applied)
-    assert not story.followers[0].member.proposals.parsed
+    assert not scenario.followers[0].member.proposals.parsed
 
 
 def test_a_transaction_that_times_out_does_not_stay_parsed():
-    story = Story(0)
-    node = story.followers[0]
-    story.isolate(node)
+    scenario = Scenario(0)
+    node = scenario.followers[0]
+    scenario.isolate(node)
     put = RequestOp(request_put=PutRequest(key=b"a"))
-    answers = call(story, node, "/etcdserverpb.KV/Txn", TxnRequest(success=[put]))
-    story.until(lambda: bool(node.member.proposals.parsed))
-    story.until(lambda: answers and not node.member.proposals.parsed)
+    answers = call(scenario, node, "/etcdserverpb.KV/Txn", TxnRequest(success=[put]))
+    scenario.until(lambda: bool(node.member.proposals.parsed))
+    scenario.until(lambda: answers and not node.member.proposals.parsed)
     assert answers[0][0] != OK

@@ -12,8 +12,8 @@ from kvstore.api.rpcs import find_rpc
 from kvstore.pb import rpc_pb2
 from kvstore.server.front.calls import Call, Plan
 from kvstore.testing.world.rpc import OK
-from tests.harness.story import Story
-from tests.harness.story_users import change, log_in
+from tests.harness.scenario import Scenario
+from tests.harness.scenario_users import change, log_in
 
 RANGE = rpc_pb2.RangeRequest(key=b"a", range_end=b"b")
 REQUESTS = {
@@ -27,7 +27,7 @@ MUCH_LATER_S = 1e6
 
 @pytest.mark.parametrize("revoked", [False, True])
 def test_waiting_calls_outlive_their_token_unless_it_is_revoked(
-    guarded: Story, revoked: bool
+    guarded: Scenario, revoked: bool
 ) -> None:
     token, node = log_in(guarded, "root"), guarded.followers[0]
     ends: list[Status] = []
@@ -61,7 +61,7 @@ def test_waiting_calls_outlive_their_token_unless_it_is_revoked(
     assert set(ends) == {INVALID_AUTH_TOKEN}
 
 
-def test_a_snapshot_keeps_its_caller_but_new_requests_of_a_stream_do_not(guarded: Story) -> None:
+def test_a_snapshot_keeps_its_caller_but_new_requests_of_a_stream_do_not(guarded: Scenario) -> None:
     metadata = {b"token": log_in(guarded, "root").encode()}
     parts = guarded.leader.parts
     snapshot, *streams = (

@@ -1,4 +1,4 @@
-"""Automatic defragmentation and joining, in stories and under the simulator's faults."""
+"""Automatic defragmentation and joining, in scenarios and under the simulator's faults."""
 
 from dataclasses import replace
 from functools import partial
@@ -14,7 +14,7 @@ from kvstore.server.members.cluster import MemberInfo
 from kvstore.server.members.joining import Add, Replace, Start, next_step
 from kvstore.server.node.request import Kind
 from kvstore.testing.world.rpc import Exchange
-from tests.harness.story import Story
+from tests.harness.scenario import Scenario
 
 QUOTA = 100_000
 VALUE_BYTES = 4000
@@ -39,7 +39,7 @@ def ask(loop, node, path, request, answered):
     exchange.send(request.SerializeToString(), last=True)
 
 
-class Upkeep(Story):
+class Upkeep(Scenario):
     def __init__(self, **options):
         super().__init__(1)
         for node in self.nodes:
@@ -95,70 +95,70 @@ class Upkeep(Story):
 
 
 def test_each_member_defragments_once_and_then_the_alarm_is_cleared():
-    story = Upkeep()
-    story.fill(keys=1)
-    story.until(lambda: not story.alarms())
-    story.run(60)
-    assert story.defragmentations() == [1, 1, 1]
-    story.raise_alarm(rpc_pb2.NOSPACE)  # as the fault of that name does
-    story.run(60)
-    assert story.alarms() == [rpc_pb2.NOSPACE]
+    scenario = Upkeep()
+    scenario.fill(keys=1)
+    scenario.until(lambda: not scenario.alarms())
+    scenario.run(60)
+    assert scenario.defragmentations() == [1, 1, 1]
+    scenario.raise_alarm(rpc_pb2.NOSPACE)  # as the fault of that name does
+    scenario.run(60)
+    assert scenario.alarms() == [rpc_pb2.NOSPACE]
 
 
 @pytest.mark.parametrize(("keys", "compacting"), [(1000, True), (1, False)])
 def test_the_alarm_stays_while_live_keys_or_kept_history_fill_the_database(keys, compacting):
-    story = Upkeep(compacting=compacting)
-    story.fill(keys=keys)
-    story.run(60)
-    assert (bool(story.alarms()), story.defragmentations()) == (True, [0, 0, 0])
+    scenario = Upkeep(compacting=compacting)
+    scenario.fill(keys=keys)
+    scenario.run(60)
+    assert (bool(scenario.alarms()), scenario.defragmentations()) == (True, [0, 0, 0])
 
 
 @pytest.mark.parametrize("trouble", ["down", "full disk"])
 @pytest.mark.long
 def test_the_alarm_stays_until_the_last_member_has_room(trouble):
-    story = Upkeep()
-    story.fill(keys=1)
+    scenario = Upkeep()
+    scenario.fill(keys=1)
     if trouble == "down":
-        story.follower.crash()
+        scenario.follower.crash()
     else:
-        story.follower.backend.free_bytes = 0
-    story.run(60)
-    assert (bool(story.alarms()), sum(story.defragmentations())) == (True, 2)
-    story.follower.backend.free_bytes = 2**40
+        scenario.follower.backend.free_bytes = 0
+    scenario.run(60)
+    assert (bool(scenario.alarms()), sum(scenario.defragmentations())) == (True, 2)
+    scenario.follower.backend.free_bytes = 2**40
     if trouble == "down":
-        story.follower.start()
-    story.until(lambda: not story.alarms(), 400)
+        scenario.follower.start()
+    scenario.until(lambda: not scenario.alarms(), 400)
 
 
 @pytest.mark.parametrize("leader_first", [False, True])
 def test_manual_defragmentations_count_even_after_a_restart_of_all(leader_first):
-    story = Upkeep(compacting=False)
-    story.restart(auto_defrag=False)
-    story.fill(keys=1)
-    story.compact()
-    for node in sorted(story.nodes, key=lambda node: (node is story.leader) != leader_first):
-        story.defragment(node)
-    story.restart(auto_defrag=True)
-    story.until(lambda: not story.alarms())
-    assert story.defragmentations() == [0, 0, 0]
+    scenario = Upkeep(compacting=False)
+    scenario.restart(auto_defrag=False)
+    scenario.fill(keys=1)
+    scenario.compact()
+    for node in sorted(scenario.nodes, key=lambda node: (node is scenario.leader) != leader_first):
+        scenario.defragment(node)
+    scenario.restart(auto_defrag=True)
+    scenario.until(lambda: not scenario.alarms())
+    assert scenario.defragmentations() == [0, 0, 0]
 
 
 def test_a_defragmentation_does_not_count_for_a_later_alarm():
-    story = Upkeep()
-    story.fill(keys=1)
-    story.until(lambda: not story.alarms())
-    story.raise_alarm(rpc_pb2.NOSPACE)  # before the next round, as a put that never fits does
-    story.run(30)
-    assert story.alarms() == [rpc_pb2.NOSPACE]
+    scenario = Upkeep()
+    scenario.fill(keys=1)
+    scenario.until(lambda: not scenario.alarms())
+    scenario.raise_alarm(rpc_pb2.NOSPACE)  # before the next round, as a put that never fits does
+    scenario.run(30)
+    assert scenario.alarms() == [rpc_pb2.NOSPACE]
 
 
 def test_corrupt_is_never_cleared():
-    story = Upkeep()
-    story.fill(keys=1)
-    story.until(lambda: sum(story.defragmentations()) == 1)
-    story.raise_alarm(rpc_pb2.CORRUPT)
-    story.run(60)
-    assert story.alarms() == [rpc_pb2.CORRUPT]
+    scenario = Upkeep()
+    scenario.fill(keys=1)
+    scenario.until(lambda: sum(scenario.defragmentations()) == 1)
+    scenario.raise_alarm(rpc_pb2.CORRUPT)
+    scenario.run(60)
+    assert scenario.alarms() == [rpc_pb2.CORRUPT]
 
 
 class Defragmenting(Simulation):

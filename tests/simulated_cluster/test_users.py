@@ -16,8 +16,8 @@ from kvstore.pb import rpc_pb2
 from kvstore.testing.world.node import Node
 from kvstore.testing.world.rpc import OK
 from kvstore.testing.world.surroundings import Surroundings
-from tests.harness.story import Story
-from tests.harness.story_users import KEY, change, log_in
+from tests.harness.scenario import Scenario
+from tests.harness.scenario_users import KEY, change, log_in
 
 USER_ADD = "/etcdserverpb.Auth/UserAdd"
 REVOKE = {"role": "readers", "key": KEY}
@@ -36,11 +36,11 @@ def test_users_are_judged_and_a_run_is_a_function_of_its_seed(http2: bool) -> No
     assert [what for what in seen if not first.counts.get(f"users: {what}")] == []
 
 
-def read(story: Story, node: Node, token: str) -> list[Status]:
+def read(scenario: Scenario, node: Node, token: str) -> list[Status]:
     """Read the key as a user; the list gets the outcome."""
     ends: list[Status] = []
     unary(
-        story.simulation.loop,
+        scenario.simulation.loop,
         node,
         "/etcdserverpb.KV/Range",
         "reader",
@@ -51,7 +51,7 @@ def read(story: Story, node: Node, token: str) -> list[Status]:
     return ends
 
 
-def test_a_member_starts_again_while_authentication_is_on(guarded: Story) -> None:
+def test_a_member_starts_again_while_authentication_is_on(guarded: Scenario) -> None:
     """It publishes itself through the log, without a user."""
     node = guarded.followers[0]
     guarded.run(2.0)  # its backend has it on disk
@@ -61,7 +61,7 @@ def test_a_member_starts_again_while_authentication_is_on(guarded: Story) -> Non
     assert node.serves
 
 
-def test_a_revoked_permission_is_gone_on_a_member_that_lags(guarded: Story) -> None:
+def test_a_revoked_permission_is_gone_on_a_member_that_lags(guarded: Scenario) -> None:
     """AUT-19: it may answer only after it has caught up, and then by what holds now."""
     token, behind = log_in(guarded, "reader"), guarded.followers[0]
     guarded.run(1.0)
@@ -78,7 +78,7 @@ def test_a_revoked_permission_is_gone_on_a_member_that_lags(guarded: Story) -> N
     assert after == [PERMISSION_DENIED]
 
 
-def test_a_permission_revoked_before_a_snapshot_is_gone_after_it(guarded: Story) -> None:
+def test_a_permission_revoked_before_a_snapshot_is_gone_after_it(guarded: Scenario) -> None:
     """The entry that revoked it never reaches this member (etcd 14571)."""
     token, behind = log_in(guarded, "reader"), guarded.followers[0]
     guarded.leave_behind(behind)
@@ -125,13 +125,13 @@ def test_connections_take_turns_to_hash_passwords(monkeypatch: pytest.MonkeyPatc
     """Only the connection with too many is refused, and cancelled calls free their places."""
     limit = 20
     monkeypatch.setattr("kvstore.server.rpc.auth.MAX_WAITING", limit)
-    story = Story(1)
+    scenario = Scenario(1)
     ends: list[str] = []
 
     async def add(peer: str, number: int) -> None:
         user = rpc_pb2.AuthUserAddRequest(name=f"{peer}{number}", password="secret")
         try:
-            await story.leader.parts.router.invoke(USER_ADD, {}, user.SerializeToString(), peer)
+            await scenario.leader.parts.router.invoke(USER_ADD, {}, user.SerializeToString(), peer)
         except EtcdError as error:
             assert error.status == REQUEST_TOO_MANY_REQUESTS
             ends.append("refused")
@@ -147,6 +147,6 @@ def test_connections_take_turns_to_hash_passwords(monkeypatch: pytest.MonkeyPatc
         await asyncio.wait(cancelled)
         await asyncio.gather(*(add("busy", n) for n in range(limit + 11)), add("quiet", 0))
 
-    story.leader.aio.call_soon(story.leader.aio.create_task, clients())
-    story.until(lambda: len(ends) == limit + 12)
+    scenario.leader.aio.call_soon(scenario.leader.aio.create_task, clients())
+    scenario.until(lambda: len(ends) == limit + 12)
     assert ends == ["refused"] * 10 + ["busy", "busy", "quiet"] + ["busy"] * (limit - 1)

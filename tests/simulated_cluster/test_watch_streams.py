@@ -9,7 +9,7 @@ import pytest
 from kvstore.pb import rpc_pb2
 from kvstore.testing.world.rpc import Exchange
 from kvstore.testing.world.surroundings import Surroundings
-from tests.harness.story import Story
+from tests.harness.scenario import Scenario
 
 PATH = "/etcdserverpb.Watch/Watch"
 WATCHES = 500
@@ -18,41 +18,41 @@ PROGRESS_S = 1.0
 
 
 @pytest.fixture
-def story() -> Story:
-    return Story(1)
+def scenario() -> Scenario:
+    return Scenario(1)
 
 
-def test_a_client_that_creates_watches_and_reads_nothing_is_stopped(story: Story) -> None:
+def test_a_client_that_creates_watches_and_reads_nothing_is_stopped(scenario: Scenario) -> None:
     """WCH-01, WCH-47: its requests wait on the way; all are answered when it reads."""
-    node, created = story.leader, list[int]()
+    node, created = scenario.leader, list[int]()
 
     def answered(message: bytes) -> None:
         response = rpc_pb2.WatchResponse.FromString(message)
         assert response.created
         created.append(response.watch_id)
 
-    loop = story.simulation.loop
+    loop = scenario.simulation.loop
     stream = Exchange(loop, node, PATH, "client", on_message=answered, on_end=lambda _: None)
     stream.read_slowly()
     request = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k"))
     for _ in range(WATCHES):
         stream.send(request.SerializeToString())
-        story.run(0.01)
+        scenario.run(0.01)
     assert node.parts.router.methods[PATH].received < WATCHES / 10
     while len(created) < WATCHES:
         stream.read_next()
-        story.run(0.01)
+        scenario.run(0.01)
     assert created == list(range(WATCHES))
 
 
 def test_progress_comes_at_its_interval_and_not_at_the_next_heartbeat() -> None:
     """WCH-33: here a heartbeat takes as long as the interval."""
-    story = Story(1, around=Surroundings(tick_s=PROGRESS_S))
-    loop, times = story.simulation.loop, list[float]()
-    story.run(PROGRESS_S / 2)
+    scenario = Scenario(1, around=Surroundings(tick_s=PROGRESS_S))
+    loop, times = scenario.simulation.loop, list[float]()
+    scenario.run(PROGRESS_S / 2)
     stream = Exchange(
         loop,
-        story.leader,
+        scenario.leader,
         PATH,
         "client",
         on_message=lambda _: times.append(loop.now),
@@ -60,6 +60,6 @@ def test_progress_comes_at_its_interval_and_not_at_the_next_heartbeat() -> None:
     )
     create = rpc_pb2.WatchCreateRequest(key=b"k", progress_notify=True)
     stream.send(rpc_pb2.WatchRequest(create_request=create).SerializeToString())
-    story.run(10 * PROGRESS_S)
+    scenario.run(10 * PROGRESS_S)
     gaps = [later - earlier for earlier, later in pairwise(times)]
     assert gaps == pytest.approx([1.05 * PROGRESS_S] * 9, abs=0.08 * PROGRESS_S)

@@ -122,7 +122,7 @@ def test_right_caches_are_accepted(seed: int) -> None:
     assert kube.check(serve(seed), compactions=[]).findings == []
 
 
-def story() -> list[Op]:
+def scenario() -> list[Op]:
     """Two objects, written, listed, watched, in a history short enough to break by hand."""
     a, b = PODS + "a", PODS + "b"
     events = [
@@ -173,8 +173,8 @@ BROKEN: dict[str, tuple[Callable[[list[Op]], Any], str]] = {
 
 @pytest.mark.parametrize("name", BROKEN)
 def test_each_fault_is_named(name: str) -> None:
-    assert kube.check(story(), compactions=[]).findings == []
-    ops = story()
+    assert kube.check(scenario(), compactions=[]).findings == []
+    ops = scenario()
     mutate, kind = BROKEN[name]
     mutate(ops)
     verdict = kube.check(ops, compactions=[])
@@ -183,7 +183,7 @@ def test_each_fault_is_named(name: str) -> None:
 
 
 def test_a_cache_that_misses_a_deletion_differs_from_the_state() -> None:
-    ops = story()[:LAST_LIST]
+    ops = scenario()[:LAST_LIST]
     ops[STREAM].result = [[5, []]]
     kinds = {finding.kind for finding in kube.check(ops).findings}
     assert {"lost event", "wrong cache"} <= kinds
@@ -205,4 +205,4 @@ def test_objects_of_leases_may_go_by_themselves_and_others_may_not() -> None:
 
 
 def test_without_caches_nothing_is_proven() -> None:
-    assert kube.check(story()[:2]).validity is Validity.UNKNOWN
+    assert kube.check(scenario()[:2]).validity is Validity.UNKNOWN

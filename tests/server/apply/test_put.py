@@ -1,4 +1,4 @@
-"""What Put and DeleteRange promise (semantics sections 4 and 5), one story each."""
+"""What Put and DeleteRange promise (semantics sections 4 and 5), one scenario each."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a Txn promises (semantics section 6), one story each."""
+"""What a Txn promises (semantics section 6), one scenario each."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ Put = rpc_pb2.PutRequest
 def turns_during(work: Callable[[], Awaitable[T]]) -> tuple[int, T]:
     """Return how many turns others had on the event loop before the work was done."""
 
-    async def story() -> tuple[int, T]:
+    async def scenario() -> tuple[int, T]:
         turns = 0
         running = asyncio.ensure_future(work())
         while not running.done():
@@ -53,7 +53,7 @@ def turns_during(work: Callable[[], Awaitable[T]]) -> tuple[int, T]:
             await asyncio.sleep(0)
         return turns, running.result()
 
-    return asyncio.run(story())
+    return asyncio.run(scenario())
 
 
 class Service:

@@ -423,7 +423,7 @@ def test_stop_does_not_wait_for_idle_connections() -> None:
 
 
 def test_stop_gives_up_on_a_handler_that_resists(caplog: pytest.LogCaptureFixture) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         entered, released = asyncio.Event(), asyncio.Event()
 
         async def stubborn(exchange: Exchange) -> None:
@@ -441,7 +441,7 @@ def test_stop_gives_up_on_a_handler_that_resists(caplog: pytest.LogCaptureFixtur
         released.set()
         writer.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     assert "closed before all calls had ended" in caplog.text
 
 

@@ -112,7 +112,7 @@ class Wire:
 
 
 def test_connections_that_have_much_to_say_take_turns() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         turn = Turn(asyncio.get_running_loop(), always_late())
         wires = [Wire(turn) for _ in range(5)]
         for wire in wires:
@@ -123,11 +123,11 @@ def test_connections_that_have_much_to_say_take_turns() -> None:
             assert sum(wire.went_on for wire in wires) == expected
         assert {wire.went_on for wire in wires} == {2}
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_connection_that_asks_for_little_passes_those_that_never_end() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         turn = Turn(asyncio.get_running_loop(), always_late())
         for _ in range(100):
             turn.put_off(Wire(turn), busy=True)
@@ -138,7 +138,7 @@ def test_a_connection_that_asks_for_little_passes_those_that_never_end() -> None
             await asyncio.sleep(0)
         assert modest.went_on == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def send_unread(client: RawClient, calls: int, size: int = 3000) -> list[int]:
@@ -227,7 +227,7 @@ def test_a_client_that_reads_nothing_cannot_ask_for_ever(monkeypatch: pytest.Mon
 
 
 def test_answers_leave_though_another_connection_fails(caplog: pytest.LogCaptureFixture) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         turn = Turn(asyncio.get_running_loop())
         broken, fine = Wire(turn, fails=True), Wire(turn)
         turn.touch(broken)
@@ -235,7 +235,7 @@ def test_answers_leave_though_another_connection_fails(caplog: pytest.LogCapture
         turn.flush()
         assert (broken.aborted, fine.flushed, fine.aborted) == (1, 1, 0)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     assert "a connection has failed" in caplog.text
 
 
@@ -266,7 +266,7 @@ def test_deadlines_of_calls_that_have_ended_cost_little() -> None:
     """Whatever deadlines clients choose: calls that end soon need no timer, and others share a few
     thousand."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         deadlines = Deadlines()
         calls = [cast(Call, type("Open", (), {"over": False, "tick": 0})()) for _ in range(50_000)]
         for number, call in enumerate(calls):
@@ -281,7 +281,7 @@ def test_deadlines_of_calls_that_have_ended_cost_little() -> None:
         assert not any(deadlines._due.values())
         assert len(deadlines._due) < 5000
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_the_oldest_answers_make_room(monkeypatch: pytest.MonkeyPatch) -> None:

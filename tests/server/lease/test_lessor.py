@@ -1,4 +1,4 @@
-"""What leases promise, one story each; `test_lessor_model.py` plays them at random."""
+"""What leases promise, one scenario each; `test_lessor_model.py` plays them at random."""
 
 from __future__ import annotations
 

@@ -18,8 +18,8 @@ from kvstore.server.node.request import Kind
 PATIENCE_S = 120
 
 
-def run_member(folder: Path, story: Callable[[Parts], Awaitable[None]]) -> None:
-    """Run a story with a member of one. An error that would end its process fails the test."""
+def run_member(folder: Path, scenario: Callable[[Parts], Awaitable[None]]) -> None:
+    """Run a scenario with a member of one. An error that would end its process fails the test."""
     config = Config(data_dir=str(folder / "data"), backend_batch_interval_s=0.01)
     state, wal = datadir.open_state(config)
     fatal: list[BaseException] = []
@@ -37,7 +37,7 @@ def run_member(folder: Path, story: Callable[[Parts], Awaitable[None]]) -> None:
             async with asyncio.timeout(PATIENCE_S):
                 await server.join()
                 await server.work()
-                await story(server.parts)
+                await scenario(server.parts)
         finally:
             await server.stop()
             server.parts.thread.shutdown()

@@ -10,7 +10,7 @@ import pytest
 from kvstore.server.main.allocator import keep_freed_memory
 
 SIZE = 1 << 20
-STORY = f"""
+SCENARIO = f"""
 import resource
 from kvstore.server.main.allocator import keep_freed_memory
 {{}}
@@ -27,7 +27,7 @@ print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
 def faults(call: str) -> int:
     """Number of new pages that a process needs for 800 blocks of 1 MiB, 8 at a time."""
     done = subprocess.run(
-        (sys.executable, "-c", STORY.format(call)), capture_output=True, text=True, check=True
+        (sys.executable, "-c", SCENARIO.format(call)), capture_output=True, text=True, check=True
     )
     return int(done.stdout)
 

@@ -46,10 +46,10 @@ def work_stays_small_while_a_store_grows():
     assert 0 < max(examined) < 6 * collector.SURVIVORS
 
 
-def in_a_new_process(story):
+def in_a_new_process(scenario):
     program = (
         f"import gc, {__name__} as tests; gc.collect(); gc.freeze();"
-        f" gc.set_threshold(*tests.collector.THRESHOLDS); tests.{story.__name__}()"
+        f" gc.set_threshold(*tests.collector.THRESHOLDS); tests.{scenario.__name__}()"
     )
     return subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
 

@@ -29,28 +29,28 @@ async def compacted(parts):
 
 
 def test_large_values_take_many_steps_but_few_pauses(tmp_path, pauses):
-    async def story(parts):
+    async def scenario(parts):
         for number in range(20):
             await put(parts, b"%d" % number, 1 << 20)
         await compacted(parts)
         assert parts.store.scanned_revisions == 40
         assert len(pauses) < 5
 
-    run_member(tmp_path, story)
+    run_member(tmp_path, scenario)
 
 
 def test_many_revisions_take_a_pause_for_each_batch(tmp_path, pauses):
-    async def story(parts):
+    async def scenario(parts):
         for _ in range(6):
             await asyncio.gather(*(put(parts, b"k", 1) for _ in range(500)))
         await compacted(parts)
         assert len(pauses) >= 5  # three batches each to hash and to remove
 
-    run_member(tmp_path, story)
+    run_member(tmp_path, scenario)
 
 
 def test_a_compaction_that_waits_for_a_reader_pauses_and_then_goes_on(tmp_path, pauses):
-    async def story(parts):
+    async def scenario(parts):
         for _ in range(5):
             await put(parts, b"k", 1)
         with parts.store.pinned(2):
@@ -59,4 +59,4 @@ def test_a_compaction_that_waits_for_a_reader_pauses_and_then_goes_on(tmp_path, 
             assert not compacting.done()
         await compacting
 
-    run_member(tmp_path, story)
+    run_member(tmp_path, scenario)

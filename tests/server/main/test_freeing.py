@@ -73,7 +73,7 @@ def test_only_worker_threads_free_files_whichever_reader_ends_last(tmp_path, see
     random = Random(seed)
     kinds = [scan, commit, pin] * 2 + [backup] * (seed % 2)
 
-    async def story(parts):
+    async def scenario(parts):
         pool, readers = HeldPool(), []
         asyncio.get_running_loop().set_default_executor(pool)
         await put(parts, b"k", 100)
@@ -101,7 +101,7 @@ def test_only_worker_threads_free_files_whichever_reader_ends_last(tmp_path, see
         await until(lambda: not parts.thread.loans)
         assert nameless(tmp_path) == set()
 
-    run_member(tmp_path, story)
+    run_member(tmp_path, scenario)
 
 
 def test_a_recall_waits_for_space_that_is_being_freed():
@@ -116,7 +116,7 @@ def test_a_recall_waits_for_space_that_is_being_freed():
         async with loans.until_recalled(OSError):
             await freeing.in_thread(free)
 
-    async def story():
+    async def scenario():
         loans = Loans()
         borrower = asyncio.ensure_future(borrow(loans))
         await until(began.is_set)
@@ -131,7 +131,7 @@ def test_a_recall_waits_for_space_that_is_being_freed():
         with pytest.raises(OSError, match="no space"):
             await borrower
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_emptying_leaves_nothing_in_any_kind_of_container():

@@ -24,7 +24,7 @@ def test_a_hash_covers_whole_entries_and_names_their_revision(
 ) -> None:
     """MNT-19, 20: during a large delete, a hash is that of the state before or after it."""
 
-    async def story(parts: Parts) -> None:
+    async def scenario(parts: Parts) -> None:
         service = parts.services.maintenance
 
         async def hashes() -> list[tuple[str, int, int]]:
@@ -57,4 +57,4 @@ def test_a_hash_covers_whole_entries_and_names_their_revision(
         answer = rpc_pb2.HashKVResponse.FromString(await hashing)
         assert answer.header.revision == answer.hash_revision == parts.store.revision - 1
 
-    run_member(tmp_path, story)
+    run_member(tmp_path, scenario)

@@ -48,7 +48,7 @@ def is_settled(parts: Parts) -> bool:
 
 
 def test_a_backup_needs_no_space_and_small_writes_do_not_take_any(disk: Path) -> None:
-    async def story(parts: Parts) -> None:
+    async def scenario(parts: Parts) -> None:
         await fill(parts, 8)
         leave_free(disk, 0)
         async with backups_of(parts).open() as image:
@@ -64,14 +64,14 @@ def test_a_backup_needs_no_space_and_small_writes_do_not_take_any(disk: Path) ->
             assert image.size > 8 * MIB
         await until(lambda: is_settled(parts))
 
-    run_member(disk, story)
+    run_member(disk, scenario)
 
 
 @pytest.mark.long
 def test_a_backup_ends_before_it_makes_the_database_fill_the_disk(disk: Path) -> None:
     """The writes fit only if the database reuses the pages that the backup keeps."""
 
-    async def story(parts: Parts) -> None:
+    async def scenario(parts: Parts) -> None:
         taken = asyncio.Event()
 
         async def unread_backup() -> None:
@@ -90,11 +90,11 @@ def test_a_backup_ends_before_it_makes_the_database_fill_the_disk(disk: Path) ->
         with pytest.raises(EtcdError, match="could not take a snapshot: no space left"):
             await backup
 
-    run_member(disk, story)
+    run_member(disk, scenario)
 
 
 def test_a_defragmentation_needs_only_the_space_of_its_result(disk: Path) -> None:
-    async def story(parts: Parts) -> None:
+    async def scenario(parts: Parts) -> None:
         await fill(parts, 8)
         leave_free(disk, 4 * MIB)
         with pytest.raises(EtcdError, match=r"no space left on device: \d+ bytes are free"):
@@ -107,7 +107,7 @@ def test_a_defragmentation_needs_only_the_space_of_its_result(disk: Path) -> Non
         await parts.defragmenter.defragment()
         assert parts.state.backend.room() > 8 * MIB
 
-    run_member(disk, story)
+    run_member(disk, scenario)
     leave_free(disk, MIB // 2)
     before, after = defragment(disk / "data")
     assert after <= before
@@ -124,7 +124,7 @@ def test_a_defragmentation_makes_way_for_the_next_segment_of_the_log(
         copied.set()
         recalled.wait(PATIENCE_S)
 
-    async def story(parts: Parts) -> None:
+    async def scenario(parts: Parts) -> None:
         await fill(parts, 8)
         leave_free(disk, 13 * MIB)
         monkeypatch.setattr(PackedFile, "append_stored", append_and_wait)
@@ -148,6 +148,6 @@ def test_a_defragmentation_makes_way_for_the_next_segment_of_the_log(
         assert with_copy < 10 * MIB
 
     try:
-        run_member(disk, story)
+        run_member(disk, scenario)
     finally:
         recalled.set()

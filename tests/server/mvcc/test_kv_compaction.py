@@ -1,4 +1,4 @@
-"""What a compaction promises (semantics section 7), one story each."""
+"""What a compaction promises (semantics section 7), one scenario each."""
 
 from __future__ import annotations
 

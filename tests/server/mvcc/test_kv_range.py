@@ -1,4 +1,4 @@
-"""What a Range promises (semantics section 2), one story each."""
+"""What a Range promises (semantics section 2), one scenario each."""
 
 from __future__ import annotations
 

@@ -64,7 +64,7 @@ COMPARES = [
 ]
 
 
-class Story:
+class Scenario:
     """A member with 40 keys on a lease, whose steps take three keys."""
 
     def __init__(self, *, late=True):
@@ -138,68 +138,68 @@ each_entry = pytest.mark.parametrize("name", ENTRIES)
 
 @each_entry
 def test_readers_see_nothing_until_the_entry_is_what_it_would_be_in_one_step(name):
-    story, plain = Story(), Story(late=False)
-    before, pauses = story.seen(), 0
-    for _ in story.pauses(name):
+    scenario, plain = Scenario(), Scenario(late=False)
+    before, pauses = scenario.seen(), 0
+    for _ in scenario.pauses(name):
         pauses += 1
-        assert story.seen() == before
-        assert not story.results
+        assert scenario.seen() == before
+        assert not scenario.results
     assert pauses > 20
     assert not list(plain.pauses(name))
-    assert story.seen() == plain.seen() != before
-    assert story.results == plain.results
+    assert scenario.seen() == plain.seen() != before
+    assert scenario.results == plain.results
 
 
 @each_entry
 def test_watchers_get_the_whole_entry_in_one_response_whenever_they_began(name):
-    plain = Story(late=False)
+    plain = Scenario(late=False)
     stream = plain.watch(prev_kv=True)
     list(plain.pauses(name))
     (wanted,) = plain.events(stream)
-    story = Story()
-    streams, revision = [story.watch(prev_kv=True)], story.store.revision
-    for _ in story.pauses(name):
-        streams.append(story.watch(prev_kv=True))
-        past = story.watch(key=b"k10", range_end=b"", start_revision=1)
-        assert [len(events) for events in story.events(past)] == [1]
+    scenario = Scenario()
+    streams, revision = [scenario.watch(prev_kv=True)], scenario.store.revision
+    for _ in scenario.pauses(name):
+        streams.append(scenario.watch(prev_kv=True))
+        past = scenario.watch(key=b"k10", range_end=b"", start_revision=1)
+        assert [len(events) for events in scenario.events(past)] == [1]
         past.close()
-        assert not any(story.events(stream) for stream in streams)
-    streams.append(story.watch(prev_kv=True, start_revision=revision + 1))
-    assert [story.events(stream) for stream in streams] == [[wanted]] * len(streams)
+        assert not any(scenario.events(stream) for stream in streams)
+    streams.append(scenario.watch(prev_kv=True, start_revision=revision + 1))
+    assert [scenario.events(stream) for stream in streams] == [[wanted]] * len(streams)
 
 
 @each_entry
 def test_a_commit_waits_for_the_end_of_the_entry(name):
-    story = Story()
-    story.half_written(name)
+    scenario = Scenario()
+    scenario.half_written(name)
     frozen = []
-    story.machine.between_entries(lambda: frozen.append(story.member.begin_commit()))
+    scenario.machine.between_entries(lambda: frozen.append(scenario.member.begin_commit()))
     assert not frozen
-    story.single.run()
+    scenario.single.run()
     frozen[0]()
-    story.member.end_commit()
-    assert story.member.durable.index == story.member.applied_index
-    assert Store(story.backend.crash()).hash_kv(0) == story.store.hash_kv(0)
+    scenario.member.end_commit()
+    assert scenario.member.durable.index == scenario.member.applied_index
+    assert Store(scenario.backend.crash()).hash_kv(0) == scenario.store.hash_kv(0)
 
 
 @each_entry
 def test_a_stop_finishes_the_entry(name):
-    story, plain = Story(), Story(late=False)
-    story.half_written(name)
-    story.member.stop()
+    scenario, plain = Scenario(), Scenario(late=False)
+    scenario.half_written(name)
+    scenario.member.stop()
     list(plain.pauses(name))
-    assert (story.seen(), story.results) == (plain.seen(), plain.results)
+    assert (scenario.seen(), scenario.results) == (plain.seen(), plain.results)
 
 
 def test_a_snapshot_ends_the_entry_and_its_caller_hears_so():
-    story = Story()
-    story.half_written("delete")
+    scenario = Scenario()
+    scenario.half_written("delete")
     looked = []
-    story.machine.between_entries(lambda: looked.append(story.machine.unfinished))
-    story.machine.replace(story.member.durable._replace(index=1000))
-    story.machine.replaced()
-    assert (story.results, looked) == ([OUTCOME_UNKNOWN], [False])
-    assert not story.machine.step(0.0)
+    scenario.machine.between_entries(lambda: looked.append(scenario.machine.unfinished))
+    scenario.machine.replace(scenario.member.durable._replace(index=1000))
+    scenario.machine.replaced()
+    assert (scenario.results, looked) == ([OUTCOME_UNKNOWN], [False])
+    assert not scenario.machine.step(0.0)
 
 
 def test_a_large_batch_refuses_no_write_but_a_backlog_that_stays_does():
@@ -219,13 +219,13 @@ def test_a_large_batch_refuses_no_write_but_a_backlog_that_stays_does():
 
 def test_a_new_leader_renews_while_it_applies_what_its_predecessor_has_left():
     """Only leases that those entries end or shorten have to wait for them."""
-    story = Story()
-    member, lessor = story.member, story.single.applier.lessor
+    scenario = Scenario()
+    member, lessor = scenario.member, scenario.single.applier.lessor
     kept, expired, shortened, revoked, unknown = leases = [11, 12, 13, 14, 15]
     for lease in leases[:-1]:
         request = pb.LeaseGrantRequest(ID=lease, TTL=9)
-        story.single.propose(Kind.LEASE_GRANT, request.SerializeToString())
-    story.half_written("delete")
+        scenario.single.propose(Kind.LEASE_GRANT, request.SerializeToString())
+    scenario.half_written("delete")
     for kind, body in (
         (Kind.LEASE_EXPIRE, wire.encode_expiry(expired, lessor.grant_of(expired))),
         (
@@ -237,11 +237,11 @@ def test_a_new_leader_renews_while_it_applies_what_its_predecessor_has_left():
         member.propose_as_leader(kind, body)
     lessor.demote()  # as a new leader's is, until it has applied its own first entry
     while member.raft.commit_index < member.raft.last_index:
-        story.single._due.pop(0)()
+        scenario.single._due.pop(0)()
     answers = []
     LeaseKeeper(member, lambda: 0.0).renew(
         [kept, expired, shortened, revoked, unknown], answers.append
     )
     member.pump()
-    assert story.machine.unfinished
+    assert scenario.machine.unfinished
     assert answers == [[9, *[RENEW_EXPIRED] * 4]]

@@ -80,7 +80,7 @@ class Desk:
 def test_every_read_ends_and_leaves_nothing(events: list[tuple[str, int] | int | str]) -> None:
     """An event is a new read, the number of one that is given up, a snapshot, or a turn."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         desk = Desk()
         reads: list[tuple[Any, int]] = []
         for event in events:
@@ -99,11 +99,11 @@ def test_every_read_ends_and_leaves_nothing(events: list[tuple[str, int] | int |
                 error = read.exception()
                 assert error.status is LEADER_CHANGED if error else read.result() == slices
 
-    asyncio.run(asyncio.wait_for(story(), WAIT_S))
+    asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
 
 
 def test_endless_reads_leave_places_to_other_clients_and_never_hold_up_short_ones() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         desk = Desk()
         for _ in range(2 * PLACES):
             desk.read("greedy", ENDLESS)
@@ -114,11 +114,11 @@ def test_endless_reads_leave_places_to_other_clients_and_never_hold_up_short_one
         assert await desk.read("modest", 1) == 1
         assert desk.open.total() == PLACES
 
-    asyncio.run(asyncio.wait_for(story(), WAIT_S))
+    asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
 
 
 def test_a_client_with_many_unread_answers_gets_no_further_place() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         desk = Desk()
         reads = [desk.read("slow", 50) for _ in range(PLACES)]
         await desk.read("slow", 1)  # all have had a first slice
@@ -129,7 +129,7 @@ def test_a_client_with_many_unread_answers_gets_no_further_place() -> None:
         desk.callers["slow"].backed_up = False
         assert await asyncio.gather(*reads) == [50] * PLACES
 
-    asyncio.run(asyncio.wait_for(story(), WAIT_S))
+    asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
 
 
 @pytest.mark.parametrize("how", ["reset", "deadline", "task"])
@@ -140,7 +140,7 @@ def test_a_cancelled_read_frees_its_room_while_others_wait_ahead_of_it(
     plan = Plan(GrpcRouter(), "/s/m", Method("s", "m", "unary", bytes, bytes), {})
     connection = GrpcConnection(Heads(lambda head: None), "client")
 
-    async def story() -> None:
+    async def scenario() -> None:
         desk = Desk()
         endless = partial(desk._steps, "client", ENDLESS)
 
@@ -171,4 +171,4 @@ def test_a_cancelled_read_frees_its_room_while_others_wait_ahead_of_it(
         assert call.over if future is None else future.exception()
         assert desk.reader.refused == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())

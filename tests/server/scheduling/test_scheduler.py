@@ -158,7 +158,7 @@ def test_a_wakeup_queues_its_job_once_and_again_if_the_last_step_asks_for_it():
 def test_tasks_that_are_ready_together_go_on_within_the_budget_and_in_order():
     went_on = []
 
-    async def story():
+    async def scenario():
         scheduler = Scheduler(lambda: len(went_on) * BUDGET_S / 20)
 
         async def one(number):
@@ -174,7 +174,7 @@ def test_tasks_that_are_ready_together_go_on_within_the_budget_and_in_order():
             assert len(went_on) - before <= 11
         assert running[50].cancelled()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     assert went_on == [number for number in range(100) if number != 50]
 
 
@@ -182,7 +182,7 @@ def test_the_loop_renews_the_budget_and_times_its_iterations():
     spent = [0.0]
     scheduler = Scheduler(lambda: spent[0])
 
-    async def story():
+    async def scenario():
         asyncio.get_running_loop().report_to(scheduler)
         spent[0] += BUDGET_S
         assert not scheduler.has_time()
@@ -192,4 +192,4 @@ def test_the_loop_renews_the_budget_and_times_its_iterations():
         assert scheduler.iterations.total >= 0.03
 
     with asyncio.Runner(loop_factory=EventLoop) as runner:
-        runner.run(story())
+        runner.run(scenario())

@@ -48,8 +48,8 @@ def test_a_write_that_is_applied_after_its_caller_gave_up_is_shown_with_what_it_
         'writes "state" = "old": applied 4.0 s after its caller gave up, at revision 4,'
         " over the newer write of revision 3"
     )
-    story = ["but applied later as revision 4", 'writes "state" = "new" at revision 3', late]
-    assert re.search(".*".join(map(re.escape, story)), text, re.DOTALL)
+    scenario = ["but applied later as revision 4", 'writes "state" = "new" at revision 3', late]
+    assert re.search(".*".join(map(re.escape, scenario)), text, re.DOTALL)
     report, objects = saved(text)
     assert late in report
     assert report.count('class="mark late"') == 1

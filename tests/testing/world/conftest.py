@@ -1,1 +1,1 @@
-from tests.harness.story import ended_stories  # noqa: F401
+from tests.harness.scenario import ended_scenarios  # noqa: F401

@@ -10,7 +10,7 @@ from kvstore.server.sockets import PEER_TIMEOUT_S
 from kvstore.testing.world.node import Node
 from kvstore.testing.world.streams import End
 from kvstore.testing.world.surroundings import Surroundings
-from tests.harness.story import Story
+from tests.harness.scenario import Scenario
 
 SENT = [b"%d " % number * (number % 7 + 1) for number in range(200)]
 
@@ -30,71 +30,71 @@ class Reader(asyncio.Protocol):
 
 
 @pytest.fixture(params=range(3))
-def story(request: pytest.FixtureRequest) -> Story:
-    return Story(request.param, around=Surroundings(streams=True, distance_s=0.02))
+def scenario(request: pytest.FixtureRequest) -> Scenario:
+    return Scenario(request.param, around=Surroundings(streams=True, distance_s=0.02))
 
 
-def connect(story: Story, a: Node, b: Node) -> tuple[End, Reader, Reader]:
+def connect(scenario: Scenario, a: Node, b: Node) -> tuple[End, Reader, Reader]:
     """Connect two members; return the end of `a`, and what each of them reads."""
-    streams = story.simulation.network.streams
+    streams = scenario.simulation.network.streams
     assert streams is not None
     here, there = Reader(), Reader()
     return streams.join(a, here, b, there), here, there
 
 
-def test_all_bytes_arrive_in_order_whatever_is_lost_below(story: Story) -> None:
-    end, _, there = connect(story, *story.followers)
-    story.simulation.network.drop = 0.3
+def test_all_bytes_arrive_in_order_whatever_is_lost_below(scenario: Scenario) -> None:
+    end, _, there = connect(scenario, *scenario.followers)
+    scenario.simulation.network.drop = 0.3
     for data in SENT:
         end.write(data)
-        story.run(0.003)
+        scenario.run(0.003)
     end.close()
-    story.until(lambda: bool(there.ends))
+    scenario.until(lambda: bool(there.ends))
     assert there.received == b"".join(SENT)
     assert there.ends == [None]
 
 
-def test_a_short_cut_holds_bytes_up_and_a_long_one_ends_the_connection(story: Story) -> None:
-    a, b = story.followers
-    end, here, there = connect(story, a, b)
-    story.simulation.network.cut(a.id, b.id)
+def test_a_short_cut_holds_bytes_up_and_a_long_one_ends_the_connection(scenario: Scenario) -> None:
+    a, b = scenario.followers
+    end, here, there = connect(scenario, a, b)
+    scenario.simulation.network.cut(a.id, b.id)
     end.write(b"late")
-    story.run(PEER_TIMEOUT_S / 2)
+    scenario.run(PEER_TIMEOUT_S / 2)
     assert there.received == b""
-    story.simulation.network.heal()
-    story.until(lambda: there.received == b"late")
+    scenario.simulation.network.heal()
+    scenario.until(lambda: there.received == b"late")
 
-    story.simulation.network.cut(b.id, a.id)  # what arrives is not acknowledged
+    scenario.simulation.network.cut(b.id, a.id)  # what arrives is not acknowledged
     end.write(b", twice")
-    story.run(PEER_TIMEOUT_S / 2)
+    scenario.run(PEER_TIMEOUT_S / 2)
     end.write(b" or so")
     assert here.ends == []
-    story.run(PEER_TIMEOUT_S)
+    scenario.run(PEER_TIMEOUT_S)
     end.write(b".")
-    story.until(lambda: bool(here.ends and there.ends))
+    scenario.until(lambda: bool(here.ends and there.ends))
     assert there.received == b"late, twice or so"
 
 
-def test_a_dead_process_leaves_a_beginning_of_what_it_sent(story: Story) -> None:
-    a, b = story.followers
-    end, here, there = connect(story, a, b)
+def test_a_dead_process_leaves_a_beginning_of_what_it_sent(scenario: Scenario) -> None:
+    a, b = scenario.followers
+    end, here, there = connect(scenario, a, b)
     for data in SENT:
         end.write(data)
     a.crash()
-    story.until(lambda: bool(there.ends))
+    scenario.until(lambda: bool(there.ends))
     assert b"".join(SENT).startswith(there.received)
     assert isinstance(there.ends[0], ConnectionResetError)
     assert here.ends == []
 
 
-def test_a_paused_process_reads_when_it_goes_on(story: Story) -> None:
-    a, b = story.followers
-    end, _, there = connect(story, a, b)
+def test_a_paused_process_reads_when_it_goes_on(scenario: Scenario) -> None:
+    a, b = scenario.followers
+    end, _, there = connect(scenario, a, b)
     b.pause(3.0)
     end.write(b"waits")
-    story.run(2.0)
+    scenario.run(2.0)
     assert there.received == b""
     assert end.get_write_buffer_size() > 0
     b.resume()
-    story.until(lambda: there.received == b"waits")
+    scenario.until(lambda: there.received == b"waits")
     assert end.get_write_buffer_size() == 0

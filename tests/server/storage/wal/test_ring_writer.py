@@ -96,8 +96,8 @@ class Log:
         return recovered
 
 
-def run(story):
-    """Run a story in a folder of its own. An exception in a callback fails it."""
+def run(scenario):
+    """Run a scenario in a folder of its own. An exception in a callback fails it."""
     unhandled = []
 
     async def watched(folder):
@@ -109,7 +109,7 @@ def run(story):
 
         asyncio.get_running_loop().set_exception_handler(stop)
         with suppress(asyncio.CancelledError):
-            await asyncio.wait_for(story(folder), PATIENCE_S)
+            await asyncio.wait_for(scenario(folder), PATIENCE_S)
 
     with tempfile.TemporaryDirectory() as folder:
         asyncio.run(watched(Path(folder)))
@@ -117,7 +117,7 @@ def run(story):
 
 
 def test_what_queues_up_during_a_write_becomes_one_group():
-    async def story(folder):
+    async def scenario(folder):
         log = Log(folder)
         for token in range(1, 51):
             log.writer.submit(token, batch(token))
@@ -126,7 +126,7 @@ def test_what_queues_up_during_a_write_becomes_one_group():
         assert len(log.groups) == 2
         assert log.recover().entries == [entry(i) for i in range(1, 51)]
 
-    run(story)
+    run(scenario)
 
 
 SIZES = st.one_of(st.integers(20, 3000), st.integers(LOOP_BYTES - 200, LOOP_BYTES + 200))
@@ -136,7 +136,7 @@ SIZES = st.one_of(st.integers(20, 3000), st.integers(LOOP_BYTES - 200, LOOP_BYTE
 def test_the_log_has_all_entries_in_order_whoever_wrote_them(steps):
     """Small groups go through the ring, large ones and new segments through the thread."""
 
-    async def story(folder):
+    async def scenario(folder):
         log = Log(folder)
         released = 0
         for token, (size, wait, release) in enumerate(steps, start=1):
@@ -156,11 +156,11 @@ def test_the_log_has_all_entries_in_order_whoever_wrote_them(steps):
         expected = [entry(i, size) for i, (size, _, _) in enumerate(steps, start=1)]
         assert recovered.entries == expected[first - 1 :]
 
-    run(story)
+    run(scenario)
 
 
 def test_old_segments_go_between_two_groups():
-    async def story(folder):
+    async def scenario(folder):
         log = Log(folder)
         await log.write(*range(1, 11), size=1500)
         assert len(segments(folder)) > 2
@@ -171,13 +171,13 @@ def test_old_segments_go_between_two_groups():
         assert 0 < recovered.snapshot.index <= 9
         assert recovered.entries[-1] == entry(11)
 
-    run(story)
+    run(scenario)
 
 
 def test_old_segments_stay_once_the_log_is_closed():
     """The last commit of a member that stops may make some superfluous."""
 
-    async def story(folder):
+    async def scenario(folder):
         log = Log(folder)
         await log.write(*range(1, 11), size=1500)
         await log.close()
@@ -186,14 +186,14 @@ def test_old_segments_stay_once_the_log_is_closed():
         assert segments(folder) == before
         assert not log.errors
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize("size", [30, LOOP_BYTES + 1], ids=["by the ring", "by the thread"])
 def test_after_an_error_nothing_is_reported_any_more(size):
     """Scenario 32: never acknowledged, never retried."""
 
-    async def story(folder):
+    async def scenario(folder):
         log = Log(folder, segment_bytes=1 << 20)
         await log.write(1)
         with replaced_descriptor(segments(folder)[-1].name, "/dev/full"):
@@ -208,26 +208,26 @@ def test_after_an_error_nothing_is_reported_any_more(size):
         assert log.done == [1]
         assert log.recover().entries == [entry(1)]
 
-    run(story)
+    run(scenario)
 
 
 def test_a_large_group_needs_no_new_thread(monkeypatch):
     """The system may not allow any more: containers have a limit."""
 
-    async def story(folder):
+    async def scenario(folder):
         log = Log(folder)
         monkeypatch.setattr(threading.Thread, "start", lambda _: pytest.fail("a new thread"))
         await log.write(1, size=LOOP_BYTES + 1)
         await log.close()
         assert log.recover().entries == [entry(1, LOOP_BYTES + 1)]
 
-    run(story)
+    run(scenario)
 
 
 def test_a_thread_writes_if_the_kernel_refuses(caplog):
     """As it does while syncs are made to fail or to take longer: see `jepsen.strace`."""
 
-    async def story(folder):
+    async def scenario(folder):
         log = Log(folder)
         await log.write(1)
         working = os.dup(log.ring.fileno())
@@ -247,11 +247,11 @@ def test_a_thread_writes_if_the_kernel_refuses(caplog):
         assert log.errors == []
         assert log.recover().entries == [entry(i) for i in range(1, 20)]
 
-    run(story)
+    run(scenario)
 
 
 def test_a_group_ends_at_its_limit_or_at_a_release():
-    async def story(folder):
+    async def scenario(folder):
         for number, work in enumerate(product(WORK, repeat=3)):
             log = Log(folder / str(number), group_bytes=100, metrics=None)
             log.writer.submit(1, batch(1))
@@ -261,11 +261,11 @@ def test_a_group_ends_at_its_limit_or_at_a_release():
             assert len(log.jobs) == work.count(None)
             assert log.recover().entries == [entry(1), *entries]
 
-    run(story)
+    run(scenario)
 
 
 def test_an_idle_writer_releases_at_once_and_reports_only_a_failure():
-    async def story(folder):
+    async def scenario(folder):
         log = Log(folder)
         await log.write(1, 2, size=3000)
         log.writer.release(1)
@@ -275,11 +275,11 @@ def test_an_idle_writer_releases_at_once_and_reports_only_a_failure():
         assert (log.done, len(log.groups)) == ([1, 2], 2)
         assert [type(error) for error in log.errors] == [ValueError]
 
-    run(story)
+    run(scenario)
 
 
 def test_a_batch_that_cannot_follow_ends_the_writer():
-    async def story(folder):
+    async def scenario(folder):
         log = Log(folder)
         log.writer.submit(1, batch(2))
         log.writer.submit(2, batch(1))
@@ -287,12 +287,12 @@ def test_a_batch_that_cannot_follow_ends_the_writer():
         assert [type(error) for error in log.errors] == [ValueError]
         assert log.done == log.recover().entries == []
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize("size", [0, LOOP_BYTES // 2 - 1000, LOOP_BYTES, LOOP_BYTES + 1])
 def test_the_ring_takes_every_group_up_to_the_limit_of_the_loop(size):
-    async def story(folder):
+    async def scenario(folder):
         log, entries = Log(folder, segment_bytes=1 << 20), [(1, 0, bytes(size))]
         log.writer.submit(1, Batch(None, 1, entries))
         assert (log.ring.busy, len(log.jobs)) == ((True, 0) if size <= LOOP_BYTES else (False, 1))
@@ -300,11 +300,11 @@ def test_the_ring_takes_every_group_up_to_the_limit_of_the_loop(size):
         await log.close()
         assert (log.done, log.recover().entries) == ([1], entries)
 
-    run(story)
+    run(scenario)
 
 
 def test_the_next_write_starts_before_the_last_is_reported():
-    async def story(folder):
+    async def scenario(folder):
         writing = []
         log = Log(folder, metrics=lambda *_: writing.append(log.ring.busy))
         log.writer.submit(1, batch(1))
@@ -312,24 +312,24 @@ def test_the_next_write_starts_before_the_last_is_reported():
         await log.close()
         assert writing == [True, False]
 
-    run(story)
+    run(scenario)
 
 
 def test_metrics_give_the_size_and_the_times_of_preparing_and_of_writing(monkeypatch):
     monkeypatch.setattr(ring_writer, "perf_counter", iter([100, 102, 107]).__next__)
 
-    async def story(folder):
+    async def scenario(folder):
         log = Log(folder)
         await log.write(1)
         await log.close()
         start, end = frames(segments(folder)[0].read_bytes())[-1]
         assert log.groups == [(end - start, 2, 5)]
 
-    run(story)
+    run(scenario)
 
 
 def test_a_wakeup_without_a_result_reports_nothing(monkeypatch):
-    async def story(folder):
+    async def scenario(folder):
         log = Log(folder)
         log.writer.submit(1, batch(1))
         log.ring.wait()
@@ -341,11 +341,11 @@ def test_a_wakeup_without_a_result_reports_nothing(monkeypatch):
         await log.close()
         assert log.done == [1]
 
-    run(story)
+    run(scenario)
 
 
 def test_a_closed_writer_leaves_no_thread_reader_or_ring():
-    async def story(folder):
+    async def scenario(folder):
         others = set(threading.enumerate())
         log = Log(folder)
         await log.close()
@@ -354,13 +354,13 @@ def test_a_closed_writer_leaves_no_thread_reader_or_ring():
         with pytest.raises(OSError, match="Bad file descriptor"):
             os.fstat(log.ring.fileno())
 
-    run(story)
+    run(scenario)
 
 
 def test_batches_that_would_overflow_the_ring_wait_for_later_groups():
     """Hard states have no entries, so the bytes of entries do not limit their group."""
 
-    async def story(folder):
+    async def scenario(folder):
         log, last = Log(folder, segment_bytes=4 << 20), CAPACITY // 20
         for token in range(1, last + 1):
             log.writer.submit(token, Batch(HardState(token, 0, 0)))
@@ -369,18 +369,18 @@ def test_batches_that_would_overflow_the_ring_wait_for_later_groups():
         assert log.done == [*range(1, last, GROUP_BATCHES), last]
         assert log.recover().hard_state.term == last
 
-    run(story)
+    run(scenario)
 
 
 def test_the_thread_writes_a_batch_whose_frame_exceeds_the_ring():
-    async def story(folder):
+    async def scenario(folder):
         log, entries = Log(folder, segment_bytes=4 << 20), [(1, 0, b"")] * (CAPACITY // 4)
         log.writer.submit(1, Batch(None, 1, entries))
         await log.close()
         assert (log.errors, log.done, len(log.jobs)) == ([], [1], 1)
         assert log.recover().entries == entries
 
-    run(story)
+    run(scenario)
 
 
 @contextmanager
@@ -395,7 +395,7 @@ def cancelled_write(log, token, monkeypatch):
 
 
 def test_the_thread_takes_over_in_order_once_no_worker_can_start(monkeypatch, caplog):
-    async def story(folder):
+    async def scenario(folder):
         log = Log(folder)
         await log.write(1)
         with cancelled_write(log, 2, monkeypatch):
@@ -405,11 +405,11 @@ def test_the_thread_takes_over_in_order_once_no_worker_can_start(monkeypatch, ca
         assert caplog.text.count("cannot start a worker") == 1
         assert log.recover().entries == [entry(1), entry(2), entry(3)]
 
-    run(story)
+    run(scenario)
 
 
 def test_a_disk_error_after_a_cancelled_write_is_reported(monkeypatch):
-    async def story(folder):
+    async def scenario(folder):
         log, name = Log(folder), segments(folder)[-1].name
         with cancelled_write(log, 1, monkeypatch), replaced_descriptor(name, "/dev/full"):
             await log.until(lambda: log.errors)
@@ -417,4 +417,4 @@ def test_a_disk_error_after_a_cancelled_write_is_reported(monkeypatch):
         assert "No space left on device" in str(*log.errors)
         assert log.done == []
 
-    run(story)
+    run(scenario)

@@ -1,4 +1,5 @@
-"""What the tests with apiserver's requests share: running a story, filling a resource, refusals."""
+"""What the tests with apiserver's requests share: running a scenario, filling a resource,
+refusals."""
 
 from __future__ import annotations
 
@@ -13,7 +14,7 @@ import pytest
 from tests.kube.client import Resource
 
 T = TypeVar("T")
-STORY_SECONDS = 120.0
+SCENARIO_SECONDS = 120.0
 
 COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 FUTURE_REVISION = "etcdserver: mvcc: required revision is a future revision"
@@ -21,13 +22,16 @@ LEASE_NOT_FOUND = "etcdserver: requested lease not found"
 TOO_LARGE = "etcdserver: request is too large"
 
 
-def tell(endpoints: Sequence[str], resource: str, story: Callable[[Resource], Awaitable[T]]) -> T:
-    """Run `story` with a connected client of `resource`; AssertionError when it takes for ever."""
+def tell(
+    endpoints: Sequence[str], resource: str, scenario: Callable[[Resource], Awaitable[T]]
+) -> T:
+    """Run `scenario` with a connected client of `resource`; AssertionError when it takes for
+    ever."""
 
     async def told() -> T:
-        async with asyncio.timeout(STORY_SECONDS), Resource(endpoints, resource) as client:
+        async with asyncio.timeout(SCENARIO_SECONDS), Resource(endpoints, resource) as client:
             await client.connected()
-            return await story(client)
+            return await scenario(client)
 
     return asyncio.run(told())
 

@@ -1,4 +1,4 @@
-"""Changes of users, and logins, in a `Story`."""
+"""Changes of users, and logins, in a `Scenario`."""
 
 from __future__ import annotations
 
@@ -10,28 +10,28 @@ from kvstore.server.apply.users import encode_login, encode_operation
 from kvstore.server.formats import USERS_LEVEL
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
-from tests.harness.story import Story
+from tests.harness.scenario import Scenario
 
 KEY = b"key"
 
 
-def change(story: Story, rpc: str, **fields: Any) -> None:
+def change(scenario: Scenario, rpc: str, **fields: Any) -> None:
     """Carry out a change of users through the leader."""
     body = encode_operation(rpc, find_rpc(f"Auth/{rpc}").request(**fields))
-    assert isinstance(carry_out(story, body), bytes)
+    assert isinstance(carry_out(scenario, body), bytes)
 
 
-def carry_out(story: Story, body: bytes) -> Result:
+def carry_out(scenario: Scenario, body: bytes) -> Result:
     answers: list[Result] = []
-    story.until(lambda: any(n.up and n.cluster.level >= USERS_LEVEL for n in story.nodes))
-    leader = next(n for n in story.nodes if n.up and n.member.is_leader)
+    scenario.until(lambda: any(n.up and n.cluster.level >= USERS_LEVEL for n in scenario.nodes))
+    leader = next(n for n in scenario.nodes if n.up and n.member.is_leader)
     leader.enter(lambda: leader.propose(Kind.AUTH, body, answers.append))
-    story.until(lambda: bool(answers))
+    scenario.until(lambda: bool(answers))
     return answers[0]
 
 
-def log_in(story: Story, user: str) -> str:
-    revision = story.leader.member.applier.users.store.revision
-    answer = carry_out(story, encode_login(user, revision, "l" * 16))
+def log_in(scenario: Scenario, user: str) -> str:
+    revision = scenario.leader.member.applier.users.store.revision
+    answer = carry_out(scenario, encode_login(user, revision, "l" * 16))
     assert isinstance(answer, bytes)
     return rpc_pb2.AuthenticateResponse.FromString(answer).token

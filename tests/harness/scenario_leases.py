@@ -1,4 +1,4 @@
-"""Grants, renewals and revocations of leases in a `Story`."""
+"""Grants, renewals and revocations of leases in a `Scenario`."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ from kvstore.testing.world.node import (
     Node,
 )
 from kvstore.testing.world.rpc import Exchange
-from tests.harness.story import Story
+from tests.harness.scenario import Scenario
 
 LONG_S = 600
 
 
-def grant(story: Story, lease_id: int, ttl: int = LONG_S) -> None:
+def grant(scenario: Scenario, lease_id: int, ttl: int = LONG_S) -> None:
     answers: list[Result] = []
     body = rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=ttl).SerializeToString()
-    story.leader.member.propose(Kind.LEASE_GRANT, body, answers.append)
-    story.until(lambda: bool(answers))
+    scenario.leader.member.propose(Kind.LEASE_GRANT, body, answers.append)
+    scenario.until(lambda: bool(answers))
     assert isinstance(answers[0], bytes)
 
 
-def revoke(story: Story, lease_id: int) -> None:
+def revoke(scenario: Scenario, lease_id: int) -> None:
     """Propose the revocation of a lease; what follows in the log comes after it."""
     body = rpc_pb2.LeaseRevokeRequest(ID=lease_id).SerializeToString()
-    story.leader.member.propose(Kind.LEASE_REVOKE, body, lambda result: None)
+    scenario.leader.member.propose(Kind.LEASE_REVOKE, body, lambda result: None)
 
 
 def renew(node: Node, lease_id: int) -> list[int | Status]:
@@ -52,11 +52,11 @@ PATH = "/etcdserverpb.Lease/LeaseKeepAlive"
 class KeepAlive:
     """One stream, as its client sees it."""
 
-    def __init__(self, story: Story, node: Node) -> None:
+    def __init__(self, scenario: Scenario, node: Node) -> None:
         self.answers: list[tuple[int, int]] = []
         """(lease id, TTL), as they come."""
         self.ends: list[Status] = []
-        loop = story.simulation.loop
+        loop = scenario.simulation.loop
         self.exchange = Exchange(
             loop, node, PATH, "client", on_message=self._answered, on_end=self.ends.append
         )
@@ -74,12 +74,12 @@ class KeepAlive:
             self.exchange.send(request.SerializeToString(), last=True)
 
 
-def grant_many(story: Story, count: int, ttl: int) -> range:
+def grant_many(scenario: Scenario, count: int, ttl: int) -> range:
     """Grant leases in one go; their ids."""
     answers: list[object] = []
     ids = range(1, count + 1)
     for lease in ids:
         body = rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl).SerializeToString()
-        story.leader.member.propose(Kind.LEASE_GRANT, body, answers.append)
-    story.until(lambda: len(answers) == count)
+        scenario.leader.member.propose(Kind.LEASE_GRANT, body, answers.append)
+    scenario.until(lambda: len(answers) == count)
     return ids

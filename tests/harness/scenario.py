@@ -17,11 +17,11 @@ from kvstore.server.node.request import Kind
 from kvstore.testing.world.node import Node
 from kvstore.testing.world.surroundings import Surroundings
 
-STORIES: list[Story] = []
+SCENARIOS: list[Scenario] = []
 """Those that the running test began."""
 
 
-class Story:
+class Scenario:
     """Members with a leader, no clients, no faults but those that the test makes."""
 
     def __init__(
@@ -35,7 +35,7 @@ class Story:
         plan = Plan(seed, members=members, files=files, pre_vote=True, plain=True, identities=True)
         self.simulation = Simulation(plan, around)
         self.nodes = self.simulation.nodes
-        STORIES.append(self)
+        SCENARIOS.append(self)
         for node in self.nodes:
             node.start()
         self.until(lambda: all(node.published and node.cluster.version for node in self.nodes))
@@ -77,8 +77,9 @@ class Story:
 
 
 @pytest.fixture(autouse=True)
-def ended_stories() -> Iterator[None]:
-    """End the coroutines of a story's members with its test. A folder's conftest imports this."""
+def ended_scenarios() -> Iterator[None]:
+    """End the coroutines of a scenario's members with its test. A folder's conftest imports
+    this."""
     yield
-    while STORIES:
-        STORIES.pop().simulation.close()
+    while SCENARIOS:
+        SCENARIOS.pop().simulation.close()
