@@ -23,6 +23,7 @@ from jepsen.programs.plan import Plan
 from jepsen.programs.run import Run
 from jepsen.programs.sweep.phases import sweep
 from jepsen.programs.work import Goal, Work
+from kvstore.testing.access.security import ROOT
 from kvstore.testing.kube.programs import APISERVER, ControlPlaneError, require
 
 EARLY_S: Final = 2.0
