@@ -76,6 +76,16 @@ MOVED = {
     "kvstore.monitor": "kvstore.dashboard.monitor",
     "kvstore.server.apply.guarded": "kvstore.server.apply.simple",  # as `from … import` asks
     "kvstore.sim": "kvstore.testing.world",
+    "kvstore.dashboard.guard": "kvstore.dashboard.authorization",
+    "kvstore.server.auth.guard": "kvstore.server.auth.authorization",
+    "kvstore.server.front.turn": "kvstore.server.front.coalescing",
+    "kvstore.server.front.wire": "kvstore.server.front.protocols",
+    "kvstore.server.http2.calm": "kvstore.server.http2.rate_limit",
+    "kvstore.server.http2.unfinished": "kvstore.server.http2.upload_memory",
+    "kvstore.server.lease.wire": "kvstore.server.lease.encoding",
+    "kvstore.server.rpc.places": "kvstore.server.rpc.waiters",
+    "kvstore.server.watch.behind": "kvstore.server.watch.unsynced",
+    "kvstore.server.watch.wire": "kvstore.server.watch.encoding",
     "kvstore.transfer": "kvstore.cli.export",
     "kvstore.ui": "kvstore.dashboard",
 }

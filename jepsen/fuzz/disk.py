@@ -21,7 +21,7 @@ from kvstore.server.bbolt.errors import BoltDamaged
 from kvstore.server.bbolt.layout import META_BYTES, MIN_PAGE_BYTES, PAGE, fnv1a
 from kvstore.server.bbolt.reader import Database
 from kvstore.server.bbolt.writer import BoltWriter
-from kvstore.server.lease.wire import encode_id
+from kvstore.server.lease.encoding import encode_id
 from kvstore.server.mvcc.keyvalue import encode_key_value, mod_revision_field
 from kvstore.server.snapshot import schema
 from kvstore.server.snapshot.errors import SnapshotError

@@ -29,12 +29,12 @@ from kvstore.server.auth.records import (
     encode_role,
     encode_user,
 )
-from kvstore.server.auth.tokens import Identity, SimpleTokens, may_come
+from kvstore.server.auth.tokens import Identity, SimpleTokens, is_from_unapplied_entry
 from kvstore.server.config.config import ConfigError
 from kvstore.server.flags.config_file import read_config_file
 from kvstore.server.flags.table import FLAGS
 from kvstore.server.flags.values import parse_value
-from kvstore.tls.verify import Refused, identify, is_for, names_to_look_up, read_revoked
+from kvstore.tls.verify import Refused, identify, is_valid_for, names_to_look_up, read_revoked
 
 _SECRET: Final = b"a secret of thirty-two bytes ..."
 _METHOD: Final = "HS256"
@@ -64,7 +64,7 @@ def _record_seeds() -> list[bytes]:
 def _tokens(data: bytes) -> None:
     """Ask for the owner of a token that is made up."""
     token = data.decode("latin-1")
-    may_come(token, 5)
+    is_from_unapplied_entry(token, 5)
     for tokens in (SimpleTokens(), JwtTokens(_METHOD, private=_SECRET, public=b"")):
         with suppress(EtcdError):
             tokens.identify(token, 1, 0.0)
@@ -84,7 +84,7 @@ def _claims(data: bytes) -> None:
 def _certificate(data: bytes) -> None:
     """Read a client's certificate, and compare its names with an address."""
     identity = identify(data)
-    is_for(identity, "a.example")
+    is_valid_for(identity, "a.example")
     names_to_look_up(identity, "10.0.0.1")
 
 

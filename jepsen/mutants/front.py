@@ -6,8 +6,8 @@ from dataclasses import replace
 from typing import Any, Final
 
 from jepsen.mutants.registry import Patches, Sim, mutant
-from kvstore.server.front.turn import Turn
-from kvstore.server.front.wire import Http2Wire
+from kvstore.server.front.coalescing import WriteCoalescer
+from kvstore.server.front.protocols import Http2Protocol
 from kvstore.server.http2.connection import Connection
 from kvstore.server.http2.sending import Sender, Stream
 from kvstore.testing.world.surroundings import Surroundings
@@ -45,10 +45,10 @@ def more_room_not_noticed(patch: Patches) -> None:
 @mutant("a frame of a client may come in pieces", "RFC 9113, 4.1", RULES, *STANDSTILL,
         hunt=BY_HTTP2)  # fmt: skip
 def pieces_of_requests_are_dropped(patch: Patches) -> None:
-    @patch.around(Http2Wire, "_handle")
-    def handle(original: Any, self: Http2Wire) -> None:
+    @patch.around(Http2Protocol, "_handle")
+    def handle(original: Any, self: Http2Protocol) -> None:
         original(self)
-        self._rest = b""
+        self._unparsed = b""
 
 
 @mutant("what a stopping member has taken is not called refused", "RFC 9113, 6.8",
@@ -63,7 +63,7 @@ def last_request_disowned(patch: Patches) -> None:
 
 @mutant("answers of one turn leave on all connections", "GEN-21", *STANDSTILL, hunt=BY_HTTP2)
 def only_the_first_connection_is_flushed(patch: Patches) -> None:
-    @patch.around(Turn, "flush")
-    def flush(original: Any, self: Turn) -> None:
-        del self._touched[1:]
+    @patch.around(WriteCoalescer, "flush")
+    def flush(original: Any, self: WriteCoalescer) -> None:
+        del self._unflushed[1:]
         original(self)

@@ -198,7 +198,7 @@ def unreachable_learner_promoted(patch: Patches) -> None:
 
 @mutant("a promoted learner has room", "joining", FIT, hunt=during("small-quota"))
 def full_learner_promoted(patch: Patches) -> None:
-    @patch.instead(PromotionChecks, "_answer_has_room")
+    @patch.instead(PromotionChecks, "_serve_fits_quota")
     async def answer(self: PromotionChecks, payload: bytes) -> bytes:
         return b""
 

@@ -9,8 +9,8 @@ from kvstore.api.errors import NOT_PRIMARY_LESSOR, EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply import applier
 from kvstore.server.apply.applier import Applier
+from kvstore.server.lease import encoding
 from kvstore.server.lease import lessor as lessor_module
-from kvstore.server.lease import wire
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.mvcc.store import Store
 from kvstore.server.node.lease_keeper import LeaseKeeper
@@ -193,7 +193,7 @@ def lost_revocations_not_repeated(patch: Patches) -> None:
 
 @mutant("leases survive a restart", "LSE-23", *STATES, "no key of an unknown lease")
 def leases_of_a_restart_have_no_ttl(patch: Patches) -> None:
-    @patch.around(wire, "decode_lease")
+    @patch.around(encoding, "decode_lease")
     def decode(original: Any, key: bytes, value: bytes) -> Any:
         lease_id, _, remaining, grant = original(key, value)
         return lease_id, 2, remaining, grant

@@ -13,9 +13,9 @@ from kvstore.server.mvcc.compaction import (
     CompactionPass,
     save_meta,
 )
-from kvstore.server.mvcc.fields import Written
+from kvstore.server.mvcc.fields import WriteCache
 from kvstore.server.mvcc.index import KeyIndex, KeyRecord
-from kvstore.server.mvcc.keyvalue import TOMBSTONE_MARK, revision_key
+from kvstore.server.mvcc.keyvalue import TOMBSTONE_SUFFIX, revision_key
 from kvstore.server.mvcc.store import Store, WriteTxn
 from kvstore.server.node.member import Member
 
@@ -172,7 +172,7 @@ def compaction_removes_tombstones_first(patch: Patches) -> None:
         if whole:
             main = record.revisions[-1] >> 1
             stored = revision_key(main, record.sub(-1))
-            self._backend.delete("revisions", stored + TOMBSTONE_MARK)
+            self._backend.delete("revisions", stored + TOMBSTONE_SUFFIX)
         original(self, key, record, count)
 
 
@@ -204,8 +204,8 @@ def transaction_commits_after_each_write(patch: Patches) -> None:
 
 @mutant("a range has the values written last", "RNG-01", *ANSWERS)
 def update_misses_the_values_in_memory(patch: Patches) -> None:
-    @patch.around(Written, "add_many")
-    def add(original: Any, self: Written, keys: Any, values: Any) -> None:
+    @patch.around(WriteCache, "add_many")
+    def add(original: Any, self: WriteCache, keys: Any, values: Any) -> None:
         new = [pair for pair in zip(keys, values, strict=True) if pair[0] not in self._young]
         if new:
             original(self, *zip(*new, strict=True))

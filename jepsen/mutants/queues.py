@@ -11,8 +11,8 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.mvcc.store import Store
 from kvstore.server.rpc import queue
 from kvstore.server.rpc.election import ElectionService
-from kvstore.server.rpc.places import Place, Places
 from kvstore.server.rpc.queue import WaitQueues
+from kvstore.server.rpc.waiters import Waiter, Waiters
 
 CONTENDED = Sim(clients=0, transactors=0, watchers=0, contenders=4, chaos_s=10.0)
 LAGGING = replace(CONTENDED, contenders=2, faults=("hold", "pause", "slow_disk", "bad_network"))
@@ -24,16 +24,16 @@ FRESH = "a reported holder is current"
 
 def _skip_the_read_without_a_wait(patch: Patches) -> None:
     """Take "nobody was ahead at the first look" for "the key was first when it was written"."""
-    waited: set[Place] = set()
+    waited: set[Waiter] = set()
 
-    @patch.around(WaitQueues, "_change")
-    async def change(original: Any, self: WaitQueues, place: Place, older: bytes) -> None:
-        waited.add(place)
-        await original(self, place, older)
+    @patch.around(WaitQueues, "_wait_for_deletion")
+    async def change(original: Any, self: WaitQueues, waiter: Waiter, older: bytes) -> None:
+        waited.add(waiter)
+        await original(self, waiter, older)
 
     @patch.around(WaitQueues, "_grant")
-    async def grant(original: Any, self: WaitQueues, place: Place) -> Any:
-        return await original(self, place) if place in waited else place.header
+    async def grant(original: Any, self: WaitQueues, waiter: Waiter) -> Any:
+        return await original(self, waiter) if waiter in waited else waiter.header
 
 
 @mutant("a linearizable read confirms every grant", "CON-05, CON-06", ONE_HOLDER, hunt=LAGGING)
@@ -54,10 +54,10 @@ def real_lock_is_granted_at_the_first_look(patch: Patches) -> None:
 
 @mutant("a waiter whose lease has ended is not granted", "CON-05", LOST_PLACE, hunt=CONTENDED)
 def waiter_does_not_look_at_its_own_key(patch: Patches) -> None:
-    patch.set(Places, "holds", lambda self, place: True)
+    patch.set(Waiters, "holds", lambda self, waiter: True)
 
-    @patch.instead(Places, "confirm")
-    async def confirm(self: Places, place: Place) -> bool:
+    @patch.instead(Waiters, "confirm")
+    async def confirm(self: Waiters, waiter: Waiter) -> bool:
         return True
 
 
@@ -76,7 +76,7 @@ def waiter_waits_only_for_its_predecessor(patch: Patches) -> None:
 def leader_of_an_election_is_read_locally(patch: Patches) -> None:
     @patch.around(ElectionService, "leader")
     async def leader(original: Any, self: ElectionService, call: Any, request: Any) -> Any:
-        key, store = await self._first(call, request.name), self._core.store
+        key, store = await self._leader_key(call, request.name), self._core.store
         if key is None:
             return await original(self, call, request)
         return self._response(store.revision, store.get(key) or b"")
@@ -84,7 +84,7 @@ def leader_of_an_election_is_read_locally(patch: Patches) -> None:
 
 @mutant("only a leader proclaims", "CON-11", FRESH, ONE_HOLDER, hunt=CONTENDED)
 def former_leader_proclaims(patch: Patches) -> None:
-    @patch.instead(ElectionService, "_while_seated")
+    @patch.instead(ElectionService, "_if_still_leader")
     async def unguarded(self: ElectionService, call: Any, leader: Any, op: Any) -> Any:
         return await self._queues.txn(call, rpc_pb2.TxnRequest(success=[op]))
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from jepsen.mutants.registry import Patches, Sim, mutant
-from kvstore.server.auth import checks, guard
+from kvstore.server.auth import authorization, checks
 from kvstore.server.auth.tokens import SimpleTokens
 from kvstore.server.node import as_user
 from kvstore.server.rpc.callers import Callers
@@ -101,4 +101,4 @@ def tokens_survive_a_new_password(patch: Patches) -> None:
 @mutant("a request from before the last change of users is refused", "AUT-16", WRITES,
         hunt=LAGGING)  # fmt: skip
 def old_revision_is_accepted(patch: Patches) -> None:
-    patch.set(guard, "_outdated", lambda grants: grants)
+    patch.set(authorization, "_outdated", lambda grants: grants)

@@ -15,7 +15,7 @@ from jepsen.sim.checks import Checks
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.applier import Answer
 from kvstore.server.apply.operations import Pieces
-from kvstore.server.lease import wire
+from kvstore.server.lease import encoding
 from kvstore.server.mvcc.steps import Steps
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind, encode
@@ -79,7 +79,7 @@ def _is_revoked(leader: Node, lease: int) -> bool:
     if not leader.lessor.exists(lease):
         return True
     log = leader.member.raft.log
-    expiry = encode(Kind.LEASE_EXPIRE, wire.encode_expiry(lease, leader.lessor.grant_of(lease)))
+    expiry = encode(Kind.LEASE_EXPIRE, encoding.encode_expiry(lease, leader.lessor.grant_of(lease)))
     unapplied = log.slice(log.applied_index + 1, log.last_index + 1, sys.maxsize)
     return any(data == expiry for _, _, data in unapplied)
 

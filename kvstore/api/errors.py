@@ -70,7 +70,7 @@ TOO_MANY_OPS = _etcd(_INVALID, "too many operations in txn request")
 TOO_MANY_KEYS = _etcd(
     _INVALID, "too many keys in the ranges of a txn request; narrow them or raise --max-txn-keys"
 )
-ANSWER_TOO_LARGE = _etcd(
+RESPONSE_TOO_LARGE = _etcd(
     Code.RESOURCE_EXHAUSTED, "the answer is too large; writes of the request were carried out"
 )
 UNREADABLE_ENTRY = _etcd(_INVALID, "the request in the log cannot be read")

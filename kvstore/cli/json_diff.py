@@ -10,9 +10,9 @@ from kvstore.text.field_diff import (
     ABSENT,
     Verbatim,
     field_changes,
+    json_text,
     path_text,
     same_container,
-    written,
 )
 from kvstore.text.line_diff import Line, replaced_line, shortened
 
@@ -48,8 +48,8 @@ def _lines(before: Any, after: Any) -> Iterator[Line]:
     for steps, old, new in field_changes(before, after):
         path = path_text(steps)
         if new is ABSENT:
-            yield Line("-", shortened(f"{path}: {written(old)}"))
+            yield Line("-", shortened(f"{path}: {json_text(old)}"))
         elif old is ABSENT:
-            yield Line("+", shortened(f"{path}: {written(new)}"))
+            yield Line("+", shortened(f"{path}: {json_text(new)}"))
         else:
-            yield from replaced_line(written(old), written(new), label=f"{shortened(path)}: ")
+            yield from replaced_line(json_text(old), json_text(new), label=f"{shortened(path)}: ")

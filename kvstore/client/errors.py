@@ -232,7 +232,7 @@ def may_have_applied(error: grpc.RpcError) -> bool:
     """Return whether a write that failed in this way can have taken effect."""
     details = str(error.details())
     if error.code() in _SHARED_CODES:
-        return details == etcd.ANSWER_TOO_LARGE.message or not details.startswith(_REFUSALS)
+        return details == etcd.RESPONSE_TOO_LARGE.message or not details.startswith(_REFUSALS)
     return is_transient(error) and details not in NOT_PROPOSED and not never_sent(error)
 
 

@@ -16,7 +16,7 @@ from aiohttp.typedefs import Handler
 
 from kvstore import client
 from kvstore.client.settings import Settings
-from kvstore.dashboard import edits, events, guard, history, keys, objects
+from kvstore.dashboard import authorization, edits, events, history, keys, objects
 from kvstore.dashboard.arguments import Arguments, Json, Refused, text
 from kvstore.dashboard.diff import diff
 from kvstore.dashboard.faults import Experiments, Faults
@@ -24,7 +24,7 @@ from kvstore.dashboard.leases import Leases
 from kvstore.dashboard.monitor.cluster import ClusterMonitor
 from kvstore.dashboard.monitor.commands import exports, on_key
 from kvstore.dashboard.monitor.diagnosis import FREE_SPACE
-from kvstore.dashboard.monitor.remedies import LOOK_AGAIN, WAIT_LONGER
+from kvstore.dashboard.monitor.remedies import CHECK_AGAIN, WAIT_LONGER
 from kvstore.dashboard.monitor.silence import reason_of
 from kvstore.dashboard.monitor.state import Problem
 from kvstore.dashboard.monitor.usage import measure
@@ -129,16 +129,16 @@ class Dashboard:
     def _advise(self, problem: Problem) -> Problem:
         """Flags that would help ``kvstore status`` must be given to this program instead."""
         if problem.kind == "login" or problem.command == WAIT_LONGER:
-            return replace(problem, command=problem.command.replace(LOOK_AGAIN, "kvstore ui"))
+            return replace(problem, command=problem.command.replace(CHECK_AGAIN, "kvstore ui"))
         return problem
 
     async def _page(self, request: web.Request) -> web.Response:
-        admitted = guard.matches(request.query.get("token", ""), self._token)
+        admitted = authorization.matches(request.query.get("token", ""), self._token)
         page = (STATIC / ("index.html" if admitted else "locked.html")).read_text("utf-8")
         return web.Response(text=page, content_type="text/html", status=200 if admitted else 401)
 
     async def _arguments(self, request: web.Request) -> Arguments:
-        guard.check_token(request, self._token)
+        authorization.check_token(request, self._token)
         try:
             return Arguments(json.loads(await request.read() or b"{}"))
         except (ValueError, RecursionError):
@@ -172,7 +172,7 @@ async def _file(path: Path, _: web.Request) -> web.FileResponse:
 
 
 async def _add_headers(_: web.Request, response: web.StreamResponse) -> None:
-    response.headers.update(guard.HEADERS)
+    response.headers.update(authorization.HEADERS)
 
 
 def _refusal(error: client.ClientError) -> Refused:
@@ -183,7 +183,7 @@ def _refusal(error: client.ClientError) -> Refused:
 @web.middleware
 async def _checked(request: web.Request, handler: Handler) -> web.StreamResponse:
     try:
-        guard.check_source(request)
+        authorization.check_source(request)
         return await handler(request)
     except client.ClientError as error:
         refused = _refusal(error)

@@ -13,7 +13,9 @@ async def put(store: Store, arguments: Arguments) -> Json:
     """Write a key that is still at `expected` (0: missing). It keeps its lease."""
     key, value = arguments.key(), arguments.data("value", required=True)
     expected = arguments.number("expected", required=True)
-    revision = await _guarded(store, key, expected, Put(key, value, ignore_lease=bool(expected)))
+    revision = await _write_if_unchanged(
+        store, key, expected, Put(key, value, ignore_lease=bool(expected))
+    )
     return {"revision": revision} | await put_command(arguments)
 
 
@@ -27,7 +29,7 @@ async def put_command(arguments: Arguments) -> Json:
 async def delete(store: Store, arguments: Arguments) -> Json:
     """Delete a key that is still at `expected`."""
     key, expected = arguments.key(), arguments.number("expected", required=True)
-    revision = await _guarded(store, key, expected, Delete(key))
+    revision = await _write_if_unchanged(store, key, expected, Delete(key))
     return {"revision": revision} | await delete_command(arguments)
 
 
@@ -36,7 +38,7 @@ async def delete_command(arguments: Arguments) -> Json:
     return {"command": commands.guarded_delete(text(arguments.key()), arguments.number("expected"))}
 
 
-async def _guarded(store: Store, key: bytes, expected: int, change: Put | Delete) -> int:
+async def _write_if_unchanged(store: Store, key: bytes, expected: int, change: Put | Delete) -> int:
     if result := await store.txn(Key(key).mod_revision == expected, then=change):
         return result.revision
     kvs = (await store.get(key)).kvs
@@ -48,10 +50,10 @@ async def _guarded(store: Store, key: bytes, expected: int, change: Put | Delete
 async def count(store: Store, arguments: Arguments) -> Json:
     """Count the keys that `delete_prefix` would delete."""
     prefix = arguments.key("prefix")
-    answer = await store.get(prefix, prefix=True, count_only=True)
+    response = await store.get(prefix, prefix=True, count_only=True)
     return {
-        "count": answer.count,
-        "revision": answer.header.revision,
+        "count": response.count,
+        "revision": response.header.revision,
         "command": commands.on_key("del", text(prefix), "--prefix"),
     }
 

@@ -106,8 +106,10 @@ async def _missing(view: View, keys: list[bytes]) -> list[bytes]:
     missing: list[bytes] = []
     for start in range(0, len(keys), _CONCURRENT_READS):
         batch = keys[start : start + _CONCURRENT_READS]
-        answers = await asyncio.gather(*(view.get(key, count_only=True) for key in batch))
-        missing += (key for key, answer in zip(batch, answers, strict=True) if not answer.count)
+        responses = await asyncio.gather(*(view.get(key, count_only=True) for key in batch))
+        missing += (
+            key for key, response in zip(batch, responses, strict=True) if not response.count
+        )
     return missing
 
 

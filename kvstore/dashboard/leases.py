@@ -68,13 +68,13 @@ class Leases:
     async def _find(self, wanted: str) -> list[int]:
         """Return the ids that contain a text. Without the right to list them, it must be an id."""
         try:
-            answer = await self._store.call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest())
+            response = await self._store.call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest())
         except PermissionDenied:
             if _is_id(wanted) and await self._lease(int(wanted, 16)):
                 return [int(wanted, 16)]
             message = "This user may not list all leases. Enter the whole id of one that exists."
             raise Refused(403, message) from None
-        return sorted(lease.ID for lease in answer.leases if wanted in f"{lease.ID:016x}")
+        return sorted(lease.ID for lease in response.leases if wanted in f"{lease.ID:016x}")
 
     async def _lease(self, id_: int) -> Json:
         """Return a lease, or nothing if it has ended meanwhile."""
@@ -82,23 +82,23 @@ class Leases:
         request = rpc_pb2.LeaseTimeToLiveRequest(ID=id_, keys=not keys)
         async with self._fetching:
             try:
-                answer = await self._store.call("Lease/LeaseTimeToLive", request)
+                response = await self._store.call("Lease/LeaseTimeToLive", request)
             except PermissionDenied:  # for one of its keys
                 request.keys, keys = False, {"count": None, "keys": [], "locks": []}
-                answer = await self._store.call("Lease/LeaseTimeToLive", request)
-        if not answer.grantedTTL:
+                response = await self._store.call("Lease/LeaseTimeToLive", request)
+        if not response.grantedTTL:
             return {}
         if not keys:
             suffix = b"/%x" % id_
-            locks = [key[: -len(suffix)] for key in answer.keys if key.endswith(suffix)]
-            first = [text(key) for key in heapq.nsmallest(KEYS_SHOWN, answer.keys)]
-            keys = {"count": len(answer.keys), "keys": first, "locks": locks[:PAGE]}
-            if len(answer.keys) > MANY_KEYS:
+            locks = [key[: -len(suffix)] for key in response.keys if key.endswith(suffix)]
+            first = [text(key) for key in heapq.nsmallest(KEYS_SHOWN, response.keys)]
+            keys = {"count": len(response.keys), "keys": first, "locks": locks[:PAGE]}
+            if len(response.keys) > MANY_KEYS:
                 self._large[id_] = (monotonic() + MANY_KEYS_S, keys)
         return keys | {
             "id": f"{id_:x}",
-            "ttl": max(answer.TTL, 0),
-            "granted": answer.grantedTTL,
+            "ttl": max(response.TTL, 0),
+            "granted": response.grantedTTL,
             "revoke_command": _lease_command("revoke", f"{id_:x}"),
         }
 
@@ -106,7 +106,7 @@ class Leases:
         prefix = name + b"/"
         order: Json = {"sort_target": "CREATE", "sort_order": "ASCEND", "limit": QUEUE_SHOWN}
         try:
-            answer = await self._store.get(prefix, prefix=True, **order)
+            response = await self._store.get(prefix, prefix=True, **order)
         except PermissionDenied:
             return {"queue": []}
         queue = [
@@ -116,12 +116,12 @@ class Leases:
                 "value": preview(kv.value),
                 "revision": kv.create_revision,
             }
-            for kv in answer.kvs
+            for kv in response.kvs
         ]
         return {
             "name": text(name),
             "queue": queue,
-            "more": answer.count - len(answer.kvs),
+            "more": response.count - len(response.kvs),
             "command": on_key("get", text(prefix), "--prefix", "--sort-by=CREATE"),
         }
 

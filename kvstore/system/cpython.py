@@ -98,12 +98,12 @@ def mutable(kind: type) -> Iterator[None]:
     """Allow assignments to a class in C. Only an assignment changes how attributes are found."""
     count = cast(Any, type).__basicsize__ // ctypes.sizeof(ctypes.c_ulong)
     fields = (ctypes.c_ulong * count).from_address(id(kind))
-    place, before = list(fields).index(kind.__flags__), kind.__flags__ & _IMMUTABLE
-    fields[place] &= ~_IMMUTABLE
+    position, before = list(fields).index(kind.__flags__), kind.__flags__ & _IMMUTABLE
+    fields[position] &= ~_IMMUTABLE
     try:
         yield
     finally:
-        fields[place] |= before
+        fields[position] |= before
 
 
 def attribute_setters(kind: type) -> tuple[Function, Function]:
@@ -138,10 +138,10 @@ def without_handlers(codes: Iterable[types.CodeType]) -> Iterator[None]:
                 words = (ctypes.c_size_t * (type(code).__basicsize__ // _WORD)).from_address(
                     id(code)
                 )
-                place = list(words).index(id(table))
-                changed.append((words, place, table))
-                words[place] = id(_NO_HANDLERS)
+                position = list(words).index(id(table))
+                changed.append((words, position, table))
+                words[position] = id(_NO_HANDLERS)
         yield
     finally:
-        for words, place, table in changed:
-            words[place] = id(table)
+        for words, position, table in changed:
+            words[position] = id(table)

@@ -47,7 +47,7 @@ def field_changes(old: Any, new: Any, path: Path = ()) -> Iterator[FieldChange]:
 
 def _element_changes(old: list[Any], new: list[Any], path: Path) -> Iterator[FieldChange]:
     """Match equal elements first, so that an insertion does not change all that follow it."""
-    for removed, added in changed_blocks([*map(written, old)], [*map(written, new)]):
+    for removed, added in changed_blocks([*map(json_text, old)], [*map(json_text, new)]):
         if len(removed) == len(added):
             for before, after in zip(removed, added, strict=True):
                 yield from field_changes(old[before], new[after], (*path, after))
@@ -62,17 +62,17 @@ def path_text(path: Path) -> str:
 
 
 def _name(name: str) -> str:
-    return name if name.isascii() and name.isidentifier() else written(name)
+    return name if name.isascii() and name.isidentifier() else json_text(name)
 
 
-def written(value: Any) -> str:
+def json_text(value: Any) -> str:
     """Return a value as JSON on one line."""
     if isinstance(value, Verbatim):
         return value.text
     if isinstance(value, list):
-        return f"[{', '.join(map(written, value))}]"
+        return f"[{', '.join(map(json_text, value))}]"
     if isinstance(value, dict):
-        fields = (f"{written(name)}: {written(field)}" for name, field in value.items())
+        fields = (f"{json_text(name)}: {json_text(field)}" for name, field in value.items())
         return f"{{{', '.join(fields)}}}"
     # JSON can escape half of a surrogate pair, which has no UTF-8 form.
     return json.dumps(value, ensure_ascii=False).encode(errors="backslashreplace").decode()

@@ -32,9 +32,9 @@ CLOCK_SKEW: Final = timedelta(hours=1)
 """How long ago a new certificate becomes valid, for machines whose clocks are behind."""
 YEAR: Final = timedelta(days=365)
 
-CALLED: Final = (ExtendedKeyUsageOID.SERVER_AUTH,)
-CALLS: Final = (ExtendedKeyUsageOID.CLIENT_AUTH,)
-BOTH: Final = (*CALLED, *CALLS)
+SERVER_USAGE: Final = (ExtendedKeyUsageOID.SERVER_AUTH,)
+CLIENT_USAGE: Final = (ExtendedKeyUsageOID.CLIENT_AUTH,)
+PEER_USAGE: Final = (*SERVER_USAGE, *CLIENT_USAGE)
 """For members: they dial each other, and etcd's gateway dials its own client port."""
 
 
@@ -98,7 +98,7 @@ class Authority:
         Args:
             common_name: of a client: its user name, with ``--client-cert-auth``. May be empty.
             hosts: names and IP addresses at which the owner is reached.
-            usages: `CALLS`, `CALLED` or `BOTH`.
+            usages: `CLIENT_USAGE`, `SERVER_USAGE` or `PEER_USAGE`.
 
         Raises:
             ValueError: a host is neither a name nor an address.
@@ -137,7 +137,7 @@ def own_certificate(directory: Path, hosts: Sequence[str], years: int) -> tuple[
     if not (certificate.exists() and key_file.exists()):
         key = ec.generate_private_key(ec.SECP256R1())
         name = _name(NameOID.ORGANIZATION_NAME, "etcd")
-        builder = _leaf(_builder(name, name, key, datetime.now(UTC), years), hosts, CALLED)
+        builder = _leaf(_builder(name, name, key, datetime.now(UTC), years), hosts, SERVER_USAGE)
         make_private_directory(directory)
         _pair(builder.sign(key, hashes.SHA256()), key).write(certificate, key_file)
     return certificate, key_file

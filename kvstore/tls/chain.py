@@ -55,9 +55,9 @@ _PSS: Final = "2a864886f70d01010a"
 
 
 def verify_chain(
-    shown: Sequence[Certificate], anchors: Anchors, usage: str, now: datetime
+    presented: Sequence[Certificate], anchors: Anchors, usage: str, now: datetime
 ) -> list[Certificate]:
-    """Return a valid chain from the first certificate of `shown` to an anchor.
+    """Return a valid chain from the first certificate of `presented` to an anchor.
 
     Args:
         usage: `der.CLIENT_AUTH` or `der.SERVER_AUTH`.
@@ -66,11 +66,11 @@ def verify_chain(
         Refused: there is none.
     """
     problem = reasons.UNKNOWN_AUTHORITY
-    for chain in _paths(shown, anchors):
+    for chain in _paths(presented, anchors):
         try:
             # From the anchor down, so that only trusted keys are used.
             if all(_has_signed(*link) for link in pairwise(reversed(chain))):
-                for certificate in shown:
+                for certificate in presented:
                     check_syntax(certificate, sent=True)
                 _check_constraints(tuple(chain), usage)
                 if not all(each.validity[0] <= now <= each.validity[1] for each in chain):
@@ -83,15 +83,15 @@ def verify_chain(
     raise Refused(problem)
 
 
-def _paths(shown: Sequence[Certificate], anchors: Anchors) -> Iterator[list[Certificate]]:
+def _paths(presented: Sequence[Certificate], anchors: Anchors) -> Iterator[list[Certificate]]:
     """Yield the chains that reach an anchor by their names, shortest first."""
-    paths = [[shown[0]]]
+    paths = [[presented[0]]]
     for path in paths:
         last = path[-1]
         if any(anchor.der == last.der for anchor in anchors.get(last.subject, ())):
             yield path
             continue
-        for issuer in issuers_of(last, shown, anchors):
+        for issuer in issuers_of(last, presented, anchors):
             if len(paths) <= MAX_CANDIDATES and not any(_is_same(issuer, each) for each in path):
                 paths.append([*path, issuer])
 
@@ -104,10 +104,10 @@ def _is_same(one: Certificate, other: Certificate) -> bool:
 
 
 def issuers_of(
-    certificate: Certificate, shown: Sequence[Certificate], anchors: Anchors
+    certificate: Certificate, presented: Sequence[Certificate], anchors: Anchors
 ) -> list[Certificate]:
     """Return the distinct certificates that have the name of its issuer."""
-    known = (*anchors.get(certificate.issuer, ()), *shown[1:])
+    known = (*anchors.get(certificate.issuer, ()), *presented[1:])
     return list({each.der: each for each in known if each.subject == certificate.issuer}.values())
 
 

@@ -39,7 +39,7 @@ VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TL
 _DER: Final = 2
 """``_ssl.ENCODING_DER``."""
 
-_Made = TypeVar("_Made")
+_Loaded = TypeVar("_Made")
 _Stamp = tuple[tuple[int, int, int], ...]
 
 log = logging.getLogger("kvstore.tls.contexts")
@@ -77,7 +77,7 @@ class Verifying:
         try:
             super().do_handshake(*args)  # type: ignore[misc]
             if self.context.verify_mode != ssl.CERT_NONE:
-                self.context.trust.check(shown_by(self), self.dialed)
+                self.context.trust.check(peer_chain(self), self.dialed)
         except Refused as error:
             raise NotVerified(str(error)) from None
         except ssl.SSLCertVerificationError as error:
@@ -100,7 +100,7 @@ class _Socket(Verifying, ssl.SSLSocket):
     """A blocking connection to another member."""
 
 
-def shown_by(session: ssl.SSLObject) -> list[bytes]:
+def peer_chain(session: ssl.SSLObject) -> list[bytes]:
     """Return the certificates (DER) that the other end has shown: its own, then its authorities."""
     own = session.getpeercert(binary_form=True)
     if own is None:
@@ -153,7 +153,7 @@ class ServerTls:
         self._settings = settings
         self._alpn = list(alpn)
         files = (settings.cert_file, settings.key_file, settings.trusted_ca_file)
-        self._context = _Latest(files, self._make)
+        self._context = _Reloading(files, self._make)
         self._revoked = _revocations(settings)
         if not settings.peer or settings.max_version == "TLS1.2":
             _warn_of_key_usage(settings)
@@ -162,14 +162,14 @@ class ServerTls:
         """Return the context for the next handshake."""
         return self._context.get()
 
-    def check(self, shown: Sequence[bytes], address: str | None) -> None:
+    def check(self, presented: Sequence[bytes], address: str | None) -> None:
         """Decide about a client after the handshake.
 
         A member's certificate must also be valid for the address it calls from. If that takes a
         look-up, it is left to the caller: see `verify.names_to_look_up`.
 
         Args:
-            shown: the client's certificate, and those of its authorities (`shown_by`).
+            presented: the client's certificate, and those of its authorities (`peer_chain`).
             address: the client's IP address; None to skip the comparison.
 
         Raises:
@@ -177,17 +177,17 @@ class ServerTls:
         """
         settings, revoked = self._settings, self._revoked.get()
         checks_address = settings.peer and not settings.skip_client_san
-        if not shown and settings.asks_clients:  # OpenSSL should have refused it
+        if not presented and settings.asks_clients:  # OpenSSL should have refused it
             raise Refused("tls: client didn't provide a certificate")
-        if not shown:
+        if not presented:
             return
-        identity = identify(shown[0])
+        identity = identify(presented[0])
         check_names(
             identity, common_names=settings.allowed_cns, hostnames=settings.allowed_hostnames
         )
         if checks_address and address is not None:
             names_to_look_up(identity, address)
-        check_revoked(shown, revoked)
+        check_revoked(presented, revoked)
 
     def _make(self) -> ssl.SSLContext:
         settings = self._settings
@@ -198,7 +198,7 @@ class ServerTls:
     def _blank(self) -> Context:
         settings = self._settings
         context = Context(ssl.PROTOCOL_TLS_SERVER)
-        _limit(context, settings)
+        _set_versions_and_ciphers(context, settings)
         _load_pair(context, settings, "cert_file", "key_file")
         context.sslobject_class = Session
         context.sni_callback = _note_name
@@ -213,7 +213,7 @@ class ServerTls:
         return context
 
 
-def _revocations(settings: TlsSettings) -> _Latest[frozenset[int]]:
+def _revocations(settings: TlsSettings) -> _Reloading[frozenset[int]]:
     def read() -> frozenset[int]:
         if not settings.crl_file:
             return frozenset()
@@ -222,7 +222,7 @@ def _revocations(settings: TlsSettings) -> _Latest[frozenset[int]]:
         except (OSError, ValueError) as error:
             raise _unusable(settings, "crl_file", error) from None
 
-    return _Latest((settings.crl_file,), read)
+    return _Reloading((settings.crl_file,), read)
 
 
 class ClientTls:
@@ -236,7 +236,7 @@ class ClientTls:
             self._pair = ("client_cert_file", "client_key_file")
         files = [getattr(settings, field) for field in (*self._pair, "trusted_ca_file")]
         self._revoked = _revocations(settings)
-        self._context = _Latest(files, self._make)
+        self._context = _Reloading(files, self._make)
 
     def context(self) -> ssl.SSLContext:
         """Return the context for the next handshake. It checks the names and the CRL."""
@@ -251,7 +251,7 @@ class ClientTls:
     def _blank(self) -> Context:
         settings = self._settings
         context = Context(ssl.PROTOCOL_TLS_CLIENT)
-        _limit(context, settings)
+        _set_versions_and_ciphers(context, settings)
         context.sslobject_class, context.sslsocket_class = Session, _Socket
         context.check_hostname = False  # these two classes check it
         context.options |= ssl.OP_NO_RENEGOTIATION
@@ -262,30 +262,30 @@ class ClientTls:
         return context
 
 
-class _Latest(Generic[_Made]):
+class _Reloading(Generic[_Loaded]):
     """What is made of some files, made anew when they have changed."""
 
-    def __init__(self, files: Sequence[str], make: Callable[[], _Made]) -> None:
+    def __init__(self, files: Sequence[str], make: Callable[[], _Loaded]) -> None:
         self._files = tuple(filter(None, files))
         self._make = make
-        self._stamp = self._look()
+        self._stamp = self._stat_files()
         self._found = make()
-        self._complained: _Stamp | None = None
+        self._warned_stamp: _Stamp | None = None
 
-    def get(self) -> _Made:
+    def get(self) -> _Loaded:
         """Return the newest usable state."""
-        stamp = self._look()
+        stamp = self._stat_files()
         if stamp != self._stamp:
             try:
                 self._found = self._make()
                 self._stamp = stamp
             except TlsError as error:
-                if stamp != self._complained:
+                if stamp != self._warned_stamp:
                     log.warning("keeping the TLS files read before: %s", error)
-                    self._complained = stamp
+                    self._warned_stamp = stamp
         return self._found
 
-    def _look(self) -> _Stamp:
+    def _stat_files(self) -> _Stamp:
         return tuple(_stamp(path) for path in self._files)
 
 
@@ -302,7 +302,7 @@ def _stamp(path: str) -> tuple[int, int, int]:
     return (found.st_mtime_ns, found.st_ino, found.st_size)
 
 
-def _limit(context: ssl.SSLContext, settings: TlsSettings) -> None:
+def _set_versions_and_ciphers(context: ssl.SSLContext, settings: TlsSettings) -> None:
     """Set the versions and the cipher suites."""
     context.minimum_version = VERSIONS[settings.min_version]
     if settings.max_version:

@@ -56,7 +56,7 @@ class TlsSettings:
         return self.client_cert_auth or bool(self.trusted_ca_file)
 
     @property
-    def auto_place(self) -> tuple[str, str]:
+    def auto_directory(self) -> tuple[str, str]:
         """Where in the data directory the certificate of `auto` lies, as in etcd."""
         return "fixtures", "peer" if self.peer else "client"
 

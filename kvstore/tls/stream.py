@@ -101,11 +101,11 @@ class SecureTransport(asyncio.Transport):
 
     def write_eof(self) -> None:
         """Say that nothing follows. What the client still sends is read and dropped."""
-        self._say_end()
+        self._send_close_notify()
         with contextlib.suppress(OSError):  # already reset
             self._raw.write_eof()
 
-    def _say_end(self) -> None:
+    def _send_close_notify(self) -> None:
         if self._ended:
             return
         self._ended = True
@@ -116,7 +116,7 @@ class SecureTransport(asyncio.Transport):
 
     def close(self) -> None:
         if not self._raw.is_closing():
-            self._say_end()
+            self._send_close_notify()
             self._raw.close()
 
     def abort(self) -> None:
@@ -178,7 +178,7 @@ class TlsProtocol(asyncio.BufferedProtocol):
         self._changed = asyncio.Event()
         self._failed = False
         self._buffer = memoryview(bytearray(READ_BYTES))
-        self._inside: SecureTransport | None = None
+        self._secure: SecureTransport | None = None
         raw.set_protocol(self)
 
     async def handshake(self) -> None:
@@ -201,12 +201,12 @@ class TlsProtocol(asyncio.BufferedProtocol):
     def open(self, protocol: asyncio.Protocol) -> SecureTransport:
         """Connect a protocol to the decrypted stream. Raises ConnectionResetError."""
         self._check_open()
-        inside = SecureTransport(self._raw, self.session, self._incoming, self._outgoing, protocol)
-        self._inside = inside
+        secure = SecureTransport(self._raw, self.session, self._incoming, self._outgoing, protocol)
+        self._secure = secure
         self._raw.resume_reading()
-        protocol.connection_made(inside)
-        inside.received(b"")
-        return inside
+        protocol.connection_made(secure)
+        secure.received(b"")
+        return secure
 
     def _check_open(self) -> None:
         if self._raw.is_closing():
@@ -217,25 +217,25 @@ class TlsProtocol(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         data = self._buffer[:nbytes]
-        if self._inside is not None:
-            self._inside.received(data)
+        if self._secure is not None:
+            self._secure.received(data)
         elif not self._failed:
             self._incoming.write(data)
             self._changed.set()
 
     def eof_received(self) -> bool | None:
-        return None if self._inside is None else self._inside.protocol.eof_received()
+        return None if self._secure is None else self._secure.protocol.eof_received()
 
     def pause_writing(self) -> None:
-        if self._inside is not None:
-            self._inside.protocol.pause_writing()
+        if self._secure is not None:
+            self._secure.protocol.pause_writing()
 
     def resume_writing(self) -> None:
-        if self._inside is not None:
-            self._inside.protocol.resume_writing()
+        if self._secure is not None:
+            self._secure.protocol.resume_writing()
 
     def connection_lost(self, error: Exception | None) -> None:
         self.closed.set()
         self._changed.set()
-        if self._inside is not None:
-            self._inside.lost(error)
+        if self._secure is not None:
+            self._secure.lost(error)

@@ -102,14 +102,14 @@ class Trust:
         if not chain:
             raise Refused(reasons.UNKNOWN_AUTHORITY)
         try:
-            shown = [der.parse(each) for each in chain]
+            presented = [der.parse(each) for each in chain]
         except ValueError as error:
             raise Refused(reasons.MALFORMED + str(error)) from None
         if host is None:
-            return verify_chain(shown, self._anchors, der.CLIENT_AUTH, datetime.now(UTC))
+            return verify_chain(presented, self._anchors, der.CLIENT_AUTH, datetime.now(UTC))
         identity, settings = identify(chain[0]), self._settings
         check_host(identity, host)
-        path = verify_chain(shown, self._anchors, der.SERVER_AUTH, datetime.now(UTC))
+        path = verify_chain(presented, self._anchors, der.SERVER_AUTH, datetime.now(UTC))
         if settings.cert_file:  # without one, etcd ignores the allowed names
             check_names(
                 identity, common_names=settings.allowed_cns, hostnames=settings.allowed_hostnames
@@ -200,12 +200,12 @@ def _certificates(message: bytes, version: int) -> list[bytes]:
     return found
 
 
-def _is_standard(shown: Sequence[Certificate], anchors: Anchors) -> bool:
+def _is_standard(presented: Sequence[Certificate], anchors: Anchors) -> bool:
     """Return whether OpenSSL accepts a chain whenever it is valid."""
-    if not _is_standard_leaf(shown[0]):
+    if not _is_standard_leaf(presented[0]):
         return False
-    for certificate in shown:
-        issuers = issuers_of(certificate, shown, anchors)
+    for certificate in presented:
+        issuers = issuers_of(certificate, presented, anchors)
         if len(issuers) > 1:
             return False
         if not all(_has_standard_usage(each) and _points_to(certificate, each) for each in issuers):

@@ -74,9 +74,9 @@ def read_revoked(data: bytes) -> frozenset[int]:
     return frozenset(entry.serial_number for revoked in lists for entry in revoked)
 
 
-def check_revoked(shown: Sequence[bytes], revoked: frozenset[int]) -> None:
+def check_revoked(presented: Sequence[bytes], revoked: frozenset[int]) -> None:
     """Raise `Refused` if a certificate, or that of an authority shown with it, has been revoked."""
-    for certificate in shown if revoked else ():
+    for certificate in presented if revoked else ():
         number = identify(certificate).serial
         if number in revoked or -number in revoked:  # etcd ignores the sign
             serial = abs(number).to_bytes(max(1, (number.bit_length() + 7) // 8), "big").hex()
@@ -94,7 +94,7 @@ def check_names(
     common_names, hostnames = tuple(common_names), tuple(hostnames)
     if common_names and identity.common_name not in common_names:
         raise Refused("client certificate authentication failed")
-    if hostnames and not any(is_for(identity, name) for name in hostnames):
+    if hostnames and not any(is_valid_for(identity, name) for name in hostnames):
         raise Refused("client certificate authentication failed")
 
 
@@ -108,7 +108,7 @@ def names_to_look_up(identity: Identity, host: str) -> tuple[str, ...]:
         Refused: the certificate is for other addresses, and has no names.
     """
     if not (identity.addresses or identity.dns_names) or (
-        identity.addresses and is_for(identity, host)
+        identity.addresses and is_valid_for(identity, host)
     ):
         return ()
     if identity.dns_names:
@@ -119,7 +119,7 @@ def names_to_look_up(identity: Identity, host: str) -> tuple[str, ...]:
 
 def check_host(identity: Identity, host: str) -> None:
     """Raise `Refused` unless a server's certificate is valid for the host that was dialed."""
-    if not is_for(identity, host):
+    if not is_valid_for(identity, host):
         names = ", ".join((*identity.dns_names, *identity.addresses))
         if not names:
             raise Refused(
@@ -129,7 +129,7 @@ def check_host(identity: Identity, host: str) -> None:
         raise Refused(f"x509: certificate is valid for {names}, not {host}")
 
 
-def is_for(identity: Identity, host: str) -> bool:
+def is_valid_for(identity: Identity, host: str) -> bool:
     """Return whether a certificate is valid for a DNS name or an IP address, by Go's rules."""
     try:
         address = _address(host.strip("[]"))

@@ -11,12 +11,14 @@ from kvstore.client import PermissionDenied, Tls, Unavailable
 from kvstore.client.credentials import TlsFiles
 from kvstore.testing import Cluster, User
 from kvstore.testing.access.security import Certificates
-from kvstore.tls.certificates import CALLS, Authority
+from kvstore.tls.certificates import CLIENT_USAGE, Authority
 from tests.client.peers import WAIT_S, eventually
 
 
 def issue(authority, name, tls):
-    authority.issue(name, (), CALLS, datetime.now(UTC), years=1).write(*map(Path, astuple(tls)[1:]))
+    authority.issue(name, (), CLIENT_USAGE, datetime.now(UTC), years=1).write(
+        *map(Path, astuple(tls)[1:])
+    )
 
 
 @pytest.fixture

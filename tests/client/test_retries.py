@@ -153,7 +153,7 @@ def failing(status):
         errors.STOPPED,
         errors.CANCELED,
         errors.DEADLINE_EXCEEDED,
-        errors.ANSWER_TOO_LARGE,
+        errors.RESPONSE_TOO_LARGE,
         errors.Status(errors.Code.UNKNOWN, "raft: stopped"),
         errors.Status(errors.Code.INTERNAL, "RST_STREAM"),
     ],

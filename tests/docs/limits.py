@@ -12,9 +12,9 @@ from kvstore.server import descriptors
 from kvstore.server.apply import checks, operations
 from kvstore.server.auth import passwords, records, tokens
 from kvstore.server.config.config import Config
-from kvstore.server.front import connection, http1, listener, secure, websocket, wire
+from kvstore.server.front import connection, http1, listener, protocols, secure, websocket
 from kvstore.server.gateway import app, convert, json_in, json_stream
-from kvstore.server.http2 import calm, head, sending, unfinished
+from kvstore.server.http2 import head, rate_limit, sending, upload_memory
 from kvstore.server.lease import lessor
 from kvstore.server.main import listeners
 from kvstore.server.members import rules
@@ -90,7 +90,7 @@ _REQUESTS: list[Row] = [
      _CONFIG.max_txn_keys,
      "--max-txn-keys", errors.TOO_MANY_KEYS),
     ("Response to a write or transaction; **the write still commits**",
-     size(operations.MAX_ANSWER_BYTES), "", errors.ANSWER_TOO_LARGE),
+     size(operations.MAX_ANSWER_BYTES), "", errors.RESPONSE_TOO_LARGE),
     ("One part of a RangeStream", f"about {size(PART_BYTES)}", "", "More parts follow"),
     ("Size of the database", size(_CONFIG.quota_backend_bytes), "--quota-backend-bytes",
      errors.NO_SPACE),
@@ -117,7 +117,7 @@ _QUEUES: list[Row] = [
      f"`{_BUSY.message}`, unless its connection has nothing queued"),
     ("Waiting logins and new passwords of one connection", auth.MAX_WAITING, "", _BUSY),
     (f"Concurrent reads of more than {steps.SLICE_KEYS:,} keys or {size(steps.SLICE_BYTES)}",
-     f"{reader.PLACES}; {reader.PLACES_OF_A_CLIENT} per connection", "", _WAITS),
+     f"{reader.SLOTS}; {reader.SLOTS_PER_CLIENT} per connection", "", _WAITS),
     ("Time for applying, requests, reads, watches and background work in one iteration",
      time(scheduler.BUDGET_S), "", "Classes of work share it, and connections take turns"),
     ("Unsent events of a watch stream",
@@ -141,7 +141,7 @@ _CONNECTIONS: list[Row] = [
     ("Connections to a metrics port", listeners.METRICS_CONNECTIONS, "", "The same"),
     ("Connections from other members", descriptors.PEER_CONNECTIONS, "", "Nothing"),
     ("Time for the TLS handshake", time(secure.HANDSHAKE_S), "", _CLOSED),
-    ("Time until the first bytes", time(wire.GREETING_S), "", _CLOSED),
+    ("Time until the first bytes", time(protocols.DETECTION_S), "", _CLOSED),
     ("Request headers", f"{size(head.MAX_LIST_BYTES)} and {head.MAX_FIELDS:,} fields", "",
      "`ENHANCE_YOUR_CALM`, or status 431"),
 ]
@@ -150,30 +150,30 @@ _HTTP2: list[Row] = [
     ("Streams of a connection", "unlimited", "--max-concurrent-streams", _WAITS),
     ("First window of a request, and unread bytes of a stream",
      f"{size(sending.STREAM_WINDOW + 1)}; {size(sending.NARROW_WINDOW)} while first windows hold"
-     f" {size(unfinished.CROWDED_BYTES)}", "", _WAITS),
-    ("Memory that uploads take as they arrive", size(unfinished.STEP_BYTES), "",
+     f" {size(upload_memory.CROWDED_BYTES)}", "", _WAITS),
+    ("Memory that uploads take as they arrive", size(upload_memory.STEP_BYTES), "",
      "Further calls wait to be admitted. A connection takes at most half of what others leave"),
     ("Memory of admitted uploads",
-     f"{size(unfinished.LANE_BYTES)} for those above {size(unfinished.QUICK_BYTES_PER_S)} a second,"
+     f"{size(upload_memory.LANE_BYTES)} for those above {size(upload_memory.FAST_BYTES_PER_S)} a second,"
      " and as much for slower ones", "", "The call waits; connections take turns"),
-    ("Long requests that wait for the log", size(unfinished.BACKLOG_BYTES), "", _WAITS),
-    ("Incomplete requests of all connections", size(unfinished.UNFINISHED_BYTES), "",
+    ("Long requests that wait for the log", size(upload_memory.BACKLOG_BYTES), "", _WAITS),
+    ("Incomplete requests of all connections", size(upload_memory.UPLOAD_BYTES), "",
      "`REFUSED_STREAM`, for stalled uploads first; safe to retry"),
     ("Pause of an upload", time(connection.SILENCE_S), "", errors.CONTEXT_DEADLINE_EXCEEDED),
     ("Unread unary responses of a connection",
-     f"{size(connection.READS_WAIT_BYTES)} in more than {connection.FEW_ANSWERS} responses", "",
+     f"{size(connection.READS_WAIT_BYTES)} in more than {connection.FEW_RESPONSES} responses", "",
      f"New reads wait; from {size(connection.WAITING_BYTES)} all calls do; GOAWAY above"
-     f" {wire.WAITING_REQUESTS:,} of them"),
+     f" {protocols.WAITING_REQUESTS:,} of them"),
     ("Unread responses and stream requests of a port", size(listener.UNREAD_BYTES), "",
      "The connection with the most is closed"),
     ("Control frames other than window updates and resets of open streams",
-     f"{calm.FRAMES:,}, plus {calm.FRAMES_PER_S:,g} per second, {calm.FRAMES_PER_REQUEST} per"
-     f" request and {calm.FRAMES_PER_WRITE} per batch of responses; at most {calm.MAX_FRAMES:,}"
+     f"{rate_limit.FRAMES:,}, plus {rate_limit.FRAMES_PER_S:,g} per second, {rate_limit.FRAMES_PER_REQUEST} per"
+     f" request and {rate_limit.FRAMES_PER_WRITE} per batch of responses; at most {rate_limit.MAX_FRAMES:,}"
      " saved up", "", "GOAWAY `too many frames that bring no request`"),
     ("Time between pings with no response in between (not over TLS)",
-     f"{time(_CONFIG.grpc_keepalive_min_s)}; {time(calm.IDLE_PING_S)} without an open call",
+     f"{time(_CONFIG.grpc_keepalive_min_s)}; {time(rate_limit.IDLE_PING_S)} without an open call",
      "--grpc-keepalive-min-time",
-     f"GOAWAY `too_many_pings` after {calm.PING_STRIKES + 1} early pings"),
+     f"GOAWAY `too_many_pings` after {rate_limit.PING_STRIKES + 1} early pings"),
     ("Silence of a client", time(_CONFIG.grpc_keepalive_interval_s), "--grpc-keepalive-interval",
      "A ping"),
     ("Time to answer that ping", time(_CONFIG.grpc_keepalive_timeout_s), "--grpc-keepalive-timeout",
@@ -192,7 +192,7 @@ _GATEWAY: list[Row] = [
     ("JSON values in a request", f"{convert.MAX_VALUES:,}; {json_stream.MAX_PARTS:,} on a stream",
      "", "`InvalidArgument`"),
     ("Nesting of JSON", json_in.MAX_NESTING, "", "`InvalidArgument`"),
-    ("Concurrent unary calls of a connection", app.CALLS_OF_A_CONNECTION, "", _WAITS),
+    ("Concurrent unary calls of a connection", app.CALLS_PER_CONNECTION, "", _WAITS),
     ("Time to send the headers", time(http1.HEADER_S), "", "Status 408"),
     ("Wait for a response after closing the sending side", time(http1.HALF_CLOSED_S), "", _CLOSED),
 ]

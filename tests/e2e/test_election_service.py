@@ -138,7 +138,7 @@ def test_campaigning_again_proclaims(client: Client, members: list[Locks]) -> No
     assert second.leader == first.leader
     assert (kv.value, kv.version, kv.create_revision) == (b"two", 2, first.leader.rev)
     members[2].campaign(b"again", b"two", lease).result()
-    # Written again, so that the end of an earlier call cannot take the key (`rpc.places`).
+    # Written again, so that the end of an earlier call cannot take the key (`rpc.waiters`).
     assert client.get(first.leader.key).kvs[0].version == (2 if reference_under_test() else 3)
 
 

@@ -31,7 +31,7 @@ from kvstore.client import Rpcs, open_channel
 from kvstore.pb import rpc_pb2
 from kvstore.testing.access.certs import PEER, SERVER, Folder
 from kvstore.testing.launch.processes import START_S, wait_until
-from kvstore.tls.certificates import BOTH, CALLS, YEAR, Authority, Pair
+from kvstore.tls.certificates import CLIENT_USAGE, PEER_USAGE, YEAR, Authority, Pair
 from tests.harness.cluster import reference_under_test
 from tests.harness.etcdctl import distro_binary, error, ok
 from tests.harness.secure import HERE, PASSWORD, SecureCluster, make
@@ -425,7 +425,7 @@ def issue_expired(folder: Folder, name: str) -> None:
     """Replace a certificate by one that ended a minute ago."""
     authority = Authority(Pair(*(path.read_bytes() for path in folder.files("ca"))))
     then = datetime.now(UTC) - YEAR - timedelta(minutes=1)
-    hosts, usages = (HERE, BOTH) if name in (SERVER, PEER) else ((), CALLS)
+    hosts, usages = (HERE, PEER_USAGE) if name in (SERVER, PEER) else ((), CLIENT_USAGE)
     common_name = name.removeprefix("client-")
     authority.issue(common_name, hosts, usages, then, 1).write(*folder.files(name))
 

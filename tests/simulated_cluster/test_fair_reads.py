@@ -34,8 +34,8 @@ from kvstore.server.auth.checks import RULES
 from kvstore.server.front.calls import Call, Plan
 from kvstore.server.mvcc.steps import SLICE_KEYS, Steps
 from kvstore.server.rpc import lanes
-from kvstore.server.rpc.kv import QUICK_BYTES
-from kvstore.server.rpc.reader import PLACES_OF_A_CLIENT, Read
+from kvstore.server.rpc.kv import FAST_GET_BYTES
+from kvstore.server.rpc.reader import SLOTS_PER_CLIENT, Read
 from kvstore.server.scheduling.scheduler import BUDGET_S
 from kvstore.testing.world.rpc import OK
 from tests.harness.sampling import rest_long
@@ -77,7 +77,7 @@ class Client:
     streams: dict[int, Call] = field(default_factory=dict)
     backed_up: bool = False
 
-    def answer(self, number: int, message: bytes) -> None:
+    def send_response(self, number: int, message: bytes) -> None:
         self.refuse(number, OK)
 
     def refuse(self, number: int, status: Status) -> None:
@@ -96,7 +96,7 @@ class Readers(Scenario):
         self._clients: dict[str, Client] = {}
         for request in (
             *FILL,
-            PutRequest(key=b"z", value=bytes(QUICK_BYTES)),
+            PutRequest(key=b"z", value=bytes(FAST_GET_BYTES)),
             READS["large value"],
         ):
             self.ask("writer", request)
@@ -143,7 +143,7 @@ def test_one_read_overtakes_the_many_of_another_client(name: str) -> None:
     scenario.ask("modest", READS[name])
     answers = scenario.answered()
     assert {status for _, status in answers} == {OK}
-    assert answers.index(("modest", OK)) <= 2 * PLACES_OF_A_CLIENT
+    assert answers.index(("modest", OK)) <= 2 * SLOTS_PER_CLIENT
 
 
 @pytest.mark.parametrize("request_", [LONG, in_txn(LONG)], ids=["range", "transaction"])
@@ -154,7 +154,7 @@ def test_a_long_read_gets_the_next_place_beside_a_client_that_waits_for_many(
     scenario = Readers(slow=False)
     scenario.ask("greedy", request_, MANY)
     scenario.ask("modest", request_)
-    assert scenario.answered().index(("modest", OK)) <= 3 * PLACES_OF_A_CLIENT
+    assert scenario.answered().index(("modest", OK)) <= 3 * SLOTS_PER_CLIENT
 
 
 def test_a_full_queue_refuses_only_clients_that_wait_in_it(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -230,7 +230,7 @@ def test_a_long_read_ends_by_the_newest_rules(name: str) -> None:
     reader = scenario.core.reader
     reader._long.pending = True  # no further turn
     scenario.ask("stranger", READS[name])
-    scenario.until(lambda: bool(reader._placed))
+    scenario.until(lambda: bool(reader._running))
     change(scenario, "UserAdd", name="root", hashedPassword="unused")
     change(scenario, "UserGrantRole", user="root", role="root")
     change(scenario, "AuthEnable")

@@ -20,7 +20,7 @@ def test_a_bulk_load_waits_for_a_slow_log(monkeypatch: pytest.MonkeyPatch) -> No
     """Through a follower, with three times as much as may wait for the log."""
     monkeypatch.setattr("kvstore.server.node.proposals.MAX_WAITING_BYTES", 1_000_000)
     monkeypatch.setattr("kvstore.server.node.proposals.RECOUNT_BYTES", 1)
-    monkeypatch.setattr("kvstore.server.http2.unfinished.BACKLOG_BYTES", 300_000)
+    monkeypatch.setattr("kvstore.server.http2.upload_memory.BACKLOG_BYTES", 300_000)
     scenario = Scenario(0, around=HTTP2)
     nodes = scenario.simulation.nodes
     for node in nodes:

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
-from kvstore.server.lease import wire
+from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import SPREAD_MIN_LEASES, SPREAD_PER_SECOND, Lessor
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
@@ -102,7 +102,7 @@ def test_a_checkpoint_of_a_lease_revoked_meanwhile_is_passed_over(scenario: Scen
     grant(scenario, 2)
     answers: list[Result] = []
     index = scenario.leader.lessor.grant_of(2)
-    body = wire.encode_checkpoints([(1, index, 5), (2, index, 7)])
+    body = encoding.encode_checkpoints([(1, index, 5), (2, index, 7)])
     scenario.leader.member.propose(Kind.LEASE_CHECKPOINT, body, answers.append)
     scenario.until(lambda: all(2 in node.lessor.ids() for node in scenario.nodes))
     scenario.until(lambda: all(node.lessor._get(2).remaining_s == 7 for node in scenario.nodes))
@@ -117,7 +117,7 @@ def test_a_checkpoint_leaves_a_lease_granted_anew_its_full_ttl(scenario: Scenari
     due = [(1, leader.lessor.grant_of(1), 3)]
     revoke(scenario, 1)
     grant(scenario, 1)
-    leader.member.propose_as_leader(Kind.LEASE_CHECKPOINT, wire.encode_checkpoints(due))
+    leader.member.propose_as_leader(Kind.LEASE_CHECKPOINT, encoding.encode_checkpoints(due))
     scenario.run(2 * TICK_S)
     assert left(scenario, fail_over(scenario), 1) > LONG_S - CHECKPOINT_INTERVAL_S
 

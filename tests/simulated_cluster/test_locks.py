@@ -17,7 +17,7 @@ import pytest
 from jepsen.sim.calls import unary
 from kvstore.api.errors import ELECTION_NOT_LEADER, LOCK_SESSION_EXPIRED, Status
 from kvstore.pb import election_pb2, lock_pb2
-from kvstore.server.rpc import places
+from kvstore.server.rpc import waiters
 from kvstore.server.scheduling.scheduler import BUDGET_S
 from kvstore.testing.world.node import REQUEST_TIMEOUT_S, Node
 from kvstore.testing.world.rpc import OK, Exchange
@@ -356,12 +356,12 @@ def test_a_lost_write_is_waited_for_no_longer_than_its_lease_lives(scenario: Sce
     call = Asked(scenario, leader, 1, timeout_s=0.2)
     scenario.until(lambda: any(node.member.is_leader for node in others))
     scenario.simulation.network.heal()
-    scenario.run(2 * REQUEST_TIMEOUT_S + places.LEASE_CHECK_S)
+    scenario.run(2 * REQUEST_TIMEOUT_S + waiters.LEASE_CHECK_S)
     assert call.status is not None
     assert leader.member.pending == 1
     scenario.leader = next(node for node in scenario.nodes if node.member.is_leader)
     revoke(scenario, 1)
-    scenario.run(2 * places.LEASE_CHECK_S)
+    scenario.run(2 * waiters.LEASE_CHECK_S)
     assert leader.member.pending == 0
 
 

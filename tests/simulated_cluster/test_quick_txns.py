@@ -45,7 +45,7 @@ class Client:
         self.streams: dict[int, Any] = {}
         self.results: dict[int, Result] = {}
 
-    def answer(self, number: int, message: bytes) -> None:
+    def send_response(self, number: int, message: bytes) -> None:
         self.results[number] = message
 
     def refuse(self, number: int, status: Status) -> None:

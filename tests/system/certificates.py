@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from pathlib import Path
 
-from kvstore.tls.certificates import BOTH, Authority
+from kvstore.tls.certificates import PEER_USAGE, Authority
 
 
 def peer_certificates(directory: Path) -> list[str]:
@@ -14,7 +14,7 @@ def peer_certificates(directory: Path) -> list[str]:
     authority = Authority.create("peers", now)
     (directory / "ca.crt").write_bytes(authority.pair.certificate)
     for name in ("peer", "stranger"):
-        pair = authority.issue(name, ("127.0.0.1",), BOTH, now, years=1)
+        pair = authority.issue(name, ("127.0.0.1",), PEER_USAGE, now, years=1)
         pair.write(directory / f"{name}.crt", directory / f"{name}.key")
     return [
         *("--peer-cert-file", f"{directory}/peer.crt"),

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from kvstore.tls.certificates import CALLS, Authority
+from kvstore.tls.certificates import CLIENT_USAGE, Authority
 from kvstore.tls.settings import TlsSettings
 
 HERE = ("localhost", "127.0.0.1")
@@ -41,7 +41,7 @@ class Certificates:
         self,
         owner: str,
         hosts: Sequence[str] = (),
-        usages: Sequence[x509.ObjectIdentifier] = CALLS,
+        usages: Sequence[x509.ObjectIdentifier] = CLIENT_USAGE,
         common_name: str | None = None,
     ) -> tuple[str, str]:
         """Make a certificate, in place of an earlier one of this owner."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.tls.certificates import BOTH, Authority
+from kvstore.tls.certificates import PEER_USAGE, Authority
 from tests.tls.authority import HERE, Certificates
 
 
@@ -18,6 +18,6 @@ def certificates(tmp_path: Path) -> Certificates:
     directory.mkdir()
     made = Certificates(directory, Authority.create("test authority", datetime.now(UTC)))
     made.authority.pair.write(directory / "ca.pem", directory / "ca.key")
-    made.issue("server", HERE, BOTH)
+    made.issue("server", HERE, PEER_USAGE)
     made.issue("alice")
     return made

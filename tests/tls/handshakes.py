@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import ssl
 
-from kvstore.tls.contexts import ClientTls, ServerTls, shown_by
+from kvstore.tls.contexts import ClientTls, ServerTls, peer_chain
 from kvstore.tls.failures import describe
 from kvstore.tls.settings import TlsSettings
 from kvstore.tls.verify import identify
@@ -39,7 +39,7 @@ def verdict(server: ssl.SSLContext, client: ssl.SSLContext, host: str = "127.0.0
         return describe(error)
     dialed.write(b"hello")
     assert accepted.read() == b"hello"
-    assert all(identify(each).common_name for each in shown_by(accepted))
+    assert all(identify(each).common_name for each in peer_chain(accepted))
     return ""
 
 

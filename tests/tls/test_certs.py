@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from kvstore.cli.certs import main
 from kvstore.tls.certificates import (
-    CALLS,
+    CLIENT_USAGE,
     EXPIRES_SOON,
     YEAR,
     Authority,
@@ -156,12 +156,12 @@ def test_options_out_of_range_are_named(
 def test_no_certificate_outlives_its_authority() -> None:
     authority = Authority.create("ca", NOW)
     later = NOW + 9.5 * YEAR
-    pair = authority.issue("app", (), CALLS, later, years=1)
+    pair = authority.issue("app", (), CLIENT_USAGE, later, years=1)
     assert valid_until(pair.certificate) == valid_until(authority.pair.certificate)
 
 
 def test_a_certificate_expires_soon_in_its_last_30_days() -> None:
-    pem = Authority.create("ca", NOW).issue("app", HOSTS, CALLS, NOW, years=1).certificate
+    pem = Authority.create("ca", NOW).issue("app", HOSTS, CLIENT_USAGE, NOW, years=1).certificate
     last = NOW + YEAR - EXPIRES_SOON
     assert hosts_of(pem) == HOSTS
     assert timedelta(days=30) == EXPIRES_SOON

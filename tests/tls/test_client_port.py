@@ -18,15 +18,15 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.server.descriptors import raise_limit
+from kvstore.server.front.coalescing import WriteCoalescer
 from kvstore.server.front.exchange import Exchange
 from kvstore.server.front.listener import Listener
 from kvstore.server.front.secure import HANDSHAKE_S, Door
 from kvstore.server.front.site import Site
-from kvstore.server.front.turn import Turn
 from kvstore.server.scheduling.scheduler import Scheduler
 from kvstore.server.sockets import SocketOptions, listen_tcp
 from kvstore.testing.launch.processes import START_S, wait_until
-from kvstore.tls.certificates import CALLED
+from kvstore.tls.certificates import SERVER_USAGE
 from kvstore.tls.contexts import ServerTls
 from tests.harness.cluster import Cluster
 from tests.harness.direct import DIRECT
@@ -47,15 +47,15 @@ async def echo(exchange: Exchange) -> None:
     pieces = [b"https " if exchange.secure else b"http "]
     while piece := await exchange.read():
         pieces.append(piece)
-    await exchange.answer(200, [], b"".join(pieces))
+    await exchange.send_response(200, [], b"".join(pieces))
 
 
 @contextlib.asynccontextmanager
 async def serving(
     tls: ServerTls, *, plain: bool = False, scheduler: Scheduler | None = None
-) -> AsyncIterator[tuple[Listener, Turn]]:
+) -> AsyncIterator[tuple[Listener, WriteCoalescer]]:
     bound = listen_tcp("127.0.0.1", 0, SocketOptions())
-    turn = Turn(asyncio.get_running_loop(), scheduler)
+    turn = WriteCoalescer(asyncio.get_running_loop(), scheduler)
     port = Listener(Site(echo), bound, turn, tls=tls, plain=plain)
     await port.start()
     try:
@@ -149,8 +149,8 @@ def test_the_common_name_of_a_client_is_at_hand(certificates: Certificates) -> N
             Asker(port, trusting(certificates, "alice")) as asker,
         ):
             assert await asker.post() == b"https "
-            (wire,) = port.wires
-            transport = vars(wire)["_transport"]
+            (protocol,) = port.protocols
+            transport = vars(protocol)["_transport"]
             assert transport.get_extra_info("peercert_cn") == "alice"
             assert transport.get_extra_info("peername")[0] == "127.0.0.1"
 
@@ -182,12 +182,12 @@ def test_a_handshake_that_never_ends_is_given_up(certificates: Certificates) -> 
         async with serving(ServerTls(certificates.settings())) as (port, _):
             reader, writer = await asyncio.open_connection("127.0.0.1", port.port)
             writer.write(client_hello(certificates)[:20])
-            while not port.wires:
+            while not port.protocols:
                 await asyncio.sleep(0)
-            (door,) = port.wires
-            door.tick(loop.time() + HANDSHAKE_S / 2)
-            assert door in port.wires
-            door.tick(loop.time() + HANDSHAKE_S + 1)
+            (layer,) = port.protocols
+            layer.tick(loop.time() + HANDSHAKE_S / 2)
+            assert layer in port.protocols
+            layer.tick(loop.time() + HANDSHAKE_S + 1)
             async with asyncio.timeout(WAIT_S):
                 assert await reader.read() == b""
             writer.close()
@@ -202,12 +202,12 @@ def test_a_handshake_does_not_time_out_while_it_waits_for_the_server(
         tls = ServerTls(certificates.settings())
         async with serving(tls, scheduler=always_late()) as (port, _):
             reader, writer = await asyncio.open_connection("127.0.0.1", port.port)
-            while not port.wires:
+            while not port.protocols:
                 await asyncio.sleep(0)
-            (door,) = port.wires
-            assert isinstance(door, Door)
-            door.data_received(client_hello(certificates))
-            door.tick(asyncio.get_running_loop().time() + HANDSHAKE_S + 1)
+            (layer,) = port.protocols
+            assert isinstance(layer, Door)
+            layer.data_received(client_hello(certificates))
+            layer.tick(asyncio.get_running_loop().time() + HANDSHAKE_S + 1)
             async with asyncio.timeout(WAIT_S):
                 assert await reader.read(1) == b"\x16"  # the server's hello
             writer.close()
@@ -224,13 +224,13 @@ def test_a_client_that_resets_its_connection_harms_no_other(certificates: Certif
             client = socket.create_connection(("127.0.0.1", port.port))
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             client.send(client_hello(certificates)[:20])
-            while not port.wires:
+            while not port.protocols:
                 await asyncio.sleep(0)
-            (door,) = port.wires
+            (layer,) = port.protocols
             client.close()  # the loop has not seen it yet
-            door.tick(loop.time() + HANDSHAKE_S + 1)
+            layer.tick(loop.time() + HANDSHAKE_S + 1)
             async with asyncio.timeout(WAIT_S):
-                while port.wires:
+                while port.protocols:
                     await asyncio.sleep(0)
             assert await ask(port, trusting(certificates))
 
@@ -261,7 +261,7 @@ def test_many_clients_at_once_do_not_delay_others(certificates: Certificates) ->
                     address = ("127.0.0.1", port.port)
                     connect = socket.create_connection
                     new = [stack.enter_context(connect(address)) for _ in range(MANY)]
-                    while len(port.wires) <= MANY:
+                    while len(port.protocols) <= MANY:
                         await asyncio.sleep(0)
                     look()
                     for client in new:
@@ -398,7 +398,7 @@ def test_a_stream_goes_on_while_files_change_and_the_next_client_sees_them(serve
             return False
 
         wait_until(seen, START_S, "the watch has begun")
-        files.issue("server", HERE, CALLED)
+        files.issue("server", HERE, SERVER_USAGE)
         files.revoke("alice")
         host, _, port = server.address.rpartition(":")
         context = trusting(files)

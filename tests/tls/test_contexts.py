@@ -11,10 +11,10 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.tls.certificates import CALLED
-from kvstore.tls.contexts import ClientTls, ServerTls, TlsError, shown_by, with_own_certificate
+from kvstore.tls.certificates import SERVER_USAGE
+from kvstore.tls.contexts import ClientTls, ServerTls, TlsError, peer_chain, with_own_certificate
 from kvstore.tls.settings import CIPHERS, TlsSettings
-from kvstore.tls.verify import Identity, Refused, failure, identify, is_for, names_to_look_up
+from kvstore.tls.verify import Identity, Refused, failure, identify, is_valid_for, names_to_look_up
 from tests.tls.authority import HERE, Certificates
 
 MISSING = "tls: client didn't provide a certificate"
@@ -53,7 +53,7 @@ def verdict(server: ServerTls, client: ssl.SSLContext) -> str:
     """Why a client is refused; empty if it is not."""
     try:
         accepted, _ = shake(server, client)
-        server.check(shown_by(accepted), "127.0.0.1")
+        server.check(peer_chain(accepted), "127.0.0.1")
     except ssl.SSLError as error:
         return failure(error.reason, getattr(error, "verify_code", 0))
     except Refused as error:
@@ -139,7 +139,7 @@ def test_a_refused_client_is_not_let_in_by_resuming_its_session(certificates: Ce
             accepted, called = shake(server, client, session=session)
             session = called.session
             with pytest.raises(Refused):
-                server.check(shown_by(accepted), "127.0.0.1")
+                server.check(peer_chain(accepted), "127.0.0.1")
 
 
 def test_a_certificate_is_revoked_while_the_server_runs(certificates: Certificates) -> None:
@@ -168,7 +168,7 @@ def test_a_new_certificate_is_used_by_the_next_handshake(certificates: Certifica
     server, client = ServerTls(certificates.settings()), caller(certificates)
     before = server.context()
     assert server.context() is before
-    certificates.issue("server", HERE, CALLED)
+    certificates.issue("server", HERE, SERVER_USAGE)
     assert shown(server, client) == certificates.serial("server")
 
 
@@ -177,7 +177,7 @@ def test_a_half_written_pair_keeps_the_old_one_until_it_is_whole(
 ) -> None:
     server, client = ServerTls(certificates.settings()), caller(certificates)
     old = certificates.serial("server")
-    cert, key = certificates.issue("next", HERE, CALLED)
+    cert, key = certificates.issue("next", HERE, SERVER_USAGE)
     own_cert, own_key = certificates.pair("server")
     Path(own_cert).write_bytes(Path(cert).read_bytes())
     assert [shown(server, client) for _ in range(3)] == [old] * 3
@@ -295,7 +295,7 @@ def test_a_certificate_made_by_the_server_itself_is_kept(tmp_path: Path) -> None
 )
 def test_names_are_compared_as_in_go(host: str, valid: bool) -> None:
     identity = Identity(1, "", ("*.example.com", "db"), ("10.0.0.1", "::1"))
-    assert is_for(identity, host) is valid
+    assert is_valid_for(identity, host) is valid
 
 
 def test_a_member_must_call_from_where_its_certificate_is_for() -> None:

@@ -18,7 +18,7 @@ import pytest
 from kvstore.server.bootstrap import join
 from kvstore.server.peer.transport import PeerTransport
 from kvstore.testing.launch.processes import START_S
-from kvstore.tls.certificates import BOTH, Authority
+from kvstore.tls.certificates import PEER_USAGE, Authority
 from kvstore.tls.contexts import with_own_certificate
 from kvstore.tls.settings import TlsSettings
 from tests.tls.authority import Certificates
@@ -106,7 +106,9 @@ def test_a_dialed_peer_needs_a_valid_chain(tls: TlsSettings, tmp_path: Path, dia
 def test_a_revoked_peer_is_not_dialed(tmp_path: Path, dial: Dial) -> None:
     made = Certificates(tmp_path, Authority.create("ca", datetime.now(UTC)))
     made.authority.pair.write(*map(Path, made.pair("ca")))
-    pairs = {name: made.issue(name, ["127.0.0.1"], BOTH) for name in ("server", "good", "revoked")}
+    pairs = {
+        name: made.issue(name, ["127.0.0.1"], PEER_USAGE) for name in ("server", "good", "revoked")
+    }
     tls = made.settings(trusted_ca_file=made.ca, crl_file=made.revoke("revoked"), peer=True)
     for name in ("good", "revoked"):
         peer = SimpleNamespace(pair=lambda _, name=name: pairs[name])

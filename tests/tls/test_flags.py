@@ -18,7 +18,7 @@ from kvstore.api import errors
 from kvstore.client import Client, Tls
 from kvstore.pb import rpc_pb2
 from kvstore.testing.launch.processes import wait_until
-from kvstore.tls.certificates import BOTH, CALLED, CALLS, CLOCK_SKEW
+from kvstore.tls.certificates import CLIENT_USAGE, CLOCK_SKEW, PEER_USAGE, SERVER_USAGE
 from tests.harness.cluster import Cluster
 from tests.server.auth.matrix_world import PASSWORD, World, plain
 from tests.tls.authority import HERE, Certificates
@@ -91,10 +91,10 @@ def test_members_call_with_one_certificate_and_are_called_with_another(
     certificates: Certificates, tmp_path: Path
 ) -> None:
     """The called one would be refused if it called, so the members' connection shows both."""
-    certificates.issue("called", HERE, CALLED, common_name="member")
+    certificates.issue("called", HERE, SERVER_USAGE, common_name="member")
     for owner in ("calls", "lost"):
-        certificates.issue(owner, HERE, CALLS, common_name="member")
-    certificates.issue("elsewhere", ["10.1.2.3"], CALLS, common_name="member")
+        certificates.issue(owner, HERE, CLIENT_USAGE, common_name="member")
+    certificates.issue("elsewhere", ["10.1.2.3"], CLIENT_USAGE, common_name="member")
     called, calls = certificates.pair("called"), certificates.pair("calls")
     flags = [
         f"--peer-cert-file={called[0]}",
@@ -117,8 +117,8 @@ def test_a_member_is_known_by_its_host_name_from_wherever_it_calls(
     certificates: Certificates, tmp_path: Path
 ) -> None:
     """Without a trusted authority among the flags, those of the machine count."""
-    certificates.issue("db1", ["db1.example", "10.1.2.3"], BOTH)
-    certificates.issue("db2", ["db2.example", "10.1.2.3"], BOTH)
+    certificates.issue("db1", ["db1.example", "10.1.2.3"], PEER_USAGE)
+    certificates.issue("db2", ["db2.example", "10.1.2.3"], PEER_USAGE)
     cert, key = certificates.pair("server")
     flags = [
         f"--peer-cert-file={cert}",

@@ -15,7 +15,7 @@ import pytest
 
 from kvstore.testing.launch.processes import START_S, free_ports, wait_until
 from kvstore.tls import trust
-from kvstore.tls.contexts import ClientTls, ServerTls, shown_by
+from kvstore.tls.contexts import ClientTls, ServerTls, peer_chain
 from kvstore.tls.settings import TlsSettings
 from kvstore.tls.verify import Refused, check_revoked
 from tests.harness.etcdctl import distro_binary
@@ -97,7 +97,7 @@ def test_what_the_manual_lists_as_admitted_is_admitted(member: Member, tmp_path:
         assert member.verdicts(certificate) == ["", ""]
     assert verdict(member.server.context(), with_other_cipher(tmp_path)) == ""
     accepted, _ = connect(member.server.context(), showing(ELSEWHERE.pair(tmp_path)))
-    member.server.check(shown_by(accepted), "127.0.0.1")
+    member.server.check(peer_chain(accepted), "127.0.0.1")
 
 
 def test_constraints_hold_on_a_python_without_the_message_callback(

@@ -21,7 +21,7 @@ from kvstore.server.peer.secure import PeerTls
 from kvstore.server.peer.transport import MAX_BUFFERED_BYTES, PeerTransport
 from kvstore.testing.access.certs import PEER, Folder, make_certificates
 from kvstore.testing.launch.processes import START_S, free_ports, wait_until
-from kvstore.tls.certificates import BOTH, Authority, Pair
+from kvstore.tls.certificates import PEER_USAGE, Authority, Pair
 from kvstore.tls.contexts import ServerTls
 from kvstore.tls.settings import TlsSettings
 from kvstore.tls.verify import Refused
@@ -114,7 +114,7 @@ def issued(
     folder: Path, authority: Authority, name: str, hosts: Sequence[str]
 ) -> tuple[Path, Path]:
     files = folder / "stranger.crt", folder / "stranger.key"
-    authority.issue(name, hosts, BOTH, datetime.now(UTC), 1).write(*files)
+    authority.issue(name, hosts, PEER_USAGE, datetime.now(UTC), 1).write(*files)
     return files
 
 
@@ -143,7 +143,7 @@ def test_the_address_is_not_compared_if_that_is_switched_off(certificates: Folde
     """--peer-skip-client-san-verification."""
     ca, key = certificates.files("ca")
     ours = Authority(Pair(ca.read_bytes(), key.read_bytes()))
-    pair = ours.issue(PEER, ["10.1.2.3"], BOTH, datetime.now(UTC), 1)
+    pair = ours.issue(PEER, ["10.1.2.3"], PEER_USAGE, datetime.now(UTC), 1)
     shown = ssl.PEM_cert_to_DER_cert(pair.certificate.decode())
     for skip in (False, True):
         tls = PeerTls(replace(settings(certificates), skip_client_san=skip), Resolver())
@@ -261,8 +261,8 @@ def test_a_refused_member_learns_why_and_is_not_dialed_back(
 ) -> None:
     made = Certificates(tmp_path, Authority.create("ca", datetime.now(UTC)))
     made.authority.pair.write(*map(Path, made.pair("ca")))
-    made.issue("server", HERE, BOTH)
-    cert, key = made.issue("other", HERE, BOTH)
+    made.issue("server", HERE, PEER_USAGE)
+    cert, key = made.issue("other", HERE, PEER_USAGE)
     tls = made.settings(trusted_ca_file=made.ca, peer=True)
     strict = {
         "name": replace(tls, allowed_cns=("server",)),

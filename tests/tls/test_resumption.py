@@ -14,10 +14,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from kvstore.server.front.coalescing import WriteCoalescer
 from kvstore.server.front.exchange import Exchange
 from kvstore.server.front.listener import Listener
 from kvstore.server.front.site import Site
-from kvstore.server.front.turn import Turn
 from kvstore.server.peer.transport import PeerTransport
 from kvstore.server.sockets import SocketOptions, listen_tcp
 from kvstore.testing.launch.processes import START_S, free_ports, wait_until
@@ -70,7 +70,7 @@ class Port:
 
 
 async def _not_found(exchange: Exchange) -> None:
-    await exchange.answer(404, [], b"")
+    await exchange.send_response(404, [], b"")
 
 
 @contextlib.contextmanager
@@ -83,7 +83,7 @@ def serving(side: str, tls: TlsSettings) -> Iterator[Port]:
             await member.listen([f"https://127.0.0.1:{number}"])
             return number
         bound = listen_tcp("127.0.0.1", 0, SocketOptions())
-        turn = Turn(asyncio.get_running_loop(), None)
+        turn = WriteCoalescer(asyncio.get_running_loop(), None)
         listener = Listener(Site(_not_found), bound, turn, tls=ServerTls(tls))
         await listener.start()
         stack.push_async_callback(listener.stop, 0)

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.testing.faults.calls import SCRATCH_KEY
 from kvstore.testing.recording.run import Change
-from kvstore.text.field_diff import path_text, written
+from kvstore.text.field_diff import json_text, path_text
 from kvstore.text.kube.objects import Stored, decode
 
 Path = tuple[str, ...]
@@ -166,7 +166,7 @@ class Reader:
         entry = Entry(
             key=pair.key,
             name=without_times(name),
-            title=f"key {written(name)}",
+            title=f"key {json_text(name)}",
             fields=self._fields(_structure(pair.value)),
             writes=pair.version,
             created=pair.create_revision,
@@ -230,7 +230,7 @@ class Reader:
     def _fields(self, value: Any) -> Fields:
         found = defaultdict(list)
         for path, leaf in self._leaves(value, ()):
-            found[path].append(without_times(written(leaf)))
+            found[path].append(without_times(json_text(leaf)))
         return {path: tuple(sorted(values)) for path, values in found.items()}
 
     def _leaves(self, value: Any, path: Path) -> Iterator[tuple[Path, Any]]:
@@ -282,7 +282,7 @@ def _without_counters(fields: Fields, generation: object) -> Fields:
         # A condition keeps the generation at which it was last set, however old that is.
         if path == (".status", ".observedGeneration"):
             kept[path] = (
-                "(the latest)" if values == (written(generation),) else "(an earlier one)",
+                "(the latest)" if values == (json_text(generation),) else "(an earlier one)",
             )
         elif path[-1] == ".observedGeneration":
             kept[path] = ("(a generation)",) * len(values)

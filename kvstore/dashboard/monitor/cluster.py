@@ -12,11 +12,11 @@ from kvstore.client.settings import Settings
 from kvstore.dashboard.monitor.comparison import Replica, compare
 from kvstore.dashboard.monitor.member import MemberMonitor
 from kvstore.dashboard.monitor.state import ClusterState, Comparison
-from kvstore.dashboard.monitor.survey import Answer, Survey
+from kvstore.dashboard.monitor.survey import Response, Survey
 
 FRESH_S: Final = 0.3
 """Callers within this time share one result."""
-PATIENCE_S: Final = 0.1
+FAILED_MEMBER_WAIT_S: Final = 0.1
 """Wait for members that failed last time. A later answer counts in the next round."""
 COMPARE_S: Final = 60.0
 """Time between comparisons of the data in the background."""
@@ -89,7 +89,7 @@ class ClusterMonitor:
 
     def _survey(self) -> Survey:
         given, discovered = (
-            [Answer(m.state, m.members, m.members_are_fresh) for m in monitors if m.state]
+            [Response(m.state, m.members, m.members_are_fresh) for m in monitors if m.state]
             for monitors in (self._given, self._discovered.values())
         )
         return Survey(given, discovered, secure=self._given[0].url.startswith(("https:", "unixs:")))
@@ -108,5 +108,5 @@ async def _refresh(monitors: list[MemberMonitor]) -> None:
     awaited = [m.refresh() for m in monitors if m.state is None or m.state.serves]
     others = [m.refresh() for m in monitors if m.state is not None and not m.state.serves]
     if others:
-        await asyncio.wait(others, timeout=PATIENCE_S)
+        await asyncio.wait(others, timeout=FAILED_MEMBER_WAIT_S)
     await asyncio.gather(*map(asyncio.shield, awaited))

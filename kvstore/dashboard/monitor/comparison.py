@@ -104,27 +104,27 @@ class _Run:
             except ClientError as error:
                 return error
 
-        ids, answers = list(only or self._replicas), {}
-        for id_, answer in zip(ids, await asyncio.gather(*map(ask, ids)), strict=True):
-            if isinstance(answer, Compacted | PermissionDenied | AuthenticationFailed):
-                raise answer
+        ids, responses = list(only or self._replicas), {}
+        for id_, response in zip(ids, await asyncio.gather(*map(ask, ids)), strict=True):
+            if isinstance(response, Compacted | PermissionDenied | AuthenticationFailed):
+                raise response
             # Behind a load balancer, another member may have answered.
-            if isinstance(answer, ClientError) or f"{answer.header.member_id:x}" != id_:
+            if isinstance(response, ClientError) or f"{response.header.member_id:x}" != id_:
                 continue
-            answers[id_] = answer
+            responses[id_] = response
         if not only:
-            self._replicas = {id_: self._replicas[id_] for id_ in answers}
-        if len(answers) < 2:
+            self._replicas = {id_: self._replicas[id_] for id_ in responses}
+        if len(responses) < 2:
             raise _TooFew
-        return answers
+        return responses
 
     async def _revisions(self) -> dict[str, int]:
         def request(id_: str) -> rpc_pb2.RangeRequest:
             local = id_ not in self._current
             return rpc_pb2.RangeRequest(key=HEALTH_KEY, count_only=True, serializable=local)
 
-        answers = await self._ask("KV/Range", request)
-        return {id_: answer.header.revision for id_, answer in answers.items()}
+        responses = await self._ask("KV/Range", request)
+        return {id_: response.header.revision for id_, response in responses.items()}
 
     async def _at(self, revision: int) -> Comparison:
         """Return the strongest result that can be trusted. Raises Compacted."""
@@ -154,14 +154,16 @@ class _Run:
             return None
         request = rpc_pb2.HashKVRequest(revision=revision)
         try:
-            answers = await self._ask(
+            responses = await self._ask(
                 "Maintenance/HashKV", lambda _: request, [v.id for v in voters]
             )
         except (PermissionDenied, Compacted, _TooFew):  # etcd may refuse the compact revision, too
             return None
-        if len({answer.compact_revision for answer in answers.values()}) > 1:
+        if len({response.compact_revision for response in responses.values()}) > 1:
             return None
-        return _verdict("hash", revision, {id_: answer.hash for id_, answer in answers.items()})
+        return _verdict(
+            "hash", revision, {id_: response.hash for id_, response in responses.items()}
+        )
 
     async def _sample(self, revision: int) -> Comparison:
         request = rpc_pb2.RangeRequest(revision=revision, limit=PAGE_KEYS, serializable=True)
@@ -174,7 +176,7 @@ class _Run:
             page = max(pages.values(), key=lambda each: each.count)
             counts.append(page.count)
             keys, size = keys + len(page.kvs), size + page.ByteSize()
-            if _ends(digests, size, deadline):
+            if _sample_is_done(digests, size, deadline):
                 break
             try:
                 span = plan.send(page)
@@ -197,7 +199,7 @@ class _Run:
             pages = await self._ask("KV/Range", lambda _: request)
             digests = {id_: _digest(page) for id_, page in pages.items()}
             read, size = read + 1, size + max(page.ByteSize() for page in pages.values())
-            if _ends(digests, size, deadline):
+            if _sample_is_done(digests, size, deadline):
                 break
         result = _verdict("recent", revision, digests)
         result.sampled_keys = read
@@ -213,7 +215,7 @@ def _countable(state: MemberState) -> bool:
     return state.db_bytes is not None and state.db_bytes <= MAX_COUNTED_KEYS * MIN_KEY_BYTES
 
 
-def _ends(digests: Mapping[str, Hashable], size: int, deadline: float) -> bool:
+def _sample_is_done(digests: Mapping[str, Hashable], size: int, deadline: float) -> bool:
     """Return whether a sample has found a difference or used up its budget."""
     return len(set(digests.values())) > 1 or size >= MAX_SAMPLE_BYTES or monotonic() > deadline
 

@@ -9,23 +9,27 @@ from typing import Final
 from kvstore.api.errors import USER_EMPTY
 from kvstore.dashboard.monitor.commands import shell_word
 from kvstore.dashboard.monitor.evidence import Quorum, answering, may_serve_unseen, quorum_of
-from kvstore.dashboard.monitor.histories import OTHER_HISTORY, have_different_data, history_problems
+from kvstore.dashboard.monitor.histories import (
+    OTHER_INCARNATION,
+    have_different_data,
+    incarnation_problems,
+)
 from kvstore.dashboard.monitor.quorum import quorum_problem
 from kvstore.dashboard.monitor.remedies import REPLACE, WAIT_LONGER, with_quorum
 from kvstore.dashboard.monitor.silence import REFUSED, TIMED_OUT, is_about_tls
 from kvstore.dashboard.monitor.state import ClusterState, MemberState, Problem
 from kvstore.dashboard.monitor.waiting import (
-    of_sides,
     reasons,
-    refuses_branch,
+    refuses_fork,
     serving_sides,
+    split_brain_problem,
     waiting_problems,
 )
 from kvstore.dashboard.monitor.words import listing
 
 MAX_LAG: Final = 10_000
 """Entries. Members are asked at slightly different times, which under load looks like lag."""
-FULL: Final = 0.8
+QUOTA_WARNING_SHARE: Final = 0.8
 """Share of the quota at which the server starts to warn, too."""
 _STATUS: Final = "kvstore endpoint status --cluster -w table"
 FREE_SPACE: Final = "kvstore compaction --physical now && kvstore defrag --cluster"
@@ -39,22 +43,22 @@ def summary_of(
     if sides := serving_sides(endpoints):
         return f"The members serve as {len(sides)} separate clusters, on different branches."
     if not foreign:
-        return f"{_service(state)}."
+        return f"{_availability(state)}."
     verb = "has" if len(foreign) == 1 else "have"
-    return f"{_service(state)}; {listing(foreign)} {verb} another history."
+    return f"{_availability(state)}; {listing(foreign)} {verb} another history."
 
 
-def _service(state: ClusterState) -> str:
+def _availability(state: ClusterState) -> str:
     quorum, heard = quorum_of(state), len(answering(state))
     if quorum is Quorum.CONFIRMED:
         leader = next((m.name for m in state.members if m.id and m.id == state.leader), "")
-        serving = _some(sum(member.serves for member in state.members), state, "serve")
+        serving = _count_phrase(sum(member.serves for member in state.members), state, "serve")
         return f"{serving}; {leader} leads" if leader else serving
     if quorum is Quorum.ELSEWHERE:
         return "No member that answers serves, but others have a quorum"
     if not heard:
         return "No member answers, so the state of the cluster is unknown"
-    some = _some(heard, state, "answer")
+    some = _count_phrase(heard, state, "answer")
     if quorum is Quorum.ELECTING:
         return f"No leader: {some}, and a majority is connected"
     if quorum is Quorum.LOST:
@@ -62,7 +66,7 @@ def _service(state: ClusterState) -> str:
     return f"The quorum is unknown: {some}, but no read confirms it"
 
 
-def _some(count: int, state: ClusterState, verb: str) -> str:
+def _count_phrase(count: int, state: ClusterState, verb: str) -> str:
     total, noun = len(state.members), "endpoint" if state.member_list == "unknown" else "member"
     return f"{count} of {total} {noun}{'s' * (total != 1)} {verb}{'s' * (count == 1)}"
 
@@ -102,14 +106,20 @@ def problems_of(
         endpoints: all that were asked, including those that share a member id.
     """
     if sides := serving_sides(endpoints):
-        return [of_sides(sides)]  # all other advice assumes one cluster, and might favour a side
+        return [
+            split_brain_problem(sides)
+        ]  # all other advice assumes one cluster, and might favour a side
     names = {member.id: member.name for member in state.members}
-    problems = history_problems(endpoints, names)
-    problems += [*_of_data(state), *_of_cluster(state, endpoints), *_of_space(state)]
-    problems += _of_silent(state)
+    problems = incarnation_problems(endpoints, names)
+    problems += [
+        *_data_problems(state),
+        *_cluster_problems(state, endpoints),
+        *_space_problems(state),
+    ]
+    problems += _silence_problems(state)
     for member in state.members:
-        problems += _of_member(member, state)
-    problems += [*_of_peer_urls(state), *_of_links(state)]
+        problems += _member_problems(member, state)
+    problems += [*_peer_url_problems(state), *_link_problems(state)]
     for stray in strays:
         why = "is not a member of this cluster" if stray.id else "has not said which member it is"
         why = why if stray.answers else _silence(stray)
@@ -126,7 +136,7 @@ def _silence(member: MemberState) -> str:
     return f"does not answer ({member.error})"
 
 
-def _of_data(state: ClusterState) -> Iterator[Problem]:
+def _data_problems(state: ClusterState) -> Iterator[Problem]:
     found = state.comparison
     if not found.groups:
         return
@@ -170,7 +180,7 @@ def _doubt_about_data(state: ClusterState) -> str:
     found = state.comparison
     if state.member_list == "unknown":
         return "no member list tells which members were left out"
-    if any(map(refuses_branch, state.members)):
+    if any(map(refuses_fork, state.members)):
         return "members are on different branches"
     left_out = sorted(_started_voters(state) - set(found.members))
     if left_out and not _is_majority(found.groups[0], state):
@@ -178,16 +188,16 @@ def _doubt_about_data(state: ClusterState) -> str:
     return ""
 
 
-def _of_cluster(state: ClusterState, endpoints: Sequence[MemberState]) -> Iterator[Problem]:
+def _cluster_problems(state: ClusterState, endpoints: Sequence[MemberState]) -> Iterator[Problem]:
     yield from waiting_problems(state)
     if problem := quorum_problem(state, comparable=not have_different_data(endpoints)):
         yield problem
-    yield from _of_missing_answers(state)
+    yield from _missing_response_problems(state)
     for id_ in sorted(_alarms(state, "CORRUPT")):
         yield _corrupt(id_, state)
 
 
-def _of_missing_answers(state: ClusterState) -> Iterator[Problem]:
+def _missing_response_problems(state: ClusterState) -> Iterator[Problem]:
     """Yield why members that serve have not told all that a verdict of health needs."""
     login_errors = {m.name: m.login_error for m in answering(state) if m.login_error}
     known = {
@@ -234,7 +244,7 @@ def _alarms(state: ClusterState, kind: str) -> set[str]:
     return {id_ for member in current for name, id_ in member.alarms if name == kind}
 
 
-def _of_space(state: ClusterState) -> Iterator[Problem]:
+def _space_problems(state: ClusterState) -> Iterator[Problem]:
     advice = (
         "Delete keys that you do not need (kvstore du shows the largest), then discard the history"
         " and defragment."
@@ -248,12 +258,12 @@ def _of_space(state: ClusterState) -> Iterator[Problem]:
         (m.db_bytes / m.quota_bytes, m.name) for m in state.members if m.db_bytes and m.quota_bytes
     ]
     share, name = max(shares, default=(0.0, ""))
-    if share >= FULL:
+    if share >= QUOTA_WARNING_SHARE:
         cause = f"{name} has used {share:.0%} of its quota."
         yield with_quorum(state.quorum, "quota", cause, advice, FREE_SPACE)
 
 
-def _of_silent(state: ClusterState) -> Iterator[Problem]:
+def _silence_problems(state: ClusterState) -> Iterator[Problem]:
     """Yield one problem for all members that are silent in the same way."""
     groups = defaultdict[tuple[str, bool], list[MemberState]](list)
     waiting = reasons(state)
@@ -279,9 +289,9 @@ def _of_silent(state: ClusterState) -> Iterator[Problem]:
         yield Problem("down", f"{who} not answer ({error}). {advice}", command)
 
 
-def _of_member(member: MemberState, state: ClusterState) -> Iterator[Problem]:
+def _member_problems(member: MemberState, state: ClusterState) -> Iterator[Problem]:
     name = member.name
-    if member.error == OTHER_HISTORY or member.id in reasons(state):
+    if member.error == OTHER_INCARNATION or member.id in reasons(state):
         return
     if any(member.id == id_ for other in state.members for id_, _ in other.refused_peers):
         return  # that is the cause, and it may be the member with the right data
@@ -317,7 +327,7 @@ def _unreachable(state: ClusterState) -> dict[str, list[str]]:
     return found
 
 
-def _of_peer_urls(state: ClusterState) -> Iterator[Problem]:
+def _peer_url_problems(state: ClusterState) -> Iterator[Problem]:
     members = {member.id: member for member in state.members}
     for id_, reporters in sorted(_unreachable(state).items()):
         member = members.get(id_, MemberState(name=f"member {id_}"))
@@ -334,7 +344,7 @@ def _of_peer_urls(state: ClusterState) -> Iterator[Problem]:
         yield with_quorum(state.quorum, "unreachable", cause, remedy, command)
 
 
-def _of_links(state: ClusterState) -> Iterator[Problem]:
+def _link_problems(state: ClusterState) -> Iterator[Problem]:
     unreachable = _unreachable(state)
     serving = {member.id: member.name for member in state.members if member.serves}
     for link in state.links:

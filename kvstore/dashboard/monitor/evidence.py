@@ -13,7 +13,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Final
 
-from kvstore.dashboard.monitor.histories import OTHER_HISTORY
+from kvstore.dashboard.monitor.histories import OTHER_INCARNATION
 from kvstore.dashboard.monitor.silence import REFUSED, is_about_tls
 from kvstore.dashboard.monitor.state import ClusterState, MemberState
 from kvstore.dashboard.monitor.waiting import reasons, serves_elsewhere
@@ -54,7 +54,7 @@ def quorum_of(state: ClusterState) -> Quorum:
 
 def answering(state: ClusterState) -> list[MemberState]:
     """Return the members of this history that gave any answer."""
-    return [m for m in state.members if m.answers and m.error != OTHER_HISTORY]
+    return [m for m in state.members if m.answers and m.error != OTHER_INCARNATION]
 
 
 def claiming_a_leader(state: ClusterState) -> list[MemberState]:

@@ -13,10 +13,10 @@ from typing import Final
 from kvstore.dashboard.monitor.commands import shell_word
 from kvstore.dashboard.monitor.remedies import REPLACE, with_quorum
 from kvstore.dashboard.monitor.state import MemberState, Problem
-from kvstore.dashboard.monitor.waiting import BRANCH
+from kvstore.dashboard.monitor.waiting import FORK
 from kvstore.dashboard.monitor.words import listing
 
-OTHER_HISTORY: Final = "its data has another history"
+OTHER_INCARNATION: Final = "its data has another history"
 _CHECK: Final = (
     "Stop the wrong one and check that its disk is mounted. If it serves, first export the keys"
     " that you need."
@@ -39,16 +39,16 @@ _REASONS: Final[Mapping[str, str]] = {
 }
 
 
-def main_history(answers: Sequence[tuple[MemberState, int]]) -> str:
+def main_incarnation(responses: Sequence[tuple[MemberState, int]]) -> str:
     """Return the history that most members have, or "" if none has one.
 
     Args:
-        answers: each endpoint's state, and the length of its member list.
+        responses: each endpoint's state, and the length of its member list.
     """
-    known = [(state, listed) for state, listed in answers if state.history]
+    known = [(state, listed) for state, listed in responses if state.history]
 
-    def weight(answer: tuple[MemberState, int]) -> tuple[int, int, bool]:
-        state, listed = answer
+    def weight(response: tuple[MemberState, int]) -> tuple[int, int, bool]:
+        state, listed = response
         return len({s.id for s, _ in known if s.history == state.history}), listed, state.serves
 
     return max(known, key=weight)[0].history if known else ""
@@ -66,14 +66,16 @@ def have_different_data(endpoints: Sequence[MemberState]) -> bool:
     return len(histories) > 1 or not refused.isdisjoint(("history", "snapshot"))
 
 
-def history_problems(endpoints: Sequence[MemberState], names: Mapping[str, str]) -> list[Problem]:
+def incarnation_problems(
+    endpoints: Sequence[MemberState], names: Mapping[str, str]
+) -> list[Problem]:
     """Return the problems of differing histories and of refusals.
 
     Args:
         endpoints: all that were asked, including those that share a member id.
         names: the members' names by id.
     """
-    return [*_of_histories(endpoints, names), *_of_refusals(endpoints, names)]
+    return [*_mismatch_problems(endpoints, names), *_refusal_problems(endpoints, names)]
 
 
 def _label(state: MemberState, names: Mapping[str, str]) -> str:
@@ -81,7 +83,9 @@ def _label(state: MemberState, names: Mapping[str, str]) -> str:
     return name if name == state.endpoint else f"{name} at {state.endpoint}"
 
 
-def _of_histories(endpoints: Sequence[MemberState], names: Mapping[str, str]) -> Iterator[Problem]:
+def _mismatch_problems(
+    endpoints: Sequence[MemberState], names: Mapping[str, str]
+) -> Iterator[Problem]:
     groups = defaultdict[str, list[MemberState]](list)
     for state in endpoints:
         if state.history:
@@ -103,14 +107,16 @@ def _any_serves(endpoints: Sequence[MemberState]) -> bool:
     return any(state.serves and not state.learner for state in endpoints)
 
 
-def _of_refusals(endpoints: Sequence[MemberState], names: Mapping[str, str]) -> Iterator[Problem]:
+def _refusal_problems(
+    endpoints: Sequence[MemberState], names: Mapping[str, str]
+) -> Iterator[Problem]:
     """Yield one problem for all ids that the same members refuse for the same reason."""
     refusers = defaultdict[tuple[str, str], set[str]](set)
     for state in endpoints:
         foreign = {other.id for other in endpoints if is_foreign(other, state.history)}
         for id_, reason in state.refused_peers:
-            said_elsewhere = reason == BRANCH or (reason == "history" and id_ in foreign)
-            if not said_elsewhere:
+            reported = reason == FORK or (reason == "history" and id_ in foreign)
+            if not reported:
                 refusers[reason, id_].add(names.get(state.id, state.endpoint))
     groups = defaultdict[tuple[str, tuple[str, ...]], list[str]](list)
     for (reason, id_), refusing in sorted(refusers.items()):

@@ -191,8 +191,8 @@ class MemberMonitor:
     ) -> None:
         began = monotonic()
         try:
-            answer = await client.get(HEALTH_KEY, count_only=True, serializable=serializable)
-            _take_header(state, answer.header)
+            response = await client.get(HEALTH_KEY, count_only=True, serializable=serializable)
+            _take_header(state, response.header)
         except PermissionDenied:
             pass  # permissions are checked after the leader has confirmed the read
         except AuthenticationFailed as error:

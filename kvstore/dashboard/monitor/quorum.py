@@ -14,9 +14,9 @@ from kvstore.dashboard.monitor.evidence import (
     quorum_of,
     without_metrics,
 )
-from kvstore.dashboard.monitor.remedies import LOOK_AGAIN, WAIT_LONGER
+from kvstore.dashboard.monitor.remedies import CHECK_AGAIN, WAIT_LONGER
 from kvstore.dashboard.monitor.state import ClusterState, MemberState, Problem
-from kvstore.dashboard.monitor.waiting import BRANCH_CAUSE, reasons, refuses_branch
+from kvstore.dashboard.monitor.waiting import FORK_CAUSE, reasons, refuses_fork
 from kvstore.dashboard.monitor.words import listing
 
 _REJOIN: Final = "Then move the directories of the others aside, and start them with --join."
@@ -33,7 +33,7 @@ def quorum_problem(state: ClusterState, *, comparable: bool) -> Problem | None:
     match quorum_of(state):
         case Quorum.ELSEWHERE:
             text = f"The state of the members that have a quorum is unknown. {_ASK_OTHERS}"
-            return Problem("unknown", text, LOOK_AGAIN)
+            return Problem("unknown", text, CHECK_AGAIN)
         case Quorum.CLAIMED:
             return _claimed(claiming_a_leader(state))
         case Quorum.UNKNOWN if answering(state):
@@ -43,7 +43,7 @@ def quorum_problem(state: ClusterState, *, comparable: bool) -> Problem | None:
                 "Nothing can be written until the members elect a leader. If this lasts, check"
                 " their logs, disks and load."
             )
-            return Problem("quorum", text, LOOK_AGAIN)
+            return Problem("quorum", text, CHECK_AGAIN)
         case Quorum.LOST if "moved" not in reasons(state).values():
             return _lost(state, comparable=comparable)
     return None
@@ -67,7 +67,7 @@ def _unknown(state: ClusterState) -> Problem:
             f"Members that answer are connected to {whom}, whose state is unknown here."
             f" {_ASK_OTHERS} {_IF_GONE}"
         )
-        return Problem("unknown", text, LOOK_AGAIN)
+        return Problem("unknown", text, CHECK_AGAIN)
     text = (
         f"No /metrics came from {listing([member.name for member in without_metrics(state)])}, so"
         " it is unknown which members are connected. Allow more time, and run kvstore status on the"
@@ -79,7 +79,7 @@ def _unknown(state: ClusterState) -> Problem:
 def _lost(state: ClusterState, *, comparable: bool) -> Problem:
     waiting = reasons(state)
     with_data = [member for member in answering(state) if waiting.get(member.id) != "new"]
-    branches = any(map(refuses_branch, answering(state)))
+    forked = any(map(refuses_fork, answering(state)))
     if may_serve_unseen(state):
         text = (
             "Nothing can be written here, and reads may be stale. The other members may still"
@@ -92,14 +92,14 @@ def _lost(state: ClusterState, *, comparable: bool) -> Problem:
         " refuse to start,"
     )
     force = "once with --force-new-cluster"
-    if branches or not comparable or not with_data:
+    if forked or not comparable or not with_data:
         text += (
             " stop all members, copy their data directories, and start one whose data you want to"
             f" keep {force}. {_REJOIN}"
         )
-        if branches:
+        if forked:
             text += (
-                f" Members are on different branches: {BRANCH_CAUSE} Writes from after a rollback"
+                f" Members are on different branches: {FORK_CAUSE} Writes from after a rollback"
                 " are on the members that were put back."
             )
         return Problem("quorum", text, "kvstore status -w json")

@@ -9,7 +9,7 @@ from kvstore.dashboard.monitor.state import Problem
 REPLACE: Final = (
     "move its data directory and any --wal-dir aside, and start it with --join and --join-replace"
 )
-LOOK_AGAIN: Final = "kvstore status"
+CHECK_AGAIN: Final = "kvstore status"
 WAIT_LONGER: Final = "kvstore status --dial-timeout=30s"
 
 
@@ -17,4 +17,4 @@ def with_quorum(quorum: bool, kind: str, cause: str, remedy: str, command: str) 
     """Return a problem whose remedy or command works only in a cluster that serves."""
     if quorum:
         return Problem(kind, f"{cause} {remedy}", command)
-    return Problem(kind, f"{cause} The remedy needs a member that serves.", LOOK_AGAIN)
+    return Problem(kind, f"{cause} The remedy needs a member that serves.", CHECK_AGAIN)

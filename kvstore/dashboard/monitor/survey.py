@@ -12,17 +12,17 @@ from kvstore.client import Endpoint, InvalidSetting
 from kvstore.client.endpoints import parse_endpoint
 from kvstore.dashboard.monitor.diagnosis import comparison_of, problems_of, summary_of
 from kvstore.dashboard.monitor.evidence import Quorum, quorum_of
-from kvstore.dashboard.monitor.histories import OTHER_HISTORY, is_foreign, main_history
+from kvstore.dashboard.monitor.histories import OTHER_INCARNATION, is_foreign, main_incarnation
 from kvstore.dashboard.monitor.member import url_of
 from kvstore.dashboard.monitor.state import ClusterState, Comparison, Link, MemberState
-from kvstore.dashboard.monitor.waiting import BRANCH
+from kvstore.dashboard.monitor.waiting import FORK
 from kvstore.pb import rpc_pb2
 
 CONNECT_S: Final = 5.0
 """Time after its start in which a member may not have connected to all peers yet."""
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """An endpoint's state, and the member list as it last gave it."""
 
     state: MemberState
@@ -40,19 +40,27 @@ class Survey:
     """One round of answers. The first given endpoint with a member list decides the cluster id."""
 
     def __init__(
-        self, given: Sequence[Answer], discovered: Sequence[Answer], *, secure: bool = False
+        self, given: Sequence[Response], discovered: Sequence[Response], *, secure: bool = False
     ) -> None:
         """`secure`: the given endpoints use TLS, so the password must go to no plain URL."""
-        answers = [*given, *discovered]
+        responses = [*given, *discovered]
         self._secure = secure
-        self._given = [answer.state for answer in given]
-        self._states = [answer.state for answer in answers]
+        self._given = [response.state for response in given]
+        self._states = [response.state for response in responses]
         cluster_id = next((state.cluster_id for state, members, _ in given if members), "")
         if cluster_id:
-            answers = [answer for answer in answers if answer.state.cluster_id == cluster_id]
-        self._history = main_history([(state, len(members)) for state, members, _ in answers])
+            responses = [
+                response for response in responses if response.state.cluster_id == cluster_id
+            ]
+        self._incarnation = main_incarnation(
+            [(state, len(members)) for state, members, _ in responses]
+        )
         newest = max(
-            (answer for answer in answers if answer.members and not self._foreign(answer.state)),
+            (
+                response
+                for response in responses
+                if response.members and not self._foreign(response.state)
+            ),
             key=lambda each: (each.is_current, each.state.serves, each.state.applied_index or 0),
             default=None,
         )
@@ -91,11 +99,11 @@ class Survey:
         if leader := max(leaders, key=lambda member: member.term, default=None):
             state.leader, state.term = leader.id, leader.term
             for member in own:
-                apart = (member.id, BRANCH) in leader.refused_peers  # their indexes are unrelated
+                forked = (member.id, FORK) in leader.refused_peers  # their indexes are unrelated
                 if (
                     leader.commit_index is not None
                     and member.applied_index is not None
-                    and not apart
+                    and not forked
                 ):
                     member.lag = max(leader.commit_index - member.applied_index, 0)
         names = {member.endpoint: member.name for member in members}
@@ -107,7 +115,7 @@ class Survey:
         return state
 
     def _foreign(self, state: MemberState) -> bool:
-        return is_foreign(state, self._history)
+        return is_foreign(state, self._incarnation)
 
     def _shows_its_id(self, state: MemberState) -> bool:
         """Return whether an endpoint has said which member of this history it is."""
@@ -147,14 +155,14 @@ class Survey:
             (sorted(members, key=lambda m: m.name), strays) if members else (strays, [])
         )
         for state in filter(self._foreign, members):
-            state.serves, state.error = False, OTHER_HISTORY
+            state.serves, state.error = False, OTHER_INCARNATION
         return members, strays
 
 
 def _link(one: MemberState, other: MemberState) -> Link:
     """A link is down if either end says so, or if the ends have had time and never connected."""
     ends = one.id, other.id
-    if OTHER_HISTORY in (one.error, other.error):
+    if OTHER_INCARNATION in (one.error, other.error):
         return Link(ends, False)
     if reports := {one.peers.get(other.id), other.peers.get(one.id)} - {None}:
         return Link(ends, all(reports))

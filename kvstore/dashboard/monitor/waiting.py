@@ -7,12 +7,12 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvstore.dashboard.monitor.commands import shell_word
-from kvstore.dashboard.monitor.remedies import LOOK_AGAIN, REPLACE
+from kvstore.dashboard.monitor.remedies import CHECK_AGAIN, REPLACE
 from kvstore.dashboard.monitor.state import ClusterState, MemberState, Problem
 from kvstore.dashboard.monitor.words import listing
 
-BRANCH: Final = "branch"
-BRANCH_CAUSE: Final = (
+FORK: Final = "branch"
+FORK_CAUSE: Final = (
     "they have committed different entries, because data directories were put back to earlier"
     " copies, or cloned."
 )
@@ -24,7 +24,7 @@ def reasons(state: ClusterState) -> dict[str, str]:
     found = {id_: reason for member in state.members for id_, reason in member.waiting}
     for member in state.members:
         if member.serves and not member.learner:
-            found |= {id_: reason for id_, reason in member.refused_peers if reason == BRANCH}
+            found |= {id_: reason for id_, reason in member.refused_peers if reason == FORK}
     return {id_: reason for id_, reason in found.items() if id_ not in serving}
 
 
@@ -39,7 +39,7 @@ def waiting_problems(state: ClusterState) -> Iterator[Problem]:
     for id_, reason in sorted(reasons(state).items()):
         member = members.get(id_, MemberState(id=id_, name=f"member {id_}"))
         if text := _text(member, reason, state):
-            yield Problem(reason, text, LOOK_AGAIN)
+            yield Problem(reason, text, CHECK_AGAIN)
 
 
 def serving_sides(endpoints: Sequence[MemberState]) -> list[list[MemberState]]:
@@ -49,32 +49,32 @@ def serving_sides(endpoints: Sequence[MemberState]) -> list[list[MemberState]]:
     for state in endpoints:
         if state.serves and not state.learner:
             sides[state.leader, state.term].append(state)
-    split = sum(any(map(refuses_branch, side)) for side in sides.values()) > 1
+    split = sum(any(map(refuses_fork, side)) for side in sides.values()) > 1
     return list(sides.values()) if split else []
 
 
-def of_sides(sides: list[list[MemberState]]) -> Problem:
+def split_brain_problem(sides: list[list[MemberState]]) -> Problem:
     each = "; ".join(listing([state.endpoint for state in side]) for side in sides)
     text = (
         f"These are separate clusters on different branches, and each accepts writes: {each}."
-        f" {BRANCH_CAUSE.capitalize()} Choose the side to keep, and export the keys that you need"
+        f" {FORK_CAUSE.capitalize()} Choose the side to keep, and export the keys that you need"
         " from the other. Then stop all members of that other side. For each that is not a clone,"
         f" {REPLACE}."
     )
     urls = shell_word(",".join(state.endpoint for side in sides for state in side))
-    return Problem(BRANCH, text, f"ETCDCTL_ENDPOINTS={urls} kvstore endpoint status -w table")
+    return Problem(FORK, text, f"ETCDCTL_ENDPOINTS={urls} kvstore endpoint status -w table")
 
 
-def refuses_branch(state: MemberState) -> bool:
+def refuses_fork(state: MemberState) -> bool:
     """Return whether a member has just refused a peer that is on another branch."""
-    return any(reason == BRANCH for _, reason in state.refused_peers)
+    return any(reason == FORK for _, reason in state.refused_peers)
 
 
 def _text(member: MemberState, reason: str, state: ClusterState) -> str:
     name, quorum = member.name, state.quorum or serves_elsewhere(state)
-    if reason == BRANCH and quorum:
-        cause = f"{name} is on another branch than the members that serve: {BRANCH_CAUSE}"
-        if (member.id, BRANCH) not in member.waiting:  # it may belong to a second side that serves
+    if reason == FORK and quorum:
+        cause = f"{name} is on another branch than the members that serve: {FORK_CAUSE}"
+        if (member.id, FORK) not in member.waiting:  # it may belong to a second side that serves
             return f"{cause} Whether it serves too is unknown: run kvstore status on its host."
         return (
             f"{cause} To go on with their data, stop {name}, {REPLACE}. If they run on the wrong"

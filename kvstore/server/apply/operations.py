@@ -22,7 +22,7 @@ from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
 from kvstore.server.apply.ports import Lessor
 from kvstore.server.mvcc.keyvalue import length_delimited, range_pieces, varint, without_value
-from kvstore.server.mvcc.range import Range, Room, interval, is_filtered, range_steps
+from kvstore.server.mvcc.range import Range, ResponseBudget, interval, is_filtered, range_steps
 from kvstore.server.mvcc.steps import SLICE_BYTES, SLICE_KEYS, Slice, Steps, drain, join_steps
 from kvstore.server.mvcc.store import Store, WriteTxn
 
@@ -40,9 +40,9 @@ DELETE_COST: Final = 3
 """Deleting a key takes as long as looking at so many."""
 
 
-def room_for(answered: bool) -> Room:
+def room_for(answered: bool) -> ResponseBudget:
     """Return the space for the answer to a write: none if no caller on this member waits for it."""
-    return Room(MAX_ANSWER_BYTES if answered else 0)
+    return ResponseBudget(MAX_ANSWER_BYTES if answered else 0)
 
 
 def whole(steps: Steps[Pieces]) -> Answer:
@@ -54,13 +54,13 @@ def whole(steps: Steps[Pieces]) -> Answer:
 # Range.
 
 
-def range_body(store: Store, request: RangeRequest, room: Room | None = None) -> Answer:
+def range_body(store: Store, request: RangeRequest, room: ResponseBudget | None = None) -> Answer:
     """Answer a Range in one go. Raises the errors of `range_body_steps`."""
     return drain(range_body_steps(store, request, room))
 
 
 def range_body_steps(
-    store: Store, request: RangeRequest, room: Room | None = None
+    store: Store, request: RangeRequest, room: ResponseBudget | None = None
 ) -> Steps[Answer]:
     """Answer a Range in slices (see `kvstore.server.mvcc.steps`), all from one revision (RNG-29).
 
@@ -74,7 +74,7 @@ def range_body_steps(
 
 
 def range_answer_steps(
-    store: Store, request: RangeRequest, room: Room | None = None, now: int | None = None
+    store: Store, request: RangeRequest, room: ResponseBudget | None = None, now: int | None = None
 ) -> Steps[Pieces]:
     """Do the same as `range_body_steps`, in pieces. `now`: see `range_steps`."""
     store.ranges += 1
@@ -85,7 +85,7 @@ def range_answer_steps(
         found = yield from range_steps(store, request, now, room)
         return found.revision, (yield from _encode_steps(found))
     if room is not None and not room.take(len(body)):
-        raise EtcdError(errors.ANSWER_TOO_LARGE)
+        raise EtcdError(errors.RESPONSE_TOO_LARGE)
     return store.newest, [body]
 
 
@@ -247,11 +247,11 @@ def delete_range_steps(
     return finish(txn, room, answered), pieces
 
 
-def finish(txn: WriteTxn, room: Room, answered: bool) -> int:
+def finish(txn: WriteTxn, room: ResponseBudget, answered: bool) -> int:
     """Commit and return the revision. Raises ANSWER_TOO_LARGE if the answer is incomplete."""
     revision = txn.commit()
     if answered and not room.left:
-        raise EtcdError(errors.ANSWER_TOO_LARGE)
+        raise EtcdError(errors.RESPONSE_TOO_LARGE)
     return revision
 
 
@@ -260,7 +260,7 @@ def delete_range_in(
     store: Store,
     lessor: Lessor,
     request: DeleteRangeRequest,
-    room: Room,
+    room: ResponseBudget,
     work: Slice,
 ) -> Steps[list[bytes]]:
     """Delete in an open transaction. Return the DeleteRangeResponse without its header.
@@ -284,7 +284,7 @@ def delete_range_in(
 
 
 def _previous(
-    store: Store, keys: Sequence[bytes], room: Room, work: Slice, pieces: list[bytes]
+    store: Store, keys: Sequence[bytes], room: ResponseBudget, work: Slice, pieces: list[bytes]
 ) -> Steps[None]:
     """Append the field `prev_kvs` for live keys."""
     parts: list[bytes] = []

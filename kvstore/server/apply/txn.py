@@ -32,7 +32,7 @@ from kvstore.server.apply.operations import (
 )
 from kvstore.server.apply.ports import Lessor
 from kvstore.server.mvcc.keyvalue import varint
-from kvstore.server.mvcc.range import Room
+from kvstore.server.mvcc.range import ResponseBudget
 from kvstore.server.mvcc.steps import SLICE_BYTES, SLICE_KEYS, Slice, Steps, join_steps
 from kvstore.server.mvcc.store import Store, WriteTxn
 
@@ -121,7 +121,7 @@ def read_only_txn_steps(store: Store, request: TxnRequest) -> Steps[Answer]:
 
 def read_only_answer_steps(store: Store, request: TxnRequest) -> Steps[Pieces]:
     """Do the same as `read_only_txn_steps`, in pieces."""
-    now, work, room = store.revision, Slice(), Room(MAX_ANSWER_BYTES)
+    now, work, room = store.revision, Slice(), ResponseBudget(MAX_ANSWER_BYTES)
     compacted = store.compact_revision
     with store.pinned(max(compacted, 0)):  # all that the transaction may read
         succeeded = yield from all_hold(store, request.compare, now, work)
@@ -204,7 +204,7 @@ def _check_range(request: RangeRequest, now: int, compacted: int) -> None:
 
 
 def _run(
-    txn: WriteTxn, store: Store, lessor: Lessor, plan: _Plan, room: Room, work: Slice
+    txn: WriteTxn, store: Store, lessor: Lessor, plan: _Plan, room: ResponseBudget, work: Slice
 ) -> Steps[list[bytes]]:
     """Carry out the taken path. Return the TxnResponse without its header, nothing without room."""
     pieces = [SUCCEEDED] if plan.succeeded else []
@@ -243,7 +243,7 @@ def _put_all(txn: WriteTxn, lessor: Lessor, puts: list[tuple[bytes, bytes, int]]
             lessor.attach(lease, key)
 
 
-def _read(store: Store, request: RangeRequest, room: Room) -> Steps[list[bytes]]:
+def _read(store: Store, request: RangeRequest, room: ResponseBudget) -> Steps[list[bytes]]:
     """Return the RangeResponse without its header, nothing without `room`."""
     if not room.left:
         return []

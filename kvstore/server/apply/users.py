@@ -19,8 +19,8 @@ from kvstore.api.errors import AUTH_OLD_REVISION, UNREADABLE_ENTRY, EtcdError
 from kvstore.api.rpcs import rpcs_of
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.operations import Answer
+from kvstore.server.auth.authorization import Authorizer
 from kvstore.server.auth.checks import Leases
-from kvstore.server.auth.guard import Guard
 from kvstore.server.auth.store import AuthStore
 from kvstore.server.auth.tokens import LETTERS, Identity
 from kvstore.server.storage.backend.contract import Backend
@@ -71,7 +71,7 @@ class Users:
 
     def __init__(self, store: AuthStore, leases: Leases) -> None:
         self.store = store
-        self.guard = Guard(store, leases)
+        self.authorizer = Authorizer(store, leases)
         self.token_time: Callable[[], float] = lambda: 0.0
         self.on_change: Callable[[], None] = lambda: None
 

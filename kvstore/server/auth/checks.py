@@ -204,7 +204,7 @@ def may_unlock(grants: Grants, request: lock_pb2.UnlockRequest, leases: Leases) 
     return grants.write.covers(request.key)
 
 
-def may_use_seat(
+def may_use_leader_key(
     grants: Grants,
     request: election_pb2.ProclaimRequest | election_pb2.ResignRequest,
     leases: Leases,
@@ -296,10 +296,10 @@ RULES: Final[dict[str, Rule]] = {
     **_service(
         "v3electionpb.Election",
         Campaign=_content(may_queue),
-        Proclaim=_content(may_use_seat),
+        Proclaim=_content(may_use_leader_key),
         Leader=_content(may_see_leader),
         Observe=_content(may_see_leader),
-        Resign=_content(may_use_seat),
+        Resign=_content(may_use_leader_key),
     ),
 }
 """The rule of each RPC, by path. The health service is not listed: it knows no users."""

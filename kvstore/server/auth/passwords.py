@@ -60,7 +60,7 @@ def without_password(request: Request, cost: int = DEFAULT_COST) -> Request:
     return entry
 
 
-def is_right(password: str, hashed: bytes, cost: int = DEFAULT_COST) -> bool:
+def is_correct(password: str, hashed: bytes, cost: int = DEFAULT_COST) -> bool:
     """Return whether a password has this hash.
 
     Args:
@@ -72,7 +72,7 @@ def is_right(password: str, hashed: bytes, cost: int = DEFAULT_COST) -> bool:
         return False  # bcrypt 4.0 panics on a truncated hash
     secret = password.encode()[:MAX_PASSWORD_BYTES]  # etcd compares no more, either
     try:
-        right = bcrypt.checkpw(secret, hashed or (_NO_HASH % cost).encode())
+        correct = bcrypt.checkpw(secret, hashed or (_NO_HASH % cost).encode())
     except ValueError:
         return False  # not a hash: a snapshot may bring anything
-    return right and bool(hashed)
+    return correct and bool(hashed)

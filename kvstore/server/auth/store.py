@@ -121,7 +121,7 @@ class AuthStore:
     # Logging in: the hash is checked outside the log, then an entry says who may have a token.
 
     def password_hash(self, name: str) -> bytes:
-        """Return what `passwords.is_right` needs; empty for unknown users.
+        """Return what `passwords.is_correct` needs; empty for unknown users.
 
         Read `revision` as well. If it has risen when the login's entry is applied, check again: the
         password may have changed (AUT-12).

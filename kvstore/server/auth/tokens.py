@@ -4,8 +4,8 @@ A token is 16 random letters, a dot and the index of the log entry that granted 
 keeps all tokens in its own memory and counts their time itself, so a restart or a snapshot from the
 leader ends them. Clients then log in again.
 
-An unknown token is worth one read index at most (`may_come`). etcd waits without a limit until the
-entry with the token's index is applied, so a made-up index hangs the call.
+An unknown token is worth one read index at most (`is_from_unapplied_entry`). etcd waits without a
+limit until the entry with the token's index is applied, so a made-up index hangs the call.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ def pick_letters(random: RandomChoices) -> str:
     return "".join(random.choices(ascii_letters, k=LETTERS))
 
 
-def may_come(token: str, applied: int) -> bool:
+def is_from_unapplied_entry(token: str, applied: int) -> bool:
     """Return whether an unknown token names an entry that is not applied here yet.
 
     A member that lags behind may catch up with the leader, then look again.

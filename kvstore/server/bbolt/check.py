@@ -16,27 +16,27 @@ _UNSEEN, _REACHED, _FREE = range(3)
 
 def check(database: Database) -> None:
     """Raise `BoltDamaged` for the first error found."""
-    marks = bytearray(database.meta.high_water)
-    marks[0] = marks[1] = _REACHED
+    states = bytearray(database.meta.high_water)
+    states[0] = states[1] = _REACHED
 
     def visit(page: Page) -> None:
         for number in range(page.number, page.number + page.pages):
-            if marks[number] == _FREE:
+            if states[number] == _FREE:
                 raise BoltDamaged(number, "it is in use and on the freelist")
-            if marks[number] == _REACHED:
+            if states[number] == _REACHED:
                 raise BoltDamaged(number, "it is in use twice")
-            marks[number] = _REACHED
+            states[number] = _REACHED
 
     free = database.free_pages()
     if free is not None:
         visit(database.freelist_page())
     for number in free or ():
-        if number >= len(marks) or marks[number] != _UNSEEN:
+        if number >= len(states) or states[number] != _UNSEEN:
             raise BoltDamaged(database.meta.freelist, f"page {number} cannot be free")
-        marks[number] = _FREE
+        states[number] = _FREE
     _walk(database.root, visit)
-    if free is not None and _UNSEEN in marks:
-        raise BoltDamaged(marks.index(_UNSEEN), "it is neither in use nor on the freelist")
+    if free is not None and _UNSEEN in states:
+        raise BoltDamaged(states.index(_UNSEEN), "it is neither in use nor on the freelist")
 
 
 def _walk(bucket: Bucket, visit: Visit) -> None:

@@ -23,8 +23,8 @@ from kvstore.server.apply.alarms import Alarms
 from kvstore.server.apply.txn import apply_txn
 from kvstore.server.bbolt.reader import Database
 from kvstore.server.bootstrap.etcd_log import EtcdLog, read_log, read_snapshot, request_of
+from kvstore.server.lease.encoding import encode_id
 from kvstore.server.lease.lessor import Lessor
-from kvstore.server.lease.wire import encode_id
 from kvstore.server.members.cluster import MemberInfo
 from kvstore.server.mvcc.store import Store
 from kvstore.server.node.bootstrap import first_position

@@ -20,7 +20,7 @@ from google.protobuf.message import DecodeError
 
 from kvstore.pb.rpc_pb2 import LeaseGrantRequest
 from kvstore.server.formats import FIRST_LEVEL
-from kvstore.server.lease import wire
+from kvstore.server.lease import encoding
 from kvstore.server.members.changes import encode_level
 from kvstore.server.members.cluster import Cluster
 from kvstore.server.node.request import Kind, encode
@@ -69,7 +69,7 @@ def _convert_request(data: bytes, min_ttl_s: int) -> bytes:
         return encode(Kind.MIGRATED_LEASE_GRANT, request.SerializeToString())
     if kind == _LEASE_CHECKPOINT:
         checkpoints = [(lease, 0, left) for lease, left in _CHECKPOINT.iter_unpack(body)]
-        return encode(Kind.LEASE_CHECKPOINT, wire.encode_checkpoints(checkpoints))
+        return encode(Kind.LEASE_CHECKPOINT, encoding.encode_checkpoints(checkpoints))
     if kind == _CLUSTER_VERSION:
         return encode(Kind.CLUSTER_LEVEL, encode_level(FIRST_LEVEL))
     raise ValueError(f"unknown kind of request: {kind}")
@@ -79,7 +79,7 @@ def convert_tables(backend: Backend) -> None:
     """Convert the tables in one commit. Converting them again changes nothing."""
     # The shorter form is still readable, but Maintenance.Hash covers the stored bytes.
     for key, value in backend.scan(LEASES, b"", None):
-        backend.put(LEASES, key, wire.encode_lease(*wire.decode_lease(key, value)[1:]))
+        backend.put(LEASES, key, encoding.encode_lease(*encoding.decode_lease(key, value)[1:]))
     if backend.get(META, _VERSION_KEY) and (cluster := Cluster.load(backend)):
         cluster.raise_level(FIRST_LEVEL)
         backend.delete(META, _VERSION_KEY)

@@ -16,7 +16,7 @@ from kvstore.server.front.exchange import Exchange, Field, HttpApp, Response, er
 
 ANY: Final = "*"
 
-READING: Final = frozenset({"GET", "HEAD", "OPTIONS"})
+SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 """Methods that change nothing here. The gateway's calls are all POST."""
 
 _DEFAULT_PORTS: Final = {"http": ":80", "https": ":443"}
@@ -61,14 +61,14 @@ class AccessControl:
             elif listed:
                 exchange.added += _cors_fields(sent)
             if exchange.method == "OPTIONS":
-                await exchange.answer(200, [], b"")
+                await exchange.send_response(200, [], b"")
                 return
         await self._app(exchange)
 
 
 def _is_foreign(exchange: Exchange, origin: str) -> bool:
     """Return whether a page of another host wants to write, or to open a websocket."""
-    if not origin or (exchange.method in READING and not exchange.is_websocket):
+    if not origin or (exchange.method in SAFE_METHODS and not exchange.is_websocket):
         return False
     return origin.partition("://")[2] != exchange.field(b"host").decode("latin-1")
 

@@ -40,7 +40,7 @@ _TIMING_S: Final = tuple(sorted({*HANDLING_S, *REQUEST_S}))
 
 _TICKS_PER_S: Final = 100
 """How exactly deadlines are kept."""
-LOOK_S: Final = 0.05
+TIMER_DELAY_S: Final = 0.05
 """Age at which a call gets a timer for its deadline, seconds. Most have ended by then."""
 
 _TIMEOUT_UNITS: Final = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9), strict=True))
@@ -76,7 +76,7 @@ class Method:
     ``handled`` is indexed by :class:`Code`; ``started`` minus its sum is the number in flight.
     ``timing`` is None if durations are not measured. ``waits`` marks calls that wait for other
     clients, and ``pipelined`` streams that are served by callbacks (`front.pipelined`).
-    ``quick`` may serve a unary call from its bytes alone, and returns whether it has.
+    ``fast_path`` may serve a unary call from its bytes alone, and returns whether it has.
     ``send_failures`` and ``receive_failures`` count streams that broke for any reason other than
     the client's leaving. ``on_learner`` returns whether a learner serves a request (None for a
     stream). If ``on_learner`` itself is None, a learner serves none (GEN-15).
@@ -89,7 +89,7 @@ class Method:
     serve: Callable[..., Any]
     waits: bool = False
     pipelined: bool = False
-    quick: Callable[[Call, bytes], bool] | None = None
+    fast_path: Callable[[Call, bytes], bool] | None = None
     started: int = 0
     received: int = 0
     sent: int = 0
@@ -167,7 +167,7 @@ class Caller(Protocol):
     peer: str
     streams: dict[int, Any]
 
-    def answer(self, number: int, message: bytes) -> None:
+    def send_response(self, number: int, message: bytes) -> None:
         """Take the answer."""
 
     def refuse(self, number: int, status: Status) -> None:
@@ -303,9 +303,9 @@ class Call:
         if self.deadline is not None:
             router.deadlines.discard(self)
         took = perf_counter() - self._began
-        if took > router.notable_s:
-            answer = result if isinstance(result, bytes) else None
-            router.on_notable(self, self._request(), answer, took)
+        if took > router.slow_call_s:
+            response = result if isinstance(result, bytes) else None
+            router.on_slow_call(self, self._request(), response, took)
         if type(result) is bytes:
             if method.timing is not None:
                 method.timing.ok.observe(took)
@@ -313,7 +313,7 @@ class Call:
                 self.timing.ok.observe(took)
             method.handled[0] += 1
             router.sent_bytes += len(result) + PREFIX_BYTES
-            self._caller.answer(self._number, result)
+            self._caller.send_response(self._number, result)
             return
         assert isinstance(result, Status)
         for timing in (method.timing, self.timing):
@@ -354,10 +354,10 @@ class Call:
     def follow(self, work: Awaitable[bytes]) -> asyncio.Future[bytes]:
         """Answer the call with what an awaitable yields. It belongs to this call alone."""
         self._work = future = asyncio.ensure_future(work)
-        future.add_done_callback(self._settled)
+        future.add_done_callback(self._on_work_done)
         return future
 
-    def _settled(self, work: asyncio.Future[bytes]) -> None:
+    def _on_work_done(self, work: asyncio.Future[bytes]) -> None:
         del self._work  # its exception may refer to this call
         if work.cancelled():
             drop_cancellation(work)
@@ -419,7 +419,8 @@ class Deadlines:
     """Ends calls whose time is up.
 
     Most calls have long ended then, so they should cost little. New ones wait in a list for
-    `LOOK_S`. Those that are still open share timers with others that end at about the same time.
+    `TIMER_DELAY_S`. Those that are still open share timers with others that end at about the same
+    time.
     """
 
     def __init__(self) -> None:
@@ -440,14 +441,14 @@ class Deadlines:
         """End a call at its deadline, which `after` has told, or up to 2 % later."""
         assert call.deadline is not None
         assert self._loop is not None
-        if call.deadline < self._now + 2 * LOOK_S:
+        if call.deadline < self._now + 2 * TIMER_DELAY_S:
             self._share_timer(call)
             return
         if not self._new:
-            self._loop.call_later(LOOK_S, self._look)
+            self._loop.call_later(TIMER_DELAY_S, self._start_timers)
         self._new.append(call)
 
-    def _look(self) -> None:
+    def _start_timers(self) -> None:
         calls, self._new = self._new, []
         for call in calls:
             if not call.over:

@@ -72,7 +72,7 @@ class Exchange(ABC):
         """Return the last value of a header field, or an empty one."""
         return next((value for found, value in reversed(self.fields) if found == name), b"")
 
-    async def answer(self, status: int, fields: Iterable[Field], body: bytes) -> None:
+    async def send_response(self, status: int, fields: Iterable[Field], body: bytes) -> None:
         """Send a whole answer."""
         await self.start(status, fields, len(body))
         if body:
@@ -104,4 +104,4 @@ async def respond(exchange: Exchange, response: Response) -> None:
     """Send a complete response."""
     fields = [(b"content-type", response.content_type.encode())]
     fields += [(name.encode(), value.encode()) for name, value in response.headers]
-    await exchange.answer(response.status, fields, response.body)
+    await exchange.send_response(response.status, fields, response.body)

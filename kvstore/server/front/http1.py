@@ -17,8 +17,8 @@ from urllib.parse import unquote
 import h11
 
 from kvstore.server.cycles import drop_traceback
+from kvstore.server.front.coalescing import WriteCoalescer
 from kvstore.server.front.exchange import Exchange, Field
-from kvstore.server.front.turn import Turn
 from kvstore.server.http2.head import MAX_FIELDS, MAX_LIST_BYTES, size_of
 from kvstore.server.sockets import end_sending, peer_of
 
@@ -47,7 +47,7 @@ HALF_CLOSED_S: Final = 10.0
 """Time for a response to begin after the client has closed its sending side, seconds. Such a client
 has usually gone, but only a write would tell."""
 
-GOODBYE_S: Final = 2.0
+LINGER_S: Final = 2.0
 """Time for a client to close a connection that has ended, seconds."""
 
 log = logging.getLogger("kvstore.front.http1")
@@ -73,7 +73,9 @@ def _reason(status: int) -> bytes:
 class Http1Exchange(Exchange):
     """One request on an HTTP/1.1 connection."""
 
-    def __init__(self, wire: Http1Wire, request: h11.Request, peer: str, *, secure: bool) -> None:
+    def __init__(
+        self, protocol: Http1Protocol, request: h11.Request, peer: str, *, secure: bool
+    ) -> None:
         super().__init__()
         self.method = request.method.decode("latin-1")
         path, _, self.query = origin_form(request.target).partition("?")
@@ -82,7 +84,7 @@ class Http1Exchange(Exchange):
         self.secure = secure
         self.peer = peer
         self.task: asyncio.Task[None] | None = None
-        self._wire = wire
+        self._protocol = protocol
         self._data = bytearray()
         self._complete = False
         self._waiter: asyncio.Future[None] | None = None
@@ -109,7 +111,7 @@ class Http1Exchange(Exchange):
             self._waiter.set_result(None)
 
     async def read(self) -> bytes:
-        self._wire.awaited()
+        self._protocol.send_continue()
         while not self._data:
             if self._complete:
                 return b""
@@ -117,7 +119,7 @@ class Http1Exchange(Exchange):
             await self._waiter
         data = bytes(self._data[:PIECE_BYTES])
         del self._data[:PIECE_BYTES]
-        self._wire.consumed()
+        self._protocol.consumed()
         return data
 
     # The answer.
@@ -127,31 +129,31 @@ class Http1Exchange(Exchange):
         sent = [(b"date", formatdate(usegmt=True).encode()), *fields, *self.added]
         if length is not None:
             sent.append((b"content-length", b"%d" % length))
-        if self._wire.ends():
+        if self._protocol.will_close():
             sent.append((b"connection", b"close"))
-        self._wire.send(h11.Response(status_code=status, headers=sent, reason=_reason(status)))
+        self._protocol.send(h11.Response(status_code=status, headers=sent, reason=_reason(status)))
 
     async def write(self, data: bytes) -> None:
         if self.method != "HEAD" and data:
-            self._wire.send(h11.Data(data=data))
-            await self._wire.room()
+            self._protocol.send(h11.Data(data=data))
+            await self._protocol.writable()
 
     async def end(self) -> None:
-        self._wire.send(h11.EndOfMessage())
+        self._protocol.send(h11.EndOfMessage())
 
 
-class Http1Wire(asyncio.Protocol):
+class Http1Protocol(asyncio.Protocol):
     """An HTTP/1.1 connection.
 
     Attributes:
         closing: whether the connection ends with the answer under way.
     """
 
-    def __init__(self, port: Listener, site: Site, turn: Turn) -> None:
+    def __init__(self, listener: Listener, site: Site, coalescer: WriteCoalescer) -> None:
         self.closing = False
-        self._port = port
+        self._listener = listener
         self._site = site
-        self._turn = turn
+        self._coalescer = coalescer
         self._loop = asyncio.get_running_loop()
         self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_LIST_BYTES)
         self._transport: asyncio.Transport
@@ -166,13 +168,13 @@ class Http1Wire(asyncio.Protocol):
         """Bytes of the present body."""
         self._expected = 0
         """What its header section has announced."""
-        self._early = 0
+        self._pipelined_bytes = 0
         """Bytes that have come behind the present request."""
-        self._putting_off = False
+        self._deferred = False
         self._begun_at = self._loop.time()
         """When the client has begun to send the present header section."""
-        self._room: asyncio.Future[None] | None = None
-        self._goodbye: asyncio.TimerHandle | None = None
+        self._writable: asyncio.Future[None] | None = None
+        self._linger_timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -182,28 +184,28 @@ class Http1Wire(asyncio.Protocol):
         self._common_name = self._site.common_name(transport)
 
     def data_received(self, data: bytes) -> None:
-        if self._exchange is None and self._is_between():
+        if self._exchange is None and self._is_between_requests():
             self._begun_at = self._loop.time()
         self._h11.receive_data(data)
         if self._h11.their_state is h11.DONE:
-            self._early += len(data)
-            if self._early > UNREAD_BYTES:
+            self._pipelined_bytes += len(data)
+            if self._pipelined_bytes > UNREAD_BYTES:
                 self._transport.pause_reading()
-        elif not self._putting_off:
+        elif not self._deferred:
             self._advance()
 
-    def _is_between(self) -> bool:
+    def _is_between_requests(self) -> bool:
         """Whether the client has begun nothing new."""
         return self._h11.their_state is h11.IDLE and not self._h11.trailing_data[0]
 
-    def _advance(self, *, in_turn: bool = False) -> None:
+    def _advance(self, *, scheduled: bool = False) -> None:
         """Handle what has arrived, as far as the request under way and the time allow it."""
-        turn, begun = self._turn, False
+        coalescer, begun = self._coalescer, False
         while not self._transport.is_closing():
-            if (begun or not in_turn) and not turn.scheduler.has_time():
-                self._putting_off = True
+            if (begun or not scheduled) and not coalescer.scheduler.has_time():
+                self._deferred = True
                 self._transport.pause_reading()
-                turn.put_off(self, busy=begun)
+                coalescer.defer(self, busy=begun)
                 return
             begun = True
             try:
@@ -220,12 +222,12 @@ class Http1Wire(asyncio.Protocol):
                 self._body(bytes(event.data))
             elif type(event) is h11.EndOfMessage:
                 if self._upgrade is not None:
-                    self._switch(self._upgrade)
+                    self._switch_to_websocket(self._upgrade)
                     return
                 if self._exchange is not None:
                     self._exchange.complete()
                 elif not self.closing:
-                    self._next()
+                    self._next_request()
             elif type(event) is h11.ConnectionClosed:
                 if self._exchange is None:
                     self._transport.close()
@@ -244,7 +246,7 @@ class Http1Wire(asyncio.Protocol):
         if self._expected > max(MAX_BODY_BYTES, self._site.limits.body_bytes):
             self._bad_request(413)
             return
-        self._port.asked(self)
+        self._listener.note_request(self)
         self._exchange = Http1Exchange(self, request, self._peer, secure=self._secure)
         self._exchange.common_name = self._common_name
         self._exchange.task = self._site.run(self._site.serve_http(self._exchange))
@@ -255,7 +257,7 @@ class Http1Wire(asyncio.Protocol):
         self._received += len(data)
         if exchange is None:  # answered already
             if self._received > IGNORED_BYTES and not self.closing:
-                self._say_goodbye()
+                self._close_gracefully()
             return
         exchange.arrived(data)
         if exchange.unread > UNREAD_BYTES:
@@ -271,26 +273,26 @@ class Http1Wire(asyncio.Protocol):
             fields = [(b"connection", b"close"), (b"content-length", b"0")]
             self.send(h11.Response(status_code=status, headers=fields, reason=_reason(status)))
             self.send(h11.EndOfMessage())
-            self._say_goodbye()
+            self._close_gracefully()
         else:
             self._transport.abort()
 
-    def _switch(self, request: h11.Request) -> None:
+    def _switch_to_websocket(self, request: h11.Request) -> None:
         """Go on as a websocket."""
         from kvstore.server.front.websocket import (
-            WebsocketWire,  # slow to import, and seldom needed
+            WebsocketProtocol,  # slow to import, and seldom needed
         )
 
-        wire = WebsocketWire(
-            self._port, self._site, self._turn, request, self._peer, secure=self._secure
+        protocol = WebsocketProtocol(
+            self._listener, self._site, self._coalescer, request, self._peer, secure=self._secure
         )
-        self._transport.set_protocol(wire)
-        wire.connection_made(self._transport)
-        self._port.replaced(self, wire)
-        self._port.asked(wire)
+        self._transport.set_protocol(protocol)
+        protocol.connection_made(self._transport)
+        self._listener.replaced(self, protocol)
+        self._listener.note_request(protocol)
         rest = self._h11.trailing_data[0]
         if rest:
-            wire.data_received(rest)
+            protocol.data_received(rest)
 
     def _done(self, task: asyncio.Task[None]) -> None:
         """Go on with the next request."""
@@ -302,23 +304,23 @@ class Http1Wire(asyncio.Protocol):
             return
         self._begun_at = self._loop.time()
         if self.closing or self._h11.our_state is not h11.DONE:
-            self._say_goodbye()
+            self._close_gracefully()
         elif self._h11.their_state is h11.DONE:
-            self._next()
-            if not self._putting_off:
+            self._next_request()
+            if not self._deferred:
                 self._advance()
         else:  # the rest of a body that nobody needs
             self._received = 0
             self._transport.resume_reading()
 
-    def _next(self) -> None:
+    def _next_request(self) -> None:
         """Begin anew behind a request."""
         self._h11.start_next_cycle()
-        self._early = 0
-        if not self._putting_off:
+        self._pipelined_bytes = 0
+        if not self._deferred:
             self._transport.resume_reading()
 
-    def ends(self) -> bool:
+    def will_close(self) -> bool:
         """Return whether the connection ends with the answer that begins now."""
         left = max(self._expected, self._received) - self._received
         if self._h11.they_are_waiting_for_100_continue or left > IGNORED_BYTES:
@@ -326,21 +328,23 @@ class Http1Wire(asyncio.Protocol):
         return self.closing
 
     def go_on(self) -> None:
-        """Handle what was put off (`turn.Wire`)."""
-        self._putting_off = False
+        """Handle what was put off (`coalescer.Flushable`)."""
+        self._deferred = False
         self.consumed()
-        self._advance(in_turn=True)
+        self._advance(scheduled=True)
 
     def flush(self) -> None:
-        """Nothing to do: answers are written at once (`turn.Wire`)."""
+        """Nothing to do: answers are written at once (`coalescer.Flushable`)."""
 
-    def _say_goodbye(self) -> None:
+    def _close_gracefully(self) -> None:
         """Close the sending side, and the rest once the client has read everything."""
         self.closing = True
         self._transport.resume_reading()
         if self._transport.can_write_eof():
             end_sending(self._transport)
-            self._goodbye = self._goodbye or self._loop.call_later(GOODBYE_S, self._transport.close)
+            self._linger_timer = self._linger_timer or self._loop.call_later(
+                LINGER_S, self._transport.close
+            )
         else:
             self._transport.close()
 
@@ -359,10 +363,10 @@ class Http1Wire(asyncio.Protocol):
         exchange, self._exchange = self._exchange, None
         if exchange is not None and exchange.task is not None:
             exchange.task.cancel()
-        if self._goodbye is not None:
-            self._goodbye.cancel()
+        if self._linger_timer is not None:
+            self._linger_timer.cancel()
         self._wake()
-        self._port.closed(self)
+        self._listener.closed(self)
 
     # For the exchange.
 
@@ -377,22 +381,22 @@ class Http1Wire(asyncio.Protocol):
             self._transport.write(data)
 
     def pause_writing(self) -> None:
-        self._room = self._loop.create_future()
+        self._writable = self._loop.create_future()
 
     def resume_writing(self) -> None:
         self._wake()
 
     def _wake(self) -> None:
-        room, self._room = self._room, None
-        if room is not None and not room.done():
-            room.set_result(None)
+        writable, self._writable = self._writable, None
+        if writable is not None and not writable.done():
+            writable.set_result(None)
 
-    async def room(self) -> None:
+    async def writable(self) -> None:
         """Wait until the socket takes more."""
-        if self._room is not None:
-            await asyncio.shield(self._room)
+        if self._writable is not None:
+            await asyncio.shield(self._writable)
 
-    def awaited(self) -> None:
+    def send_continue(self) -> None:
         """Ask the client for the body if it waits for that."""
         if self._h11.they_are_waiting_for_100_continue:
             self.send(h11.InformationalResponse(status_code=100, headers=[]))
@@ -400,7 +404,7 @@ class Http1Wire(asyncio.Protocol):
     def consumed(self) -> None:
         """Let the client send more."""
         full = self._exchange is not None and self._exchange.unread > UNREAD_BYTES
-        if not (full or self._putting_off or self._early > UNREAD_BYTES):
+        if not (full or self._deferred or self._pipelined_bytes > UNREAD_BYTES):
             self._transport.resume_reading()
 
     # For the port.
@@ -425,5 +429,7 @@ class Http1Wire(asyncio.Protocol):
         if self._exchange is not None:
             if not self._exchange.started and now - self._half_closed_at > HALF_CLOSED_S:
                 self._transport.abort()
-        elif not (self._putting_off or self._is_between()) and now - self._begun_at > HEADER_S:
+        elif (
+            not (self._deferred or self._is_between_requests()) and now - self._begun_at > HEADER_S
+        ):
             self._bad_request(408)

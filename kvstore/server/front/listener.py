@@ -12,17 +12,17 @@ import socket
 from typing import Final, Protocol
 
 from kvstore.server import sockets
+from kvstore.server.front.coalescing import WriteCoalescer
+from kvstore.server.front.protocols import TICK_S, Http2Protocol, ProtocolDetector
 from kvstore.server.front.secure import Door
 from kvstore.server.front.site import Site
-from kvstore.server.front.turn import Turn
-from kvstore.server.front.wire import TICK_S, Greeting, Http2Wire
 from kvstore.server.problems import Problems
 from kvstore.tls.contexts import ServerTls
 
-ACCEPTS: Final = 100
+ACCEPTS_PER_ITERATION: Final = 100
 """Connections accepted in one turn of the event loop."""
 
-PAUSE_S: Final = 0.5
+ACCEPT_RETRY_S: Final = 0.5
 """Pause after a failed accept, seconds: what was lacking may be there again."""
 
 UNREAD_BYTES: Final = 2 << 30
@@ -36,12 +36,12 @@ SILENT_S: Final = 1.0
 STOP_GRACE_S: Final = 1.0
 """Time for answers to leave when the port is closed, seconds."""
 
-_LOOK_S: Final = 0.01
+_POLL_S: Final = 0.01
 
 log = logging.getLogger("kvstore.front.listener")
 
 
-class Wire(Protocol):
+class ClientProtocol(Protocol):
     """A connection, as its port sees it.
 
     Attributes:
@@ -67,7 +67,7 @@ class Listener:
     Attributes:
         address: ``host:port``, or the path of a unix socket.
         port: the bound port; 0 for a unix socket.
-        wires: all connections.
+        protocols: all connections.
         held: whether connections must wait; see `hold`.
     """
 
@@ -75,7 +75,7 @@ class Listener:
         self,
         site: Site,
         bound: socket.socket,
-        turn: Turn | None = None,
+        coalescer: WriteCoalescer | None = None,
         *,
         http1: bool = True,
         max_connections: int = 0,
@@ -86,7 +86,7 @@ class Listener:
         """Take over a socket that is already listening.
 
         Args:
-            turn: shared by all ports of a process; by default this one has its own.
+            coalescer: shared by all ports of a process; by default this one has its own.
             http1: serve HTTP/1.1 in addition to HTTP/2.
             max_connections: above it, a new client gets the place of one that has asked for nothing
                 within `SILENT_S`, or waits in the kernel until one leaves; 0 means no limit.
@@ -96,11 +96,11 @@ class Listener:
         """
         self.address = sockets.shown(bound)
         self.port: int = 0 if bound.family == socket.AF_UNIX else bound.getsockname()[1]
-        self.wires: dict[Wire, None] = {}
+        self.protocols: dict[ClientProtocol, None] = {}
         self.held = False
         self._site = site
         self._socket = bound
-        self._turn = turn
+        self._coalescer = coalescer
         self._http1 = http1
         self._max_connections = max_connections
         self._max_unread = max_unread
@@ -109,7 +109,7 @@ class Listener:
         self._problems: Problems
         self._loop: asyncio.AbstractEventLoop
         self._connections = 0
-        self._silent: dict[Wire, float] = {}
+        self._silent: dict[ClientProtocol, float] = {}
         """Connections whose clients have asked for nothing yet -> when they were accepted."""
         self._accepting = self._stopping = False
         self._connecting: set[asyncio.Task[None]] = set()
@@ -127,22 +127,22 @@ class Listener:
             return
         self.held = True
         self._open()
-        for wire in list(self.wires):
-            wire.abort()
+        for protocol in list(self.protocols):
+            protocol.abort()
 
     def release(self) -> None:
         """Serve the connections that `hold` has kept waiting."""
         if self.held:
             self.held = False
-            for wire in list(self.wires):
-                if isinstance(wire, Greeting):
-                    self._loop.call_soon(wire.release)
+            for protocol in list(self.protocols):
+                if isinstance(protocol, ProtocolDetector):
+                    self._loop.call_soon(protocol.release)
 
     def _open(self) -> None:
         if self._timer is not None:
             return
         self._loop = asyncio.get_running_loop()
-        self._turn = self._turn or Turn(self._loop)
+        self._coalescer = self._coalescer or WriteCoalescer(self._loop)
         self._problems = Problems(self._loop.time)
         self._listen()
         self._tick()
@@ -158,10 +158,10 @@ class Listener:
             self._loop.remove_reader(self._socket)
 
     def _accept(self) -> None:
-        for accepted in range(ACCEPTS):
+        for accepted in range(ACCEPTS_PER_ITERATION):
             if self._max_connections and self._connections >= self._max_connections:
                 # A client is known to be waiting only before the first accept.
-                if not accepted and not self._push_out():
+                if not accepted and not self._evict_silent():
                     self._pause()
                 return
             try:
@@ -171,7 +171,7 @@ class Listener:
             except OSError as error:
                 log.error("%s cannot accept connections: %s", self.address, error.strerror)
                 self._pause()
-                self._loop.call_later(PAUSE_S, self._listen)
+                self._loop.call_later(ACCEPT_RETRY_S, self._listen)
                 return
             connection.setblocking(False)
             self._connections += 1
@@ -179,21 +179,21 @@ class Listener:
             self._connecting.add(task)
             task.add_done_callback(self._connecting.discard)
 
-    def _push_out(self) -> bool:
+    def _evict_silent(self) -> bool:
         """End a connection that nobody uses. Return whether there was one.
 
         Else strangers could hold all places without a certificate, or without a word.
         """
-        wire, since = next(iter(self._silent.items()), (None, 0.0))
-        if wire is None or self._loop.time() < since + SILENT_S:
+        protocol, since = next(iter(self._silent.items()), (None, 0.0))
+        if protocol is None or self._loop.time() < since + SILENT_S:
             return False
-        del self._silent[wire]
+        del self._silent[protocol]
         if self._problems.is_due("too many connections"):
             log.warning(
                 "too many connections: ending those whose clients ask for nothing",
                 extra={"address": self.address, "limit": self._max_connections},
             )
-        wire.abort()
+        protocol.abort()
         return True
 
     async def _connect(self, connection: socket.socket) -> None:
@@ -201,61 +201,65 @@ class Listener:
             await self._loop.connect_accepted_socket(self._protocol, connection)
         except OSError:  # the client has left
             connection.close()
-            self._left()
+            self._free_slot()
 
-    def _protocol(self) -> Greeting | Door:
+    def _protocol(self) -> ProtocolDetector | Door:
         if self._tls is None:
-            return self._greet()
-        assert self._turn is not None
-        return Door(self, self._turn, self._tls, self._problems, self._greet, plain=self._plain)
+            return self._new_detector()
+        assert self._coalescer is not None
+        return Door(
+            self, self._coalescer, self._tls, self._problems, self._new_detector, plain=self._plain
+        )
 
-    def _greet(self, before: Door | None = None) -> Greeting:
-        assert self._turn is not None
-        return Greeting(self, self._site, self._turn, http1=self._http1, before=before)
+    def _new_detector(self, previous: Door | None = None) -> ProtocolDetector:
+        assert self._coalescer is not None
+        return ProtocolDetector(
+            self, self._site, self._coalescer, http1=self._http1, previous=previous
+        )
 
-    def replaced(self, old: Wire | None, new: Wire) -> None:
+    def replaced(self, old: ClientProtocol | None, new: ClientProtocol) -> None:
         """Note which object stands for a connection now."""
         since = self._loop.time()
         if old is not None:
-            del self.wires[old]
+            del self.protocols[old]
             since = self._silent.pop(old, since)
-        self.wires[new] = None
+        self.protocols[new] = None
         self._silent[new] = since
         if self._stopping:
             new.drain()
 
-    def asked(self, wire: Wire) -> None:
+    def note_request(self, protocol: ClientProtocol) -> None:
         """Note that a client has made a request, so that it keeps its place."""
-        self._silent.pop(wire, None)
+        self._silent.pop(protocol, None)
 
-    def closed(self, wire: Wire) -> None:
+    def closed(self, protocol: ClientProtocol) -> None:
         """Forget a connection that has ended."""
-        self._silent.pop(wire, None)
-        if self.wires.pop(wire, self) is not self:
-            self._left()
+        self._silent.pop(protocol, None)
+        if self.protocols.pop(protocol, self) is not self:
+            self._free_slot()
 
-    def _left(self) -> None:
+    def _free_slot(self) -> None:
         self._connections -= 1
         self._listen()
 
     def _tick(self) -> None:
         self._timer = self._loop.call_later(TICK_S, self._tick)  # whatever happens to a connection
         now = self._loop.time()
-        for wire in list(self.wires):
-            wire.tick(now)
+        for protocol in list(self.protocols):
+            protocol.tick(now)
         self._bound_unread()
         self._listen()  # a silent client's time may be over
 
     def _bound_unread(self) -> None:
         """End the connection of the client that leaves most unread, if all do so too much."""
-        wires = [w for w in self.wires if isinstance(w, Http2Wire)]
-        room = self._max_unread - sum(w.connection.kept_bytes for w in wires)
-        if sum(w.connection.waiting_bytes for w in wires) <= room:
+        protocols = [w for w in self.protocols if isinstance(w, Http2Protocol)]
+        capacity = self._max_unread - sum(w.connection.kept_bytes for w in protocols)
+        if sum(w.connection.waiting_bytes for w in protocols) <= capacity:
             return
         # An event that many watches wait for takes its memory only once.
-        buffers = {w: w.connection.waiting_buffers() for w in wires}
+        buffers = {w: w.connection.waiting_buffers() for w in protocols}
         distinct = {key: size for own in buffers.values() for key, size in own.items()}
-        if sum(distinct.values()) > room:
+        if sum(distinct.values()) > capacity:
             unread = {w: sum(own.values()) + w.connection.kept_bytes for w, own in buffers.items()}
             worst = max(unread, key=unread.__getitem__)
             self._site.unread(unread[worst], worst.connection.peer)
@@ -278,18 +282,18 @@ class Listener:
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
         self._socket.close()
-        for wire in list(self.wires):
-            wire.drain()
+        for protocol in list(self.protocols):
+            protocol.drain()
 
     async def drained(self, timeout_s: float) -> bool:
         """Wait until all calls have ended. Return whether they did in time."""
         if self._timer is None:
             return True
         give_up_at = self._loop.time() + timeout_s
-        while not all(wire.idle for wire in self.wires):
+        while not all(protocol.idle for protocol in self.protocols):
             if self._loop.time() >= give_up_at:
                 return False
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
         return True
 
     async def stop(self, grace_s: float = STOP_GRACE_S) -> None:
@@ -303,10 +307,10 @@ class Listener:
         if self._timer is not None:
             self._timer.cancel()
             give_up_at = self._loop.time() + grace_s
-            while self.wires and self._loop.time() < give_up_at:
-                await asyncio.sleep(_LOOK_S)
-        for wire in list(self.wires):
-            wire.abort()
-        while self.wires:  # each hears of its end in the next turn
+            while self.protocols and self._loop.time() < give_up_at:
+                await asyncio.sleep(_POLL_S)
+        for protocol in list(self.protocols):
+            protocol.abort()
+        while self.protocols:  # each hears of its end in the next turn
             await asyncio.sleep(0)
         await self._site.end()

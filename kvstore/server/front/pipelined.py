@@ -109,20 +109,20 @@ class Pipeline:
         call.serve_in(self)
         self._duplex.on_change = self.advance
         try:
-            news = router.open_stream(call, timeout)
+            caught_up = router.open_stream(call, timeout)
         except Exception as error:
             self._end(call.status_of(error))
             return
-        if news is None:
+        if caught_up is None:
             self.advance()
         else:
-            self._wait_for(news, needed=False)
+            self._wait_for(caught_up, required=False)
 
     def cancel(self) -> None:
         """End the call for the reason that `Call.end` was given."""
         self._end(self._call.reason)
 
-    def advance(self, *, in_turn: bool = False) -> None:
+    def advance(self, *, scheduled: bool = False) -> None:
         """Send the responses that are due, and serve the requests that have arrived."""
         self._again = True
         if self._busy:  # a write or a handler has led back here
@@ -135,8 +135,8 @@ class Pipeline:
                     self._end(CANCELED)
                     return
                 self._send()
-                self._read(in_turn=in_turn)
-                in_turn = False
+                self._read(scheduled=scheduled)
+                scheduled = False
                 if self._last is not None and not (self._batches or self._duplex.full):
                     self._end(self._last)
         except Exception as error:
@@ -155,15 +155,15 @@ class Pipeline:
             self._router.sent_bytes += len(data)
             duplex.write(data)
 
-    def _read(self, *, in_turn: bool) -> None:
+    def _read(self, *, scheduled: bool) -> None:
         router, method = self._router, self._call.method
         while self._last is None and not self._waits and self._unanswered < MAX_UNANSWERED:
-            if not (in_turn or router.scheduler.has_time()):  # a body may hold 100,000 messages
+            if not (scheduled or router.scheduler.has_time()):  # a body may hold 100,000 messages
                 self._waits = True
                 router.scheduler.submit(Work.REQUESTS, self._resume)
                 return
             requests: list[Any] = []
-            in_turn = False
+            scheduled = False
             try:
                 payloads = self._duplex.take(MAX_UNANSWERED - self._unanswered)
                 if not payloads:
@@ -187,7 +187,7 @@ class Pipeline:
                     self._refuse(error)
                 else:
                     self._unchecked = requests[at:]
-                    self._wait_for(gatekeeper.catch_up(), needed=True)
+                    self._wait_for(gatekeeper.catch_up(), required=True)
                 requests = requests[:at]
                 break
         if requests:
@@ -200,19 +200,19 @@ class Pipeline:
         self._call.method.receive_failures += 1
         self._last = self._call.status_of(error)
 
-    def _wait_for(self, news: asyncio.Future[None], *, needed: bool) -> None:
-        """Read on after news about the caller. `needed`: the call fails if there is none."""
+    def _wait_for(self, caught_up: asyncio.Future[None], *, required: bool) -> None:
+        """Read on after news about the caller. `required`: the call fails if there is none."""
         last, self._last, self._waits = self._last, None, True
 
         def arrived(_: object) -> None:
-            error = None if news.cancelled() else news.exception()
+            error = None if caught_up.cancelled() else caught_up.exception()
             self._last = last
-            if needed and isinstance(error, EtcdError):
+            if required and isinstance(error, EtcdError):
                 self._unchecked = []
                 self._refuse(error)
             self._router.scheduler.submit(Work.REQUESTS, self._resume)
 
-        news.add_done_callback(arrived)
+        caught_up.add_done_callback(arrived)
 
     def _resume(self) -> bool:
         requests, self._unchecked, self._waits = self._unchecked, [], False
@@ -221,7 +221,7 @@ class Pipeline:
                 self._serve(requests, final=True)
             except Exception as error:
                 self._end(self._call.status_of(error))
-            self.advance(in_turn=True)
+            self.advance(scheduled=True)
         return False
 
     def _end(self, status: Status) -> None:
@@ -256,8 +256,8 @@ class PipeDuplex:
         return None if first is None else [first, *self._pipe.ready(most - 1)]
 
     def write(self, responses: bytes) -> None:
-        if (room := self._pipe.push((responses,))) is not None:
-            self.full, self._sending = True, self._follow(room)
+        if (writable := self._pipe.push((responses,))) is not None:
+            self.full, self._sending = True, self._follow(writable)
 
     def _follow(self, work: Awaitable[Any]) -> asyncio.Future[Any]:
         future = asyncio.ensure_future(work)

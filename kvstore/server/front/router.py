@@ -37,7 +37,7 @@ from kvstore.server.front.calls import (
 )
 from kvstore.server.front.messages import MAX_RECV_BYTES, NO_MESSAGE, PREFIX_BYTES, check_size
 from kvstore.server.front.pipelined import Batch, PipeDuplex, Pipeline
-from kvstore.server.http2.unfinished import UNFINISHED_BYTES, Unfinished
+from kvstore.server.http2.upload_memory import UPLOAD_BYTES, UploadMemory
 from kvstore.server.scheduling.scheduler import Scheduler, Wakeup, Work
 
 SendMessages = Callable[[bytes | Sequence[bytes]], Awaitable[None]]
@@ -46,7 +46,7 @@ UnaryHandler = Callable[[Call, Any], bytes | Awaitable[bytes] | None]
 StreamHandler = Callable[[Call, "Requests", SendMessages], Awaitable[None]]
 Clients = dict[bytes, list[int]]
 """Version of a client's API -> number of calls, in a list so that plans can share it."""
-Notable = Callable[[Call, Any, bytes | None, float], None]
+SlowCallHandler = Callable[[Call, Any, bytes | None, float], None]
 
 MAX_CLIENT_VERSIONS: Final = 64
 """Values of client-api-version that are counted separately. Clients choose the text, and each new
@@ -106,7 +106,7 @@ class GrpcRouter:
         on_failure: gets every exception of a handler other than `EtcdError`.
         received_bytes, sent_bytes: bytes of messages since start, framing included.
         gatekeeper: checks all requests; None if everybody may do everything.
-        news: gets calls that show a token. Returns what to await first if this member may have
+        caught_up: gets calls that show a token. Returns what to await first if this member may have
             missed the login, and perhaps that authentication is on at all.
         learner: whether this member has no vote; if so, it serves only what ``Method.on_learner``
             allows.
@@ -114,16 +114,16 @@ class GrpcRouter:
             MAX_CLIENT_VERSIONS versions.
         has_leader: returns whether this member knows a leader. If not, calls with ``hasleader:
             true`` are refused at once (GEN-12, GEN-13).
-        notable_s, on_notable: ``on_notable(call, request, response or None, seconds)`` is called
-            after each unary call that took longer than ``notable_s``. The request is None if it
-            could not be parsed.
+        slow_call_s, on_slow_call: ``on_slow_call(call, request, response or None, seconds)`` is
+            called after each unary call that took longer than ``slow_call_s``. The request is None
+            if it could not be parsed.
         max_recv_bytes: longest message that is accepted.
         deadlines: of the calls that have one.
         broken_rules: error code -> number of HTTP/2 connections that ended because their client
             broke a rule or exceeded a limit.
         unread_connections: number of those that ended because their client did not read its
             answers.
-        unfinished: the requests over HTTP/2 that have not arrived completely.
+        upload_memory: the requests over HTTP/2 that have not arrived completely.
         scheduler: gives turns to the calls that are served in tasks or have had to wait.
     """
 
@@ -136,12 +136,12 @@ class GrpcRouter:
         self.sent_bytes = 0
         self.learner = False
         self.gatekeeper: Gatekeeper | None = None
-        self.news: Callable[[Call], asyncio.Future[None] | None] = lambda call: None
+        self.await_login: Callable[[Call], asyncio.Future[None] | None] = lambda call: None
         self._unary_clients: Clients = {}
         self._stream_clients: Clients = {}
         self.has_leader: Callable[[], bool] = lambda: True
-        self.notable_s = float("inf")
-        self.on_notable: Notable = lambda call, request, response, seconds: None
+        self.slow_call_s = float("inf")
+        self.on_slow_call: SlowCallHandler = lambda call, request, response, seconds: None
         self.max_recv_bytes = max_recv_bytes
         self.on_failure: Callable[[Exception], None] = lambda error: None
         self.deadlines = Deadlines()
@@ -149,7 +149,7 @@ class GrpcRouter:
         self.unread_connections = 0
         # A longer message can exceed each of the three budgets for uploads.
         longer = max(0, max_recv_bytes - MAX_RECV_BYTES)
-        self.unfinished = Unfinished(UNFINISHED_BYTES + 4 * longer, _later)
+        self.upload_memory = UploadMemory(UPLOAD_BYTES + 4 * longer, _later)
         self._streams: dict[Call, None] = {}
         self._waiting: dict[Call, None] = {}
         self._stopped = False
@@ -259,28 +259,28 @@ class GrpcRouter:
             if len(body) > self.max_recv_bytes:
                 check_size(len(body), self.max_recv_bytes)
             self.received_bytes += len(body) + PREFIX_BYTES
-            quick, token = method.quick, plan.credentials
+            fast_path, token = method.fast_path, plan.credentials
             if token is not None and self.gatekeeper is None:
-                quick = None  # it would ignore the token
-            if quick is not None and not self.learner and quick(call, body):
+                fast_path = None  # it would ignore the token
+            if fast_path is not None and not self.learner and fast_path(call, body):
                 method.received += 1
                 result = None
-            elif token is not None and (news := self.news(call)) is not None:
+            elif token is not None and (caught_up := self.await_login(call)) is not None:
                 serve = partial(self._serve, method, call, body, final=True)
-                self._serve_after(news, method, call, serve)
+                self._serve_after(caught_up, method, call, serve)
                 result = None
             else:
                 result = self._serve(method, call, body)
         except Exception as error:
             call.fail(error)
             return
-        self._settle(method, call, result)
+        self._handle_outcome(method, call, result)
         if not call.over:
             caller.streams[number] = call
             if call.deadline is not None:
                 self.deadlines.add(call)
 
-    def _settle(self, method: Method, call: Call, result: Outcome) -> None:
+    def _handle_outcome(self, method: Method, call: Call, result: Outcome) -> None:
         if type(result) is bytes:
             call.reply(result)
         elif result is not None:
@@ -291,34 +291,34 @@ class GrpcRouter:
 
     def _serve_after(
         self,
-        news: asyncio.Future[None],
+        caught_up: asyncio.Future[None],
         method: Method,
         call: Call,
         serve: Callable[[], Outcome],
         *,
-        needed: bool = False,
+        required: bool = False,
     ) -> None:
         """Serve a call once this member knows more about its caller.
 
         Args:
-            needed: whether the call fails if that is not possible. Else what is known must do.
+            required: whether the call fails if that is not possible. Else what is known must do.
         """
 
-        def go_on() -> bool:
-            error = None if news.cancelled() else news.exception()
+        def resume() -> bool:
+            error = None if caught_up.cancelled() else caught_up.exception()
             if call.over:
                 return False
             try:
-                if needed and error is not None:
+                if required and error is not None:
                     raise error
                 result = serve()
             except Exception as failure:
                 call.fail(failure)
             else:
-                self._settle(method, call, result)
+                self._handle_outcome(method, call, result)
             return False
 
-        news.add_done_callback(lambda _: Wakeup(self.scheduler, Work.REQUESTS, go_on).now())
+        caught_up.add_done_callback(lambda _: Wakeup(self.scheduler, Work.REQUESTS, resume).now())
 
     def _serve(self, method: Method, call: Call, body: bytes, *, final: bool = False) -> Outcome:
         """Parse a request, check it, and pass it to its handler. `final`: see `_admit`."""
@@ -346,7 +346,7 @@ class GrpcRouter:
                 if final:
                     raise
                 again = partial(self._admit, method, call, message, final=True)
-                self._serve_after(gatekeeper.catch_up(), method, call, again, needed=True)
+                self._serve_after(gatekeeper.catch_up(), method, call, again, required=True)
                 return None
         if method.waits and self._stopped:
             raise EtcdError(STOPPED)
@@ -375,14 +375,14 @@ class GrpcRouter:
         plan = self.plan(path, metadata)
         if isinstance(plan, Status):
             raise EtcdError(plan)
-        inside = _Inside(peer)
-        self.call(plan, inside, 0, b"", message)
+        caller = _LocalCaller(peer)
+        self.call(plan, caller, 0, b"", message)
         try:
-            return await inside.result
+            return await caller.result
         finally:
-            while inside.streams:
-                inside.streams.popitem()[1].leave()
-            del inside.result  # its exception refers to this frame
+            while caller.streams:
+                caller.streams.popitem()[1].leave()
+            del caller.result  # its exception refers to this frame
 
     async def run(self, plan: Plan, pipe: Pipe, timeout: bytes = b"") -> Status:
         """Serve a streaming call in the current task; return how it has ended.
@@ -399,9 +399,9 @@ class GrpcRouter:
         call.serve_in(task)
         status = OK
         try:
-            if (news := self.open_stream(call, timeout)) is not None:
-                await asyncio.wait((news,))
-                news.exception()
+            if (caught_up := self.open_stream(call, timeout)) is not None:
+                await asyncio.wait((caught_up,))
+                caught_up.exception()
             requests = Requests(self, plan.method, pipe, call)
             await plan.method.serve(call, requests, requests.send)
         except asyncio.CancelledError:
@@ -434,7 +434,7 @@ class GrpcRouter:
         if timeout or plan.timeout is not None:
             call.deadline = self._deadline(plan, timeout)
             self.deadlines.add(call)
-        return None if plan.credentials is None else self.news(call)
+        return None if plan.credentials is None else self.await_login(call)
 
     def close_stream(self, call: Call, status: Status) -> None:
         """Forget a streaming call that has ended."""
@@ -464,7 +464,7 @@ class GrpcRouter:
         return Status(Code.UNIMPLEMENTED, text)
 
 
-class _Inside:
+class _LocalCaller:
     """The caller of `GrpcRouter.invoke`."""
 
     def __init__(self, peer: str) -> None:
@@ -472,7 +472,7 @@ class _Inside:
         self.streams: dict[int, Any] = {}
         self.result: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
-    def answer(self, number: int, message: bytes) -> None:
+    def send_response(self, number: int, message: bytes) -> None:
         self.streams.clear()
         if not self.result.done():
             self.result.set_result(message)

@@ -17,18 +17,18 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from kvstore.server.front.turn import Turn
+from kvstore.server.front.coalescing import WriteCoalescer
 from kvstore.server.problems import Problems
 from kvstore.server.scheduling.scheduler import Work
 from kvstore.server.sockets import end_sending, peer_of
-from kvstore.tls.contexts import ServerTls, Session, shown_by
+from kvstore.tls.contexts import ServerTls, Session, peer_chain
 from kvstore.tls.failures import describe
 from kvstore.tls.stream import RECORD_BYTES, SecureTransport
 from kvstore.tls.verify import Refused
 
 if TYPE_CHECKING:
     from kvstore.server.front.listener import Listener
-    from kvstore.server.front.wire import Greeting
+    from kvstore.server.front.protocols import ProtocolDetector
 
 __all__ = ["CLIENT_HELLO", "HANDSHAKE_S", "RECORD_BYTES", "Door", "SecureTransport"]
 
@@ -49,10 +49,10 @@ class Door(asyncio.Protocol):
     def __init__(
         self,
         port: Listener,
-        turn: Turn,
+        turn: WriteCoalescer,
         tls: ServerTls,
         problems: Problems,
-        greet: Callable[[Door], Greeting],
+        greet: Callable[[Door], ProtocolDetector],
         *,
         plain: bool,
     ) -> None:
@@ -62,8 +62,8 @@ class Door(asyncio.Protocol):
             greet: makes the protocol behind the door, which replaces this one at the port.
             plain: let connections without TLS pass, too.
         """
-        self._port = port
-        self._turn = turn
+        self._listener = port
+        self._coalescer = turn
         self._tls = tls
         self._problems = problems
         self._greet = greet
@@ -72,7 +72,7 @@ class Door(asyncio.Protocol):
         self._queued_at: float | None = None
         self._raw: asyncio.Transport
         self._refused = False
-        self._inside: SecureTransport | None = None
+        self._secure: SecureTransport | None = None
         self._session: ssl.SSLObject | None = None
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
@@ -80,11 +80,11 @@ class Door(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._raw = transport
-        self._port.replaced(None, self)
+        self._listener.replaced(None, self)
 
     def data_received(self, data: bytes) -> None:
-        if self._inside is not None:
-            self._inside.received(data)
+        if self._secure is not None:
+            self._secure.received(data)
             return
         if self._refused:
             return
@@ -96,10 +96,10 @@ class Door(asyncio.Protocol):
                 self._incoming, self._outgoing, server_side=True
             )
         self._incoming.write(data)
-        if not self._turn.scheduler.has_time():
+        if not self._coalescer.scheduler.has_time():
             self._raw.pause_reading()
             self._queued_at = asyncio.get_running_loop().time()
-            self._turn.put_off(self, busy=False, work=Work.BACKGROUND)
+            self._coalescer.defer(self, busy=False, work=Work.BACKGROUND)
         else:
             self._shake_hands()
 
@@ -107,10 +107,10 @@ class Door(asyncio.Protocol):
         if not self._plain:
             self._refuse(_NOT_TLS)
             return
-        greeting = self._greet(self)
-        self._raw.set_protocol(greeting)
-        greeting.connection_made(self._raw)
-        greeting.data_received(data)
+        detector = self._greet(self)
+        self._raw.set_protocol(detector)
+        detector.connection_made(self._raw)
+        detector.data_received(data)
 
     def _shake_hands(self) -> None:
         """Go on with the handshake, as far as the client has sent its part."""
@@ -127,7 +127,7 @@ class Door(asyncio.Protocol):
         try:
             address = self._raw.get_extra_info("peername")
             host = str(address[0]) if isinstance(address, tuple) else ""
-            self._tls.check(shown_by(session), host)
+            self._tls.check(peer_chain(session), host)
         except Refused as error:
             self._refuse(str(error))
             return
@@ -135,12 +135,12 @@ class Door(asyncio.Protocol):
 
     def _open(self, session: ssl.SSLObject) -> None:
         """Let the client in."""
-        greeting = self._greet(self)
-        inside = SecureTransport(self._raw, session, self._incoming, self._outgoing, greeting)
-        self._inside = inside
-        inside.flush()
-        greeting.connection_made(inside)
-        inside.received(b"")
+        detector = self._greet(self)
+        secure = SecureTransport(self._raw, session, self._incoming, self._outgoing, detector)
+        self._secure = secure
+        secure.flush()
+        detector.connection_made(secure)
+        secure.received(b"")
 
     def _refuse(self, reason: str) -> None:
         """Tell the client by an alert, if there is one, and hang up."""
@@ -157,21 +157,21 @@ class Door(asyncio.Protocol):
         end_sending(self._raw)
 
     def eof_received(self) -> bool | None:
-        return None if self._inside is None else self._inside.protocol.eof_received()
+        return None if self._secure is None else self._secure.protocol.eof_received()
 
     def pause_writing(self) -> None:
-        if self._inside is not None:
-            self._inside.protocol.pause_writing()
+        if self._secure is not None:
+            self._secure.protocol.pause_writing()
 
     def resume_writing(self) -> None:
-        if self._inside is not None:
-            self._inside.protocol.resume_writing()
+        if self._secure is not None:
+            self._secure.protocol.resume_writing()
 
     def connection_lost(self, error: Exception | None) -> None:
-        if self._inside is None:
-            self._port.closed(self)
+        if self._secure is None:
+            self._listener.closed(self)
         else:
-            self._inside.lost(error)
+            self._secure.lost(error)
 
     # For the turn.
 

@@ -26,7 +26,7 @@ from kvstore.server.http2.frames import ConnectionFailure
 from kvstore.server.http2.head import Head, Heads
 from kvstore.server.http2.hpack import literal
 from kvstore.server.http2.sending import Stream
-from kvstore.server.http2.unfinished import Unfinished
+from kvstore.server.http2.upload_memory import UploadMemory
 from kvstore.server.scheduling.scheduler import Scheduler
 
 _GRPC: Final = b"application/grpc"
@@ -67,7 +67,7 @@ class Limits:
     body_bytes: int = 0
 
 
-def _expected(begin: bytearray) -> int:
+def _expected_size(begin: bytearray) -> int:
     """Return the size of a unary call's body by its prefix, or 0 if that is incomplete."""
     return PREFIX_BYTES + int(read_prefix(begin)[1]) if len(begin) >= PREFIX_BYTES else 0
 
@@ -79,20 +79,20 @@ class Site:
         heads: the header sections that its clients send.
         http: serves everything that is not gRPC.
         limits: what one client may do.
-        unfinished: the requests that are not complete.
+        upload_memory: the requests that are not complete.
     """
 
     def __init__(
         self, http: HttpApp, router: GrpcRouter | None = None, limits: Limits | None = None
     ) -> None:
         self.http = http
-        self.heads = Heads(self._look)
+        self.heads = Heads(self._route)
         self.limits = limits or Limits()
         self._router = router
-        self.unfinished = router.unfinished if router is not None else Unfinished()
+        self.upload_memory = router.upload_memory if router is not None else UploadMemory()
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def _look(self, head: Head) -> None:
+    def _route(self, head: Head) -> None:
         """Decide how requests with this header section are served."""
         if self._router is None:
             return
@@ -115,7 +115,7 @@ class Site:
         head.plan = plan
         head.streamed = plan.method.kind != "unary"
         head.enough = self._is_refused
-        head.expected = _expected
+        head.expected = _expected_size
 
     def _is_refused(self, begin: bytearray) -> bool:
         """Return whether the beginning of a unary call's body shows that the call will fail."""

@@ -16,8 +16,8 @@ import h11
 from wsproto import ConnectionType, WSConnection, events
 from wsproto.utilities import ProtocolError, RemoteProtocolError
 
+from kvstore.server.front.coalescing import WriteCoalescer
 from kvstore.server.front.exchange import Exchange, Field
-from kvstore.server.front.turn import Turn
 
 if TYPE_CHECKING:
     from kvstore.server.front.listener import Listener
@@ -39,7 +39,7 @@ class Websocket(Exchange):
     """One websocket. Its task is cancelled when the client closes it."""
 
     def __init__(
-        self, wire: WebsocketWire, request: h11.Request, peer: str, *, secure: bool
+        self, protocol: WebsocketProtocol, request: h11.Request, peer: str, *, secure: bool
     ) -> None:
         super().__init__()
         self.method = "GET"
@@ -49,7 +49,7 @@ class Websocket(Exchange):
         self.secure = secure
         self.peer = peer
         self.waits = True
-        self._wire = wire
+        self._protocol = protocol
         self._rest = b""
 
     @property
@@ -65,11 +65,11 @@ class Websocket(Exchange):
     def accept(self, subprotocol: str | None = None) -> None:
         """Open the websocket. Without this, the answer is that to a plain GET."""
         self.started = True
-        self._wire.send(events.AcceptConnection(subprotocol=subprotocol))
+        self._protocol.send(events.AcceptConnection(subprotocol=subprotocol))
 
     async def read(self) -> bytes:
         """Return the next message."""
-        return await self._wire.message()
+        return await self._protocol.message()
 
     async def start(self, status: int, fields: Iterable[Field], length: int | None = None) -> None:
         if not self.started:
@@ -77,32 +77,32 @@ class Websocket(Exchange):
             refused = [*fields, *self.added, (b"connection", b"close")]
             if length is not None:
                 refused.append((b"content-length", b"%d" % length))
-            self._wire.send(
+            self._protocol.send(
                 events.RejectConnection(status_code=status, headers=refused, has_body=True)
             )
-            self._wire.refused = True
+            self._protocol.refused = True
 
     async def write(self, data: bytes) -> None:
-        if self._wire.refused:
-            self._wire.send(events.RejectData(data=data, body_finished=False))
+        if self._protocol.refused:
+            self._protocol.send(events.RejectData(data=data, body_finished=False))
             return
         *lines, self._rest = (self._rest + data).split(b"\n")
         for line in lines:
             if line:
-                self._wire.send(events.TextMessage(data=line.decode()))
-        await self._wire.room()
+                self._protocol.send(events.TextMessage(data=line.decode()))
+        await self._protocol.writable()
 
     async def end(self) -> None:
-        if self._wire.refused:
-            self._wire.send(events.RejectData(data=b"", body_finished=True))
+        if self._protocol.refused:
+            self._protocol.send(events.RejectData(data=b"", body_finished=True))
         else:
             if self._rest:
-                self._wire.send(events.TextMessage(data=self._rest.decode()))
-            self._wire.send(events.CloseConnection(code=NORMAL))
-        self._wire.hang_up()
+                self._protocol.send(events.TextMessage(data=self._rest.decode()))
+            self._protocol.send(events.CloseConnection(code=NORMAL))
+        self._protocol.close()
 
 
-class WebsocketWire(asyncio.Protocol):
+class WebsocketProtocol(asyncio.Protocol):
     """The connection of a websocket, from its opening request on.
 
     Attributes:
@@ -111,18 +111,18 @@ class WebsocketWire(asyncio.Protocol):
 
     def __init__(
         self,
-        port: Listener,
+        listener: Listener,
         site: Site,
-        turn: Turn,
+        coalescer: WriteCoalescer,
         request: h11.Request,
         peer: str,
         *,
         secure: bool,
     ) -> None:
         self.refused = False
-        self._port = port
+        self._listener = listener
         self._site = site
-        self._turn = turn
+        self._coalescer = coalescer
         self._request = request
         self._socket = WSConnection(ConnectionType.SERVER)
         self._peer, self._secure = peer, secure
@@ -133,7 +133,7 @@ class WebsocketWire(asyncio.Protocol):
         self._size = 0
         self._unread = 0
         self._reader: asyncio.Future[None] | None = None
-        self._room: asyncio.Future[None] | None = None
+        self._writable: asyncio.Future[None] | None = None
         self._events: Iterator[events.Event] | None = None
         """What was put off."""
 
@@ -170,29 +170,29 @@ class WebsocketWire(asyncio.Protocol):
 
     def _advance(self, arrived: Iterator[events.Event]) -> None:
         """Handle events, while there is time."""
-        self._events, turn = None, self._turn
+        self._events, coalescer = None, self._coalescer
         try:
             for event in arrived:
                 self._handle(event)
-                if not turn.scheduler.has_time():
+                if not coalescer.scheduler.has_time():
                     self._events = arrived
-                    turn.put_off(self, busy=True)
+                    coalescer.defer(self, busy=True)
                     break
         except ProtocolError:
             self._transport.close()
-        self._read_on()
+        self._update_reading()
 
     def go_on(self) -> None:
-        """Handle what was put off (`turn.Wire`)."""
+        """Handle what was put off (`coalescer.Flushable`)."""
         if self._events is not None and not self._transport.is_closing():
             self._advance(self._events)
 
     def flush(self) -> None:
-        """Nothing to do: messages are written at once (`turn.Wire`)."""
+        """Nothing to do: messages are written at once (`coalescer.Flushable`)."""
 
-    def _read_on(self) -> None:
+    def _update_reading(self) -> None:
         """Let the client send, unless something waits."""
-        if self._events is not None or self._room is not None or self._unread > UNREAD_BYTES:
+        if self._events is not None or self._writable is not None or self._unread > UNREAD_BYTES:
             self._transport.pause_reading()
         else:
             self._transport.resume_reading()
@@ -223,7 +223,7 @@ class WebsocketWire(asyncio.Protocol):
             await self._reader
         message = self._messages.popleft()
         self._unread -= len(message) + PART_BYTES
-        self._read_on()
+        self._update_reading()
         return message
 
     def send(self, event: events.Event) -> None:
@@ -232,24 +232,24 @@ class WebsocketWire(asyncio.Protocol):
             return
         self._transport.write(self._socket.send(event))
 
-    def hang_up(self) -> None:
+    def close(self) -> None:
         """Close the connection once everything is sent."""
         self._transport.close()
 
     def pause_writing(self) -> None:
-        self._room = asyncio.get_running_loop().create_future()
+        self._writable = asyncio.get_running_loop().create_future()
         self._transport.pause_reading()  # pings are answered, too
 
     def resume_writing(self) -> None:
-        room, self._room = self._room, None
-        _wake(room)
+        writable, self._writable = self._writable, None
+        _wake(writable)
         if not self._transport.is_closing():
-            self._read_on()
+            self._update_reading()
 
-    async def room(self) -> None:
+    async def writable(self) -> None:
         """Wait until the socket takes more."""
-        if self._room is not None:
-            await asyncio.shield(self._room)
+        if self._writable is not None:
+            await asyncio.shield(self._writable)
 
     def eof_received(self) -> bool:
         return False
@@ -258,7 +258,7 @@ class WebsocketWire(asyncio.Protocol):
         self.resume_writing()
         if self._task is not None:
             self._task.cancel()
-        self._port.closed(self)
+        self._listener.closed(self)
 
     # For the port.
 

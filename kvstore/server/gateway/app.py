@@ -31,7 +31,7 @@ from kvstore.server.gateway.streams import OK_HEADERS, JsonStream, Requests, Sin
 from kvstore.server.gateway.uploads import JsonUpload, JsonUploads
 from kvstore.server.gateway.websocket import open_websocket
 from kvstore.server.http2.sending import NARROW_WINDOW
-from kvstore.server.http2.unfinished import BACKLOG_BYTES, LOOK_S
+from kvstore.server.http2.upload_memory import BACKLOG_BYTES, POLL_S
 
 if TYPE_CHECKING:
     from kvstore.server.front.websocket import Websocket
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 JSON_PER_BYTE: Final = 2
 """Bytes of JSON allowed for each byte of the longest gRPC message; base64 takes 4/3."""
 
-CALLS_OF_A_CONNECTION: Final = 64
+CALLS_PER_CONNECTION: Final = 64
 """Unary calls of one HTTP/2 connection that are served at a time: their answers may be large."""
 
 _NOT_FOUND: Final = Status(Code.NOT_FOUND, "Not Found")
@@ -52,9 +52,9 @@ class Gateway:
     def __init__(self, router: GrpcRouter) -> None:
         self._router = router
         self._max_body_bytes = JSON_PER_BYTE * router.max_recv_bytes
-        self._uploads = JsonUploads(router.unfinished, self._max_body_bytes)
-        self._places: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
-        self._first_in_line = asyncio.Lock()
+        self._uploads = JsonUploads(router.upload_memory, self._max_body_bytes)
+        self._slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._backlog_lock = asyncio.Lock()
 
     async def __call__(self, exchange: Exchange) -> None:
         """Answer one request, or serve one websocket."""
@@ -76,7 +76,9 @@ class Gateway:
                 await self._serve(route, exchange, metadata)
         except EtcdError as failure:
             body = error_body(failure.status).encode()
-            await exchange.answer(HTTP_STATUS[failure.code], error_headers(failure.status), body)
+            await exchange.send_response(
+                HTTP_STATUS[failure.code], error_headers(failure.status), body
+            )
 
     def _lacks_token(self, route: Rpc, metadata: Mapping[bytes, bytes]) -> bool:
         """Return whether a call needs a user and has no token. Certificates name no user here."""
@@ -108,24 +110,26 @@ class Gateway:
         async with AsyncExitStack() as until_answered:
             with self._uploads.begin(exchange) as upload:
                 message = await self._read(route, exchange, upload)
-                await until_answered.enter_async_context(self._place(exchange))
+                await until_answered.enter_async_context(self._slot(exchange))
                 if len(message) > NARROW_WINDOW:
                     await self._wait_for_backlog()
-            answer = await self._router.invoke(route.path, metadata, message, exchange.peer)
+            response = await self._router.invoke(route.path, metadata, message, exchange.peer)
             await self._router.scheduler.turn()
-            await exchange.answer(200, OK_HEADERS, await response_json(route.response, answer))
+            await exchange.send_response(
+                200, OK_HEADERS, await response_json(route.response, response)
+            )
 
     async def _wait_for_backlog(self) -> None:
         """Let a long request wait its turn, as those of gRPC do. Else it might be refused."""
-        async with self._first_in_line:
-            while self._router.unfinished.backlog() >= BACKLOG_BYTES:
-                await asyncio.sleep(LOOK_S)
+        async with self._backlog_lock:
+            while self._router.upload_memory.backlog() >= BACKLOG_BYTES:
+                await asyncio.sleep(POLL_S)
 
-    def _place(self, exchange: Exchange) -> AbstractAsyncContextManager[None]:
+    def _slot(self, exchange: Exchange) -> AbstractAsyncContextManager[None]:
         """Return what a unary call holds until its answer has left."""
         if exchange.waits or not exchange.peer:
             return nullcontext()
-        return self._places.setdefault(exchange.peer, asyncio.Semaphore(CALLS_OF_A_CONNECTION))
+        return self._slots.setdefault(exchange.peer, asyncio.Semaphore(CALLS_PER_CONNECTION))
 
     async def _read(self, route: Rpc, exchange: Exchange, upload: JsonUpload) -> bytes:
         """Return the request in a body, serialized. Raises EtcdError."""

@@ -23,8 +23,8 @@ MAX_VALUES: Final = 50_000
 """Approximate limit on the values in one request's JSON. The parser takes up to 40 ms for that
 many. The largest transaction that passes the checks has about 30,000."""
 
-QUICK_VALUES: Final = 500
-QUICK_BYTES: Final = 65_536
+INLINE_VALUES: Final = 500
+INLINE_BYTES: Final = 65_536
 """Requests within both limits are converted at once, which takes at most 2 ms."""
 
 THREAD_BYTES: Final = 32_768
@@ -35,7 +35,7 @@ _THREAD: Final = ThreadPoolExecutor(1, thread_name_prefix="json")
 
 async def request_message(route: Rpc, body: bytes) -> bytes:
     """Convert a JSON body to a serialized request. Raises EtcdError."""
-    if len(body) <= QUICK_BYTES and count_values(body) <= QUICK_VALUES:
+    if len(body) <= INLINE_BYTES and count_values(body) <= INLINE_VALUES:
         return _read(route, body)
     return await asyncio.get_running_loop().run_in_executor(_THREAD, _read, route, body)
 

@@ -24,7 +24,7 @@ from kvstore.server.gateway.json_stream import Splitter, TooLong
 from kvstore.server.gateway.status import HTTP_STATUS, error_headers, error_line
 from kvstore.server.scheduling.scheduler import Scheduler, Work
 
-TURN_BYTES: Final = 4096
+STEP_BYTES: Final = 4096
 """Bytes of a body examined in one step; 1.5 ms if all are brackets."""
 
 OK_HEADERS: Final = [
@@ -69,7 +69,7 @@ class Requests:
                     return None
                 self._piece, self._at = await self._exchange.read(), 0
                 self._ended = not self._piece
-            part = self._piece[self._at : self._at + TURN_BYTES]
+            part = self._piece[self._at : self._at + STEP_BYTES]
             self._at += len(part)
             self._splitter.feed(part)
             await self._scheduler.turn()

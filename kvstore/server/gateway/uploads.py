@@ -1,4 +1,4 @@
-"""Reads the bodies of JSON requests by the rule for uploads (`kvstore.server.http2.unfinished`).
+"""Reads the bodies of JSON requests by the rule for uploads (`kvstore.server.http2.upload_memory`).
 
 A body is read only as far as it has been granted memory, so its client waits as for a window.
 """
@@ -15,7 +15,7 @@ from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, Code, EtcdError, Statu
 from kvstore.server.front.connection import SILENCE_S
 from kvstore.server.front.exchange import Exchange
 from kvstore.server.http2.sending import NARROW_WINDOW, STREAM_WINDOW
-from kvstore.server.http2.unfinished import Unfinished
+from kvstore.server.http2.upload_memory import UploadMemory
 from kvstore.server.http2.uploads import Upload
 
 _NO_MEMORY: Final = Status(Code.RESOURCE_EXHAUSTED, "too many incomplete requests; try again")
@@ -24,7 +24,9 @@ _NO_MEMORY: Final = Status(Code.RESOURCE_EXHAUSTED, "too many incomplete request
 class JsonUpload(Upload):
     """The body of one request."""
 
-    def __init__(self, source: _Source, exchange: Exchange, memory: Unfinished, limit: int) -> None:
+    def __init__(
+        self, source: _Source, exchange: Exchange, memory: UploadMemory, limit: int
+    ) -> None:
         self._loop = asyncio.get_running_loop()
         super().__init__(source, self._loop.time(), self._loop.time())
         length = exchange.field(b"content-length")
@@ -51,7 +53,7 @@ class JsonUpload(Upload):
             self._silence = None
         if not self._refused:
             self.data += piece
-            self.heard_at, self.complete = self._loop.time(), not piece
+            self.received_at, self.complete = self._loop.time(), not piece
             self._memory.add(self, len(piece))
         if self._refused:
             raise EtcdError(_NO_MEMORY)
@@ -74,7 +76,7 @@ class JsonUpload(Upload):
 class _Source:
     """The uploads of one connection (`uploads.Source`)."""
 
-    def __init__(self, memory: Unfinished) -> None:
+    def __init__(self, memory: UploadMemory) -> None:
         self.uploads: dict[Upload, JsonUpload] = {}
         self._memory = memory
 
@@ -96,7 +98,7 @@ class _Source:
 class JsonUploads:
     """The uploads of a gateway."""
 
-    def __init__(self, memory: Unfinished, limit: int) -> None:
+    def __init__(self, memory: UploadMemory, limit: int) -> None:
         """`limit`: bytes of the longest body."""
         self._memory, self._limit = memory, limit
         self._sources: WeakValueDictionary[str, _Source] = WeakValueDictionary()

@@ -2,5 +2,5 @@
 
 Read `frames` first, then `connection`, which takes in what the client sends, and `sending`, which
 keeps to the client's windows. `hpack` and `head` read header sections; `calm` tells busy clients
-from hostile ones. Sockets and time are the caller's (`kvstore.server.front.wire`).
+from hostile ones. Sockets and time are the caller's (`kvstore.server.front.protocols`).
 """

@@ -16,7 +16,6 @@ from functools import partial
 from typing import Any, Final
 
 from kvstore.server.http2 import frames
-from kvstore.server.http2.calm import Calm
 from kvstore.server.http2.frames import (
     ACK,
     CONTINUATION,
@@ -39,6 +38,7 @@ from kvstore.server.http2.frames import (
 )
 from kvstore.server.http2.head import MAX_LIST_BYTES, Heads, Malformed, TooLarge, check_trailers
 from kvstore.server.http2.hpack import BadBlock, Decoder, Field
+from kvstore.server.http2.rate_limit import ControlFrameLimiter
 from kvstore.server.http2.sending import (
     CONNECTION_WINDOW,
     NARROW_WINDOW,
@@ -46,7 +46,7 @@ from kvstore.server.http2.sending import (
     Sender,
     Stream,
 )
-from kvstore.server.http2.unfinished import Unfinished
+from kvstore.server.http2.upload_memory import UploadMemory
 from kvstore.server.http2.uploads import Body, Section
 
 UNLIMITED: Final = 2**32 - 1
@@ -59,10 +59,10 @@ KEPT_BLOCKS: Final = 100
 KEPT_BLOCK_BYTES: Final = 1024
 """Header blocks whose meaning is kept for the next request, and how long they may be."""
 
-IGNORED: Final = 1000
+MAX_IGNORED_STREAMS: Final = 1000
 """Streams ended by this side whose late frames are ignored."""
 
-SKIPPED: Final = 100
+MAX_SKIPPED_RANGES: Final = 100
 """Gaps in the numbers of streams that are remembered, to name the right error."""
 
 BODY_BYTES: Final = 512
@@ -96,10 +96,8 @@ class Connection(Sender):
         "_block",
         "_blocks",
         "_credit",
-        "_cut",
         "_decoder",
         "_draining",
-        "_greeted",
         "_heads",
         "_highest",
         "_holds_credit",
@@ -107,15 +105,17 @@ class Connection(Sender):
         "_max_streams",
         "_narrow",
         "_now",
-        "_owed",
+        "_preface_read",
         "_skipped",
-        "_unfinished",
+        "_truncated",
+        "_unreturned_credit",
+        "_upload_memory",
         "_waiting",
         "announces_unlimited",
         "busy",
-        "calm",
         "drain_pending",
         "failure",
+        "limiter",
         "over",
         "requests",
     )
@@ -127,28 +127,28 @@ class Connection(Sender):
         max_streams: int = UNLIMITED,
         varying: bytes | None = None,
         ping_s: float = 0.0,
-        unfinished: Unfinished | None = None,
+        upload_memory: UploadMemory | None = None,
     ) -> None:
         """Args:
         max_streams: streams that may be open at a time.
         varying: see `hpack.Decoder`.
-        ping_s: see `calm.Calm`.
-        unfinished: shared by all connections of a port.
+        ping_s: see `limiter.ControlFrameLimiter`.
+        upload_memory: shared by all connections of a port.
         """
         super().__init__()
         self.requests: dict[int, tuple[Section, bytes | Stream]] = {}
         self.busy = self.over = self.drain_pending = self.announces_unlimited = False
         self.failure: ConnectionFailure | None = None
-        self.calm = Calm(ping_s)
+        self.limiter = ControlFrameLimiter(ping_s)
         self._heads = heads
-        self._unfinished = unfinished or Unfinished()
+        self._upload_memory = upload_memory or UploadMemory()
         self._decoder = Decoder(varying)
         self._blocks: dict[bytes, Section] = {}
         self._max_streams = max_streams
-        self._greeted = self._draining = self._narrow = False
+        self._preface_read = self._draining = self._narrow = False
         self._now = 0.0
         self._waiting: dict[int, Section | Body] = {}
-        self._cut: set[int] = set()
+        self._truncated: set[int] = set()
         """Requests handed over although their client is still sending."""
         self._ignored: dict[int, None] = {}
         self._skipped: list[range] = []
@@ -157,7 +157,7 @@ class Connection(Sender):
         self._credit = CONNECTION_WINDOW
         """Bytes of bodies that the client may still send."""
         self._holds_credit = False
-        self._owed = 0
+        self._unreturned_credit = 0
         """Bytes that are read, but not given back to the client yet."""
         self._block: tuple[int, int, bytearray] | None = None
         """(stream, flags, bytes) of a header block that goes on in the next frame."""
@@ -167,13 +167,13 @@ class Connection(Sender):
     def take_requests(self) -> dict[int, tuple[Section, bytes | Stream]]:
         """Return the requests that have come in."""
         taken, self.requests = self.requests, {}
-        self.calm.requested(len(taken))
+        self.limiter.requested(len(taken))
         return taken
 
     def return_requests(self, requests: dict[int, tuple[Section, bytes | Stream]]) -> None:
         """Take back those of the last `take_requests` that are not served yet."""
         self.requests = requests
-        self.calm.requested(-len(requests))
+        self.limiter.requested(-len(requests))
 
     @property
     def idle(self) -> bool:
@@ -187,17 +187,17 @@ class Connection(Sender):
                 upload = self._waiting[number] = Body(
                     self, now, now, number=number, section=waiting
                 )
-                self._unfinished.add(upload, BODY_BYTES)
+                self._upload_memory.add(upload, BODY_BYTES)
         return [upload for upload in self._waiting.values() if type(upload) is Body]
 
     def give_up(self, upload: Body) -> None:
         """Wait no longer for an upload. The caller must answer it."""
         if self._stop_waiting(upload.number) and not upload.complete:
-            self._cut.add(upload.number)
+            self._truncated.add(upload.number)
 
     def adjust_first_window(self) -> None:
         """Narrow the first window of all streams while memory is crowded, and widen it after."""
-        if self._narrow != self._unfinished.crowded and self._greeted and not self.over:
+        if self._narrow != self._upload_memory.crowded and self._preface_read and not self.over:
             if self._narrow and self._waiting:
                 return  # they would all send more at once
             self._narrow = not self._narrow
@@ -217,11 +217,11 @@ class Connection(Sender):
     def _hand_over(self, upload: Body) -> None:
         """Pass an upload to the application."""
         self._stop_waiting(upload.number)
-        self.requests[upload.number] = (self.aged(upload), bytes(upload.data))
+        self.requests[upload.number] = (self.current_section(upload), bytes(upload.data))
         if upload.granted:
             self.on_output()  # it may have waited, and then no input follows
 
-    def aged(self, upload: Body) -> Section:
+    def current_section(self, upload: Body) -> Section:
         """Return the header section of an upload as it applies now."""
         return upload.section
 
@@ -237,7 +237,7 @@ class Connection(Sender):
         """Drop an incomplete request. Returns whether there was one."""
         waited = self._waiting.pop(number, None)
         if type(waited) is Body:
-            self._unfinished.release(waited)
+            self._upload_memory.release(waited)
         return waited is not None
 
     # The end of streams, and of the connection.
@@ -270,33 +270,33 @@ class Connection(Sender):
     def ignore(self, number: int) -> None:
         """Ignore what the client still sends on a stream that this side has ended."""
         self._ignored[number] = None
-        if len(self._ignored) > IGNORED:
+        if len(self._ignored) > MAX_IGNORED_STREAMS:
             del self._ignored[next(iter(self._ignored))]
 
     def answered(self, number: int) -> None:
         """Clean up behind the answer to a request that had no `Stream`."""
-        self._grown.pop(number, None)
-        if number in self._cut:
-            self._cut.discard(number)
+        self._window_increments.pop(number, None)
+        if number in self._truncated:
+            self._truncated.discard(number)
             self.emit(frames.rst_stream(number, Error.NO_ERROR))
             self.ignore(number)
 
-    def answered_something(self) -> None:
-        self.calm.answered()
+    def on_response_sent(self) -> None:
+        self.limiter.answered()
 
-    def returned(self, size: int) -> None:
+    def return_credit(self, size: int) -> None:
         """Let the client send as much again as was read."""
-        self._owed += size
-        if self._owed >= CONNECTION_WINDOW // 2 and not self._holds_credit:
-            self.emit(frames.window_update(0, self._owed))
-            self._credit += self._owed
-            self._owed = 0
+        self._unreturned_credit += size
+        if self._unreturned_credit >= CONNECTION_WINDOW // 2 and not self._holds_credit:
+            self.emit(frames.window_update(0, self._unreturned_credit))
+            self._credit += self._unreturned_credit
+            self._unreturned_credit = 0
 
     def hold_credit(self, holds: bool) -> None:
         """Let the client send no more than its window, or again as much as was read."""
         if holds != self._holds_credit:
             self._holds_credit = holds
-            self.returned(0)
+            self.return_credit(0)
 
     def lost(self) -> None:
         """Tell everybody that the connection has ended."""
@@ -304,15 +304,15 @@ class Connection(Sender):
         self.requests.clear()
         uploads = [each for each in self._waiting.values() if type(each) is Body]
         self._waiting.clear()
-        self._unfinished.release(*uploads)
+        self._upload_memory.release(*uploads)
         streams, self.streams = self.streams, {}
-        for party in streams.values():
-            party.leave()
+        for state in streams.values():
+            state.leave()
 
     def fail(self, failure: ConnectionFailure) -> None:
         """End the connection because its client has broken a rule (section 5.4.1)."""
         self.failure = ConnectionFailure(failure.code, str(failure))  # without its frames
-        self.end_wait()
+        self.flush_lazy()
         self.emit(frames.goaway(max(self._highest, 0), failure.code, str(failure)))
         self.lost()
 
@@ -339,17 +339,17 @@ class Connection(Sender):
     def _receive(self, data: bytes, share: int) -> int:
         size = len(data)
         at = 0
-        if not self._greeted:
-            at = self._greet(data)
+        if not self._preface_read:
+            at = self._read_preface(data)
             if not at:
                 return 0
         waiting, blocks, requests = self._waiting, self._blocks, self.requests
         decoder = self._decoder
-        room = self._room()
+        free_streams = self._free_streams()
         share += at
         received = 0
         first_frames: dict[int, bytes] = {}
-        whole = self._block is None
+        between_blocks = self._block is None
         while at + HEAD_BYTES <= size:
             if at > share:
                 self.busy = True
@@ -366,8 +366,8 @@ class Connection(Sender):
             if (
                 kind == HEADERS
                 and flags == END_HEADERS
-                and whole
-                and room > 0
+                and between_blocks
+                and free_streams > 0
                 and stream & 1
                 and self._highest < stream <= MAX_STREAM
             ):
@@ -380,7 +380,7 @@ class Connection(Sender):
                     if stream > self._highest + 2:
                         self._skip(stream)
                     self._highest = stream
-                    room -= 1
+                    free_streams -= 1
                     if section[0].streamed:
                         self._begin(stream, section, ended=False)
                         continue
@@ -404,15 +404,15 @@ class Connection(Sender):
                     waiting[stream] = section
                     continue
                 self._section(flags, stream, block)
-                room -= 1
+                free_streams -= 1
                 continue
-            party = waiting.get(stream) if kind == DATA and whole else None
-            if type(party) is tuple:
+            state = waiting.get(stream) if kind == DATA and between_blocks else None
+            if type(state) is tuple:
                 # Clients with many calls often send all header blocks first, then the bodies.
                 length, first = end - start, first_frames.get(stream, b"")
-                if flags == END_STREAM and party[0].length in (None, len(first) + length):
+                if flags == END_STREAM and state[0].length in (None, len(first) + length):
                     del waiting[stream]
-                    requests[stream] = (party, first_frames.pop(stream, b"") + data[start:end])
+                    requests[stream] = (state, first_frames.pop(stream, b"") + data[start:end])
                     received += length
                     continue
                 if not flags and length == FRAME_BYTES and len(first) < SHORT_BODY_BYTES:
@@ -427,14 +427,14 @@ class Connection(Sender):
                 share += end - start - (end - start) % 1024  # long ones cost little for their size
             elif kind == frames.SETTINGS:
                 share -= len(self.streams)  # a new window size visits every stream
-            whole = self._block is None
+            between_blocks = self._block is None
             if self._max_streams != UNLIMITED:
-                room = self._room()
+                free_streams = self._free_streams()
         if first_frames:
             self._begin_uploads(first_frames)
         if received:
-            self._count(received)
-            self.returned(received)
+            self._use_credit(received)
+            self.return_credit(received)
         if at > NARROW_WINDOW and not self._narrow:
             self.adjust_first_window()
         return at
@@ -442,13 +442,13 @@ class Connection(Sender):
     def _begin_uploads(self, first_frames: dict[int, bytes]) -> None:
         """Account for the bodies whose end has not followed at once."""
         for stream, data in first_frames.items():
-            self._part(stream, data, len(data), ended=False)
+            self._append_body(stream, data, len(data), ended=False)
         first_frames.clear()
 
-    def _room(self) -> int:
+    def _free_streams(self) -> int:
         return self._max_streams - len(self.streams) - len(self._waiting) - len(self.requests)
 
-    def _greet(self, data: bytes) -> int:
+    def _read_preface(self, data: bytes) -> int:
         """Check the first bytes (section 3.4); return how many there are, or 0 if some lack."""
         if not data.startswith(PREFACE):
             if PREFACE.startswith(data):
@@ -458,7 +458,7 @@ class Connection(Sender):
             return 0
         if read_head(data, len(PREFACE))[0] & 0xFF != frames.SETTINGS:
             raise ConnectionFailure(Error.PROTOCOL_ERROR, "the first frame is not SETTINGS")
-        self._greeted = True
+        self._preface_read = True
         ours = {
             frames.MAX_CONCURRENT_STREAMS: self._max_streams,
             frames.INITIAL_WINDOW_SIZE: STREAM_WINDOW,
@@ -477,31 +477,31 @@ class Connection(Sender):
         block = self._block
         if block is not None and (kind != CONTINUATION or stream != block[0]):
             raise ConnectionFailure(Error.PROTOCOL_ERROR, "a frame within a header block")
-        if kind > HEADERS and kind not in _FREE:
-            self.calm.spend(self._now)
+        if kind > HEADERS and kind not in _NOT_RATE_LIMITED:
+            self.limiter.spend(self._now)
         if kind < len(_HANDLERS):  # others are ignored (section 5.5)
             _HANDLERS[kind](self, flags, stream, payload)
 
     def _data(self, flags: int, stream: int, payload: bytes) -> None:
         size, ended = len(payload), bool(flags & END_STREAM)
-        self._count(size)
+        self._use_credit(size)
         payload = _unpadded(flags, payload)
         if not payload and not ended:
-            self.calm.spend(self._now)
-        party: Any = self._waiting.get(stream) or self.streams.get(stream)
-        self.returned(size)  # a stream that is not read must not use up the window of all
-        if type(party) is Stream and not party.ended:
-            party.arrived(payload, size, ended=ended)
+            self.limiter.spend(self._now)
+        state: Any = self._waiting.get(stream) or self.streams.get(stream)
+        self.return_credit(size)  # a stream that is not read must not use up the window of all
+        if type(state) is Stream and not state.ended:
+            state.arrived(payload, size, ended=ended)
             return
-        if type(party) is tuple or (type(party) is Body and not party.complete):
-            self._part(stream, payload, size, ended=ended)
-        elif stream in self._cut:
+        if type(state) is tuple or (type(state) is Body and not state.complete):
+            self._append_body(stream, payload, size, ended=ended)
+        elif stream in self._truncated:
             if ended:
-                self._cut.discard(stream)
+                self._truncated.discard(stream)
         else:
-            self._late(stream, "data")
+            self._on_late_frame(stream, "data")
 
-    def _part(self, stream: int, data: bytes, size: int, *, ended: bool) -> None:
+    def _append_body(self, stream: int, data: bytes, size: int, *, ended: bool) -> None:
         """Add to a body that the application wants as a whole."""
         upload = self._waiting[stream]
         if isinstance(upload, tuple):
@@ -511,7 +511,7 @@ class Connection(Sender):
         upload.credit -= size
         upload.complete = ended
         if data:
-            upload.heard_at = self._now
+            upload.received_at = self._now
         head, length = upload.section[0], len(upload.data)
         if upload.credit < 0:
             self.reset(stream, Error.FLOW_CONTROL_ERROR)
@@ -521,17 +521,17 @@ class Connection(Sender):
             self._hand_over(upload)
         elif not ended and head.enough(upload.data):
             self._hand_over(upload)
-            self._cut.add(stream)
+            self._truncated.add(stream)
         else:
             self._hold(upload, len(data), size - len(data))
 
     def _hold(self, upload: Body, size: int, padding: int) -> None:
         """Count new bytes of an upload, and ask for what it needs next."""
-        self._unfinished.add(upload, size + (0 if upload.held else BODY_BYTES))
+        self._upload_memory.add(upload, size + (0 if upload.held else BODY_BYTES))
         if upload.number not in self._waiting:  # it has just been refused
             return
         if upload.complete:
-            self._unfinished.completed(upload, partial(self._hand_over, upload))
+            self._upload_memory.completed(upload, partial(self._hand_over, upload))
             return
         if padding:
             self.widen(upload, padding)
@@ -541,14 +541,14 @@ class Connection(Sender):
     def _ask_for_window(self, upload: Body) -> None:
         first = NARROW_WINDOW if self._narrow else STREAM_WINDOW
         if upload.needs_window(first - END_BYTES):
-            self._unfinished.ask(upload)
+            self._upload_memory.ask(upload)
 
-    def _count(self, size: int) -> None:
+    def _use_credit(self, size: int) -> None:
         self._credit -= size
         if self._credit < 0:
             raise ConnectionFailure(Error.FLOW_CONTROL_ERROR, "more data than the window allows")
 
-    def _late(self, stream: int, what: str) -> None:
+    def _on_late_frame(self, stream: int, what: str) -> None:
         """Handle a frame for a stream on which the client may not send it any more."""
         if stream > self._highest or not stream & 1:
             raise ConnectionFailure(Error.PROTOCOL_ERROR, f"{what} on stream {stream}, not open")
@@ -617,7 +617,7 @@ class Connection(Sender):
         except Malformed:
             self.reset(stream, Error.PROTOCOL_ERROR)
             return
-        if self._max_streams != UNLIMITED and self._room() <= 0:
+        if self._max_streams != UNLIMITED and self._free_streams() <= 0:
             self.reset(stream, Error.REFUSED_STREAM)
             return
         self._begin(stream, section, ended=ended)
@@ -645,14 +645,14 @@ class Connection(Sender):
 
     def _trailers(self, stream: int, fields: list[Field], *, ended: bool) -> None:
         """Handle the header section behind a body, which says nothing to this server."""
-        party: Any = self._waiting.get(stream) or self.streams.get(stream)
+        state: Any = self._waiting.get(stream) or self.streams.get(stream)
         is_open = (
-            type(party) is tuple
-            or (type(party) is Body and not party.complete)
-            or (type(party) is Stream and not party.ended)
+            type(state) is tuple
+            or (type(state) is Body and not state.complete)
+            or (type(state) is Stream and not state.ended)
         )
-        if not is_open and stream not in self._cut:
-            self._late(stream, "a header section")
+        if not is_open and stream not in self._truncated:
+            self._on_late_frame(stream, "a header section")
             return
         try:
             check_trailers(fields)
@@ -660,15 +660,15 @@ class Connection(Sender):
             ended = False
         if not ended:
             self.reset(stream, Error.PROTOCOL_ERROR)
-        elif type(party) is Stream:
-            party.arrived(b"", 0, ended=True)
-        elif party is None:
-            self._cut.discard(stream)
+        elif type(state) is Stream:
+            state.arrived(b"", 0, ended=True)
+        elif state is None:
+            self._truncated.discard(stream)
         else:
-            self._part(stream, b"", 0, ended=True)
+            self._append_body(stream, b"", 0, ended=True)
 
     def _skip(self, stream: int) -> None:
-        if len(self._skipped) < SKIPPED:
+        if len(self._skipped) < MAX_SKIPPED_RANGES:
             self._skipped.append(range(self._highest + 2, stream, 2))
 
     # The other kinds.
@@ -687,17 +687,17 @@ class Connection(Sender):
         if stream > self._highest or not stream & 1:
             raise ConnectionFailure(Error.PROTOCOL_ERROR, "RST_STREAM on an idle stream")
         if not self._forget(stream):  # else the request has paid for it
-            self.calm.spend(self._now)
+            self.limiter.spend(self._now)
 
     def _forget(self, stream: int) -> bool:
         """Drop a stream in whatever state it is. Returns whether it was open."""
         waited = self._stop_waiting(stream) or self.requests.pop(stream, None) is not None
-        self._grown.pop(stream, None)
-        self._cut.discard(stream)
-        party = self.streams.pop(stream, None)
-        if party is not None:
-            party.leave()
-        return waited or party is not None
+        self._window_increments.pop(stream, None)
+        self._truncated.discard(stream)
+        state = self.streams.pop(stream, None)
+        if state is not None:
+            state.leave()
+        return waited or state is not None
 
     def _settings(self, flags: int, stream: int, payload: bytes) -> None:
         if stream:
@@ -741,7 +741,7 @@ class Connection(Sender):
         if len(payload) != 8:
             raise ConnectionFailure(Error.FRAME_SIZE_ERROR, "PING of a wrong size")
         if not flags & ACK:
-            self.calm.pinged(self._now, active=not self.idle)
+            self.limiter.pinged(self._now, active=not self.idle)
             self.emit_lazily(frames.frame(PING, ACK, 0, payload))
         elif self.drain_pending and payload == _DRAIN_PING:
             self.drain()
@@ -776,8 +776,8 @@ INITIAL_CREDIT: Final = 65_535
 _MALFORMED: Final = 0x100
 """Stands beside the flags of a header block that is refused once it is decoded."""
 
-_FREE: Final = (frames.WINDOW_UPDATE, frames.RST_STREAM)
-"""Kinds of frames that are part of a request; see `Calm` for the others."""
+_NOT_RATE_LIMITED: Final = (frames.WINDOW_UPDATE, frames.RST_STREAM)
+"""Kinds of frames that are part of a request; see `ControlFrameLimiter` for the others."""
 
 _HANDLERS: Final = (
     Connection._data,

@@ -28,7 +28,7 @@ _VALUE: Final = re.compile(rb"(?!\t)[^\x00\r\n]*(?<!\t)")
 """Allows spaces at either end, unlike section 8.2.1: gRPC's metadata may have them."""
 _LENGTH: Final = re.compile(rb"[0-9]{1,18}")
 _PSEUDO: Final = frozenset((b":method", b":scheme", b":path", b":authority"))
-_OF_CONNECTIONS: Final = frozenset(
+_CONNECTION_FIELDS: Final = frozenset(
     (b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade")
 )
 
@@ -127,7 +127,7 @@ def _check(name: bytes, value: bytes) -> None:
         raise Malformed(f"the field name {name!r} has characters that are not allowed")
     if not _VALUE.fullmatch(value):
         raise Malformed(f"the value of {name!r} has characters that are not allowed")
-    if name in _OF_CONNECTIONS or (name == b"te" and value != b"trailers"):
+    if name in _CONNECTION_FIELDS or (name == b"te" and value != b"trailers"):
         raise Malformed(f"the field {name!r} is not for HTTP/2")
 
 
@@ -151,9 +151,9 @@ def check_trailers(fields: Sequence[Field]) -> None:
 class Heads:
     """The header sections that were seen lately. All connections of an application share them."""
 
-    def __init__(self, look: Callable[[Head], None]) -> None:
-        """`look` gets each new section once. It sets `plan`, `streamed` and `enough`."""
-        self._look = look
+    def __init__(self, route: Callable[[Head], None]) -> None:
+        """`route` gets each new section once. It sets `plan`, `streamed` and `enough`."""
+        self._route = route
         self._kept: dict[tuple[Field, ...], Head] = {}
 
     def of(self, fields: Sequence[Field]) -> Head:
@@ -162,7 +162,7 @@ class Heads:
         head = self._kept.get(key)
         if head is None:
             head = Head(fields)
-            self._look(head)
+            self._route(head)
             if size_of(fields) <= KEPT_BYTES:
                 if len(self._kept) >= KEPT_HEADS:
                     self._kept.clear()

@@ -33,20 +33,22 @@ _MAX_SHIFT: Final = 28
 """Integers of more than five bytes are longer than anything that may follow them."""
 
 
-_BIRTHS: Final = 64
-_BIRTH_OF: Final = [
-    bytes(range(0xBE)) + bytes(0xBE + (made - i) % _BIRTHS for i in range(_BIRTHS)) + b"\xfe\xff"
-    for made in range(_BIRTHS)
+_SERIALS: Final = 64
+_TO_SERIAL: Final = [
+    bytes(range(0xBE))
+    + bytes(0xBE + (inserted - i) % _SERIALS for i in range(_SERIALS))
+    + b"\xfe\xff"
+    for inserted in range(_SERIALS)
 ]
 """Number of entries made so far -> what turns references to the newest ones into the numbers of
-these entries. Both are taken modulo `_BIRTHS`."""
+these entries. Both are taken modulo `_SERIALS`."""
 _REFERENCES: Final = re.compile(rb"[\x81-\xfd]*")
-"""References of one byte that `_BIRTH_OF` can translate, or to the static table."""
+"""References of one byte that `_TO_SERIAL` can translate, or to the static table."""
 _NEWEST_NAME: Final = 0x7E
 """Begins a literal that becomes an entry and has the name of the newest one."""
-_SHORT: Final = 16
-"""Bytes of a packed text that can push out `_PUSHED` entries at most."""
-_PUSHED: Final = 3
+_SHORT_BYTES: Final = 16
+"""Bytes of a packed text that can push out `_MAX_EVICTED` entries at most."""
+_MAX_EVICTED: Final = 3
 KEPT_REPEATS: Final = 100
 """Blocks that are remembered as `Decoder.repeated` knows them."""
 
@@ -70,12 +72,19 @@ class Decoder:
     """
 
     __slots__ = (
-        "_dynamic", "_limit", "_made", "_repeats", "_size", "_varying", "changes", "varied",
+        "_dynamic",
+        "_inserted",
+        "_limit",
+        "_repeats",
+        "_size",
+        "_varying",
+        "changes",
+        "varied",
     )  # fmt: skip
 
     def __init__(self, varying: bytes | None = None) -> None:
         self.changes = 0
-        self._made = 0
+        self._inserted = 0
         """Number of entries that were ever made."""
         self._repeats: dict[bytes, tuple[Any, int]] = {}
         """Entries that a block names -> (its meaning, number of the oldest of them)."""
@@ -106,15 +115,15 @@ class Decoder:
             return None
         size = block[begin]
         end = begin + 1 + (size & 0x7F)
-        made, dynamic = self._made, self._dynamic
+        inserted, dynamic = self._inserted, self._dynamic
         named = block[:begin] + block[end:]
-        known = self._repeats.get(named.translate(_BIRTH_OF[made % _BIRTHS]))
-        if known is None or not begin + 1 < end <= min(len(block), begin + 1 + _SHORT):
+        known = self._repeats.get(named.translate(_TO_SERIAL[inserted % _SERIALS]))
+        if known is None or not begin + 1 < end <= min(len(block), begin + 1 + _SHORT_BYTES):
             return None
         meaning, oldest = known
         # It must be in the table, also when the new entry has pushed out others; and among those
         # whose numbers differ.
-        if oldest <= made - min(len(dynamic) - _PUSHED, _BIRTHS - 1):
+        if oldest <= inserted - min(len(dynamic) - _MAX_EVICTED, _SERIALS - 1):
             return None
         name = dynamic[-1][0]
         if name != self._varying:
@@ -130,19 +139,19 @@ class Decoder:
         if not 0 <= at < len(block) - 1 or not self.varied:
             return
         size = block[at + 1] & 0x7F
-        if size > _SHORT:  # from 127 on it takes more than this byte
+        if size > _SHORT_BYTES:  # from 127 on it takes more than this byte
             return
-        before, behind = block[:at], block[at + 2 + size :]
-        if not (_REFERENCES.fullmatch(before) and _REFERENCES.fullmatch(behind)):
+        before, after = block[:at], block[at + 2 + size :]
+        if not (_REFERENCES.fullmatch(before) and _REFERENCES.fullmatch(after)):
             return
-        made = self._made - 1  # when the block came
-        numbers = [made - byte + 0xBE for byte in before if byte >= 0xBE]
-        numbers += [made + 1 - byte + 0xBE for byte in behind if byte >= 0xBE]
+        inserted = self._inserted - 1  # when the block came
+        numbers = [inserted - byte + 0xBE for byte in before if byte >= 0xBE]
+        numbers += [inserted + 1 - byte + 0xBE for byte in after if byte >= 0xBE]
         if len(self._repeats) >= KEPT_REPEATS:
             self._repeats.clear()
-        named = block[: at + 1] + behind
-        key = named.translate(_BIRTH_OF[made % _BIRTHS])
-        self._repeats[key] = meaning, min(numbers, default=made)
+        named = block[: at + 1] + after
+        key = named.translate(_TO_SERIAL[inserted % _SERIALS])
+        self._repeats[key] = meaning, min(numbers, default=inserted)
 
     def _decode(self, block: bytes) -> list[Field]:
         dynamic = self._dynamic
@@ -197,19 +206,19 @@ class Decoder:
 
     def _add(self, field: Field) -> None:
         self.changes += 1
-        self._made += 1
+        self._inserted += 1
         self._dynamic.append(field)
         self._size += ENTRY_BYTES + len(field[0]) + len(field[1])
         if self._size > self._limit:
             self._evict()
 
     def _evict(self) -> None:
-        dynamic, gone = self._dynamic, 0
+        dynamic, evicted = self._dynamic, 0
         while self._size > self._limit:
-            name, value = dynamic[gone]
+            name, value = dynamic[evicted]
             self._size -= ENTRY_BYTES + len(name) + len(value)
-            gone += 1
-        del dynamic[:gone]
+            evicted += 1
+        del dynamic[:evicted]
 
 
 def _number(block: bytes, at: int, value: int) -> tuple[int, int]:
@@ -287,12 +296,12 @@ def _size(size: int) -> bytes:
     return integer(size, 0x7F)
 
 
-def integer(value: int, most: int, mark: int = 0) -> bytes:
-    """Encode an integer behind the bits of `mark`; `most` is the largest that fits beside them."""
+def integer(value: int, most: int, flags: int = 0) -> bytes:
+    """Encode an integer behind the bits of `flags`; `most` is the largest that fits beside them."""
     if value < most:
-        return bytes((mark | value,))
+        return bytes((flags | value,))
     value -= most
-    out = bytearray((mark | most,))
+    out = bytearray((flags | most,))
     while value > 0x7F:
         out.append(value & 0x7F | 0x80)
         value >>= 7

@@ -46,7 +46,7 @@ BULK_BYTES: Final = FRAME_BYTES
 """Bytes of answers in one write from which PINGs are acknowledged in it too. gRPC's clients wait
 for that before they widen their windows."""
 
-TURN_BYTES: Final = 1 << 18
+BATCH_BYTES: Final = 1 << 18
 """Most bytes of waiting answers that one turn hands to the socket."""
 
 
@@ -71,11 +71,11 @@ class Sender:
     """
 
     __slots__ = (
-        "_grown",
         "_lazy",
-        "_lead",
         "_ready",
         "_sent",
+        "_size_update",
+        "_window_increments",
         "kept_bytes",
         "on_lazy_output",
         "on_output",
@@ -96,13 +96,13 @@ class Sender:
         self.window = self.stream_window = INITIAL_WINDOW
         self.waiting_bytes = self.kept_bytes = 0
         self.streams: dict[int, Any] = {}
-        self._grown: dict[int, int] = {}
+        self._window_increments: dict[int, int] = {}
         """What the client has added to the windows of streams that have no `Stream`."""
         self._ready: dict[int, Stream] = {}
         """Streams with something to send and an open window of their own."""
         self._sent = 0
         """Bytes of answers in `out`."""
-        self._lead = b""
+        self._size_update = b""
         """What the next header block must begin with (RFC 7541, section 4.2)."""
 
     def emit(self, *parts: bytes | memoryview) -> None:
@@ -112,7 +112,7 @@ class Sender:
         self.out += parts
 
     def emit_lazily(self, frame: bytes) -> None:
-        """Send a frame that may wait for `end_wait`, or for output of `BULK_BYTES`."""
+        """Send a frame that may wait for `flush_lazy`, or for output of `BULK_BYTES`."""
         if self.on_lazy_output is None:
             self.emit(frame)
             return
@@ -120,7 +120,7 @@ class Sender:
             self.on_lazy_output()
         self._lazy.append(frame)
 
-    def end_wait(self) -> None:
+    def flush_lazy(self) -> None:
         """Send the frames of `emit_lazily`."""
         if self._lazy:
             self.emit(*self._lazy)
@@ -128,8 +128,8 @@ class Sender:
 
     def section(self, number: int, block: bytes, *, last: bool) -> None:
         """Send a header section; `last` ends the answer with it."""
-        if self._lead:
-            block, self._lead = self._lead + block, b""
+        if self._size_update:
+            block, self._size_update = self._size_update + block, b""
         self._sent += len(block)
         kind, flags = HEADERS, END_STREAM if last else 0
         while len(block) > FRAME_BYTES:
@@ -148,14 +148,14 @@ class Sender:
         self.out.clear()
         if self._sent:
             self._sent = 0
-            self.answered_something()
+            self.on_response_sent()
         return data
 
-    def answered_something(self) -> None:
+    def on_response_sent(self) -> None:
         """Note that a part of an answer leaves."""
 
     @property
-    def unfinished(self) -> bool:
+    def can_send_more(self) -> bool:
         """Whether more could be sent."""
         return bool(self._ready) and self.window > 0 and not self.paused
 
@@ -176,7 +176,7 @@ class Sender:
     def push(self) -> None:
         """Send what the windows allow, one frame of each stream in turn."""
         ready = self._ready
-        while ready and self.window > 0 and not self.paused and self._sent < TURN_BYTES:
+        while ready and self.window > 0 and not self.paused and self._sent < BATCH_BYTES:
             number = next(iter(ready))
             stream = ready.pop(number)
             size = stream.send_one(min(self.window, FRAME_BYTES))
@@ -199,7 +199,7 @@ class Sender:
             return
         stream = self.streams.get(number)
         if type(stream) is not Stream:
-            total = self._grown[number] = self._grown.get(number, 0) + size
+            total = self._window_increments[number] = self._window_increments.get(number, 0) + size
             if total + self.stream_window > MAX_WINDOW:
                 self.reset(number, Error.FLOW_CONTROL_ERROR)
             return
@@ -253,7 +253,7 @@ class Stream:
         "_expected",
         "_held",
         "_received",
-        "_tail",
+        "_trailers",
         "ended",
         "gone",
         "head",
@@ -281,7 +281,7 @@ class Stream:
         self.gone = False
         self.kept = 0
         self.on_change: Callable[[], None] = nothing
-        self.window = connection.stream_window + connection._grown.pop(number, 0)
+        self.window = connection.stream_window + connection._window_increments.pop(number, 0)
         self.queue: deque[memoryview] = deque()
         self._connection = connection
         self._credit = STREAM_WINDOW
@@ -290,7 +290,7 @@ class Stream:
         self._held = 0
         """Bytes that have arrived, and are not given back to the client yet."""
         self._received: list[bytes] = []
-        self._tail: bytes | None = None
+        self._trailers: bytes | None = None
         """The header section behind the answer, once that is complete; empty if there is none."""
 
     # The request.
@@ -358,7 +358,7 @@ class Stream:
             and size <= FRAME_BYTES
             and size <= self.window
             and size <= connection.window
-            and connection._sent < TURN_BYTES
+            and connection._sent < BATCH_BYTES
         ):
             self.window -= size
             connection.window -= size
@@ -374,9 +374,9 @@ class Stream:
 
     def finish(self, trailers: bytes = b"") -> None:
         """End the answer, with a header section or without one."""
-        if self.gone or self._tail is not None:
+        if self.gone or self._trailers is not None:
             return
-        self._tail = trailers
+        self._trailers = trailers
         if not self.queue:
             self.drained()
 
@@ -412,12 +412,12 @@ class Stream:
 
     def drained(self) -> None:
         """Go on once nothing waits any more."""
-        if self._tail is None:
+        if self._trailers is None:
             self.on_change()
             return
         connection = self._connection
-        if self._tail:
-            connection.section(self.id, self._tail, last=True)
+        if self._trailers:
+            connection.section(self.id, self._trailers, last=True)
         else:
             connection.emit(head(0, DATA, END_STREAM, self.id))
         connection.streams.pop(self.id, None)

@@ -37,7 +37,7 @@ class Upload:
 
     connection: Source
     began_at: float
-    heard_at: float
+    received_at: float
     """When its latest bytes arrived."""
     data: bytearray = field(default_factory=bytearray)
     size: int = 0
@@ -64,7 +64,7 @@ class Body(Upload):
     section: Section
     credit: int = STREAM_WINDOW
     """Bytes that the client may still send. It may not have heard of a narrow window yet."""
-    excused_at: float = 0.0
+    active_at: float = 0.0
     """When it was last seen sending, or waiting for the server or for an older upload."""
 
 
@@ -83,7 +83,7 @@ class Account:
         else:
             self.shares.pop(connection, None)
 
-    def has_room(self, connection: Source, limit: int) -> bool:
+    def has_capacity(self, connection: Source, limit: int) -> bool:
         """Return whether a connection has less than is free. So it leaves half to the others."""
         return self.shares.get(connection, 0) < limit - self.total
 
@@ -93,7 +93,7 @@ class Queue:
 
     def __init__(self) -> None:
         self._all: OrderedDict[Upload, None] = OrderedDict()
-        self._turns: OrderedDict[Source, OrderedDict[Upload, None]] = OrderedDict()
+        self._by_connection: OrderedDict[Source, OrderedDict[Upload, None]] = OrderedDict()
 
     def __bool__(self) -> bool:
         return bool(self._all)
@@ -102,28 +102,28 @@ class Queue:
         """Append an upload that waits nowhere else."""
         upload.queue = self
         self._all[upload] = None
-        self._turns.setdefault(upload.connection, OrderedDict())[upload] = None
+        self._by_connection.setdefault(upload.connection, OrderedDict())[upload] = None
 
     def remove(self, upload: Upload) -> Upload:
         """Remove an upload, and return it."""
         upload.queue = None
-        own = self._turns[upload.connection]
+        own = self._by_connection[upload.connection]
         del self._all[upload], own[upload]
         if not own:
-            del self._turns[upload.connection]
+            del self._by_connection[upload.connection]
         return upload
 
-    def take_next(self, may: Callable[[Source], bool] | None = None) -> Upload | None:
-        """Remove the oldest upload of the next connection that `may` have a turn."""
-        connection = next(filter(may, self._turns), None)
+    def take_next(self, eligible: Callable[[Source], bool] | None = None) -> Upload | None:
+        """Remove the oldest upload of the next connection that `eligible` have a turn."""
+        connection = next(filter(eligible, self._by_connection), None)
         if connection is None:
             return None
-        self._turns.move_to_end(connection)
-        return self.remove(next(iter(self._turns[connection])))
+        self._by_connection.move_to_end(connection)
+        return self.remove(next(iter(self._by_connection[connection])))
 
-    def take_newest(self, may: Callable[[Source], bool]) -> Upload | None:
-        """Remove one of the newest uploads, if its connection `may` have a turn."""
+    def take_newest(self, eligible: Callable[[Source], bool]) -> Upload | None:
+        """Remove one of the newest uploads, if its connection `eligible` have a turn."""
         for upload in islice(reversed(self._all), _NEWEST):
-            if may(upload.connection):
+            if eligible(upload.connection):
                 return self.remove(upload)
         return None

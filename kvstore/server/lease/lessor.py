@@ -23,7 +23,7 @@ from typing import Protocol
 from kvstore.api import errors
 from kvstore.api.errors import EtcdError
 from kvstore.server.histogram import Histogram, exponential
-from kvstore.server.lease import wire
+from kvstore.server.lease import encoding
 from kvstore.server.lease.checkpoints import CheckpointSchedule
 from kvstore.server.storage.backend.contract import LEASES, Backend, Readable
 
@@ -87,7 +87,7 @@ class Lease:
     settled: int = 0
     """Number of the last checkpoint known to be cancelled or never to be applied."""
     grant: int = 0
-    """Index of the log entry that granted it. Tells apart leases with the same id (`wire`)."""
+    """Index of the log entry that granted it. Tells apart leases with the same id (`encoding`)."""
     extended: bool = False
     """Whether `Lessor.extend` has moved its expiry since the last renewal."""
 
@@ -119,7 +119,7 @@ def load_leases(tables: Readable, attachments: Iterable[tuple[bytes, int]]) -> S
     """
     stored = StoredLeases({}, {}, [])
     for key, value in tables.scan(LEASES, b"", None):
-        lease_id, ttl_s, remaining_s, grant = wire.decode_lease(key, value)
+        lease_id, ttl_s, remaining_s, grant = encoding.decode_lease(key, value)
         stored.leases[lease_id] = Lease(ttl_s, remaining_s, grant=grant)
     for key, lease_id in attachments:
         if lease_id in stored.leases:
@@ -235,7 +235,9 @@ class Lessor:
         if lease_id in self._leases:
             raise EtcdError(errors.LEASE_EXIST)
         lease = Lease(ttl, grant=index)
-        self._backend.put(LEASES, wire.encode_id(lease_id), wire.encode_lease(ttl, 0, index))
+        self._backend.put(
+            LEASES, encoding.encode_id(lease_id), encoding.encode_lease(ttl, 0, index)
+        )
         self._leases[lease_id] = lease
         self.granted += 1
         self.ttls.observe(lease.ttl_s)
@@ -254,7 +256,7 @@ class Lessor:
             EtcdError: LEASE_NOT_FOUND (LSE-13).
         """
         lease = self._get(lease_id)
-        self._backend.delete(LEASES, wire.encode_id(lease_id))
+        self._backend.delete(LEASES, encoding.encode_id(lease_id))
         del self._leases[lease_id]
         self.revoked += 1
         for key in lease.keys:
@@ -274,8 +276,8 @@ class Lessor:
         """
         lease = self._get(lease_id)
         lease.remaining_s = min(max(remaining, 0), lease.ttl_s)
-        value = wire.encode_lease(lease.ttl_s, lease.remaining_s, lease.grant)
-        self._backend.put(LEASES, wire.encode_id(lease_id), value)
+        value = encoding.encode_lease(lease.ttl_s, lease.remaining_s, lease.grant)
+        self._backend.put(LEASES, encoding.encode_id(lease_id), value)
         if self._primary:
             self._checkpoints.add(lease_id, lease, now)
 
@@ -457,16 +459,16 @@ class Lessor:
         lease = self._leases.get(lease_id)
         return lease is not None and (lease.remaining_s > 0 or lease.handed_out > lease.settled)
 
-    def checkpoint_mark(self, lease_id: int) -> int:
+    def last_checkpoint(self, lease_id: int) -> int:
         """Return the number of the last checkpoint handed out, for `settle_checkpoints`."""
         lease = self._leases.get(lease_id)
         return 0 if lease is None else lease.handed_out
 
-    def settle_checkpoints(self, lease_id: int, mark: int) -> None:
-        """Note that checkpoints up to `mark` were overridden by an entry that is applied now."""
+    def settle_checkpoints(self, lease_id: int, number: int) -> None:
+        """Note that checkpoints up to `number` were overridden by an entry that is applied now."""
         lease = self._leases.get(lease_id)
         if lease is not None:
-            lease.settled = max(lease.settled, mark)
+            lease.settled = max(lease.settled, number)
 
     def _get(self, lease_id: int) -> Lease:
         lease = self._leases.get(lease_id)

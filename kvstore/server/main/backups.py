@@ -26,7 +26,7 @@ from typing import BinaryIO
 from kvstore.server.main import freeing
 from kvstore.server.main.conversion import Conversion, failed
 from kvstore.server.main.loans import Failure
-from kvstore.server.rpc.snapshot import PIECE_BYTES, Image
+from kvstore.server.rpc.snapshot import PIECE_BYTES, Backup
 from kvstore.server.storage.backend.contract import Backend
 from kvstore.server.storage.room import SPARE_BYTES
 from kvstore.system.files import reopenable
@@ -36,7 +36,7 @@ log = logging.getLogger("snapshot")
 
 @dataclass(slots=True)
 class FileImage:
-    """A complete image. See `rpc.snapshot.Image`."""
+    """A complete image. See `rpc.snapshot.Backup`."""
 
     file: BinaryIO
     size: int
@@ -56,7 +56,7 @@ class FileImage:
 
 @dataclass(slots=True)
 class PipedImage:
-    """An image that is still being made. See `rpc.snapshot.Image`."""
+    """An image that is still being made. See `rpc.snapshot.Backup`."""
 
     conversion: Conversion
     pipe: asyncio.StreamReader
@@ -102,7 +102,7 @@ class Backups:
         self._one = asyncio.Lock()
 
     @asynccontextmanager
-    async def open(self) -> AsyncIterator[Image]:
+    async def open(self) -> AsyncIterator[Backup]:
         """Take an image of everything applied so far and keep it while the context is open.
 
         Raises:
@@ -116,7 +116,7 @@ class Backups:
                     await held.enter_async_context(self._reading_commit(failed))
                     need = self._backend.size_in_use() * 5 // 4 + SPARE_BYTES
                     if self._backend.room() < need:
-                        image: Image = await self._pipe(held)
+                        image: Backup = await self._pipe(held)
                     else:
                         file = self._unnamed_file()
                         image = await self._fill(file)

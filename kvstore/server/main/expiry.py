@@ -30,7 +30,7 @@ def certificate_files(config: Config) -> dict[str, Path]:
                 found[settings.flag(field).lstrip("-")] = Path(path)
         if settings.auto and not settings.cert_file:
             name = settings.flag("auto_tls").lstrip("-")
-            found[name] = Path(config.data_dir, *settings.auto_place, OWN_CERTIFICATE)
+            found[name] = Path(config.data_dir, *settings.auto_directory, OWN_CERTIFICATE)
     return found
 
 

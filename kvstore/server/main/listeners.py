@@ -19,13 +19,13 @@ from kvstore.api.version import versions
 from kvstore.server.config.config import Config
 from kvstore.server.descriptors import client_connections, reserved_connections
 from kvstore.server.front.access import AccessControl
+from kvstore.server.front.coalescing import WriteCoalescer
 from kvstore.server.front.exchange import Exchange, error, respond
 from kvstore.server.front.http import HttpRouter, health_routes, metrics_routes, status_routes
 from kvstore.server.front.listener import Listener
+from kvstore.server.front.protocols import BUFFER_BYTES
 from kvstore.server.front.router import GrpcRouter
 from kvstore.server.front.site import Limits, Site
-from kvstore.server.front.turn import Turn
-from kvstore.server.front.wire import BUFFER_BYTES
 from kvstore.server.gateway.app import JSON_PER_BYTE, Gateway
 from kvstore.server.gateway.routes import ALIAS, PREFIX
 from kvstore.server.main.debug_vars import debug_vars
@@ -107,7 +107,7 @@ async def _not_grpc(exchange: Exchange) -> None:
     await respond(exchange, error(415, "this port serves gRPC only (--listen-client-http-urls)"))
 
 
-def client_listeners(config: Config, sites: Sites, turn: Turn) -> list[Listener]:
+def client_listeners(config: Config, sites: Sites, coalescer: WriteCoalescer) -> list[Listener]:
     """Bind the client ports, which share one limit on connections.
 
     Raises:
@@ -118,15 +118,18 @@ def client_listeners(config: Config, sites: Sites, turn: Turn) -> list[Listener]
     share = client_connections(len(_addresses(urls)) + len(_addresses(http_urls)))
     grpc = Service(sites.clients, http1=not http_urls, max_connections=share)
     http = Service(sites.http, http1=True, max_connections=share)
-    return [*_listeners(urls, grpc, config, turn), *_listeners(http_urls, http, config, turn)]
+    return [
+        *_listeners(urls, grpc, config, coalescer),
+        *_listeners(http_urls, http, config, coalescer),
+    ]
 
 
-def metrics_listeners(config: Config, sites: Sites, turn: Turn) -> list[Listener]:
+def metrics_listeners(config: Config, sites: Sites, coalescer: WriteCoalescer) -> list[Listener]:
     """Bind the metrics ports. Raises OSError naming the address that cannot be bound."""
     service = Service(
         sites.metrics, http1=True, max_connections=reserved_connections(METRICS_CONNECTIONS)
     )
-    return _listeners(config.listen_metrics_urls, service, config, turn)
+    return _listeners(config.listen_metrics_urls, service, config, coalescer)
 
 
 def check_addresses(config: Config) -> None:
@@ -157,7 +160,7 @@ class Service:
 
 
 def _listeners(
-    urls: tuple[str, ...], service: Service, config: Config, turn: Turn
+    urls: tuple[str, ...], service: Service, config: Config, coalescer: WriteCoalescer
 ) -> list[Listener]:
     """Bind some URLs. Those that differ only in ``http`` and ``https`` share a port."""
     tls = None
@@ -168,7 +171,7 @@ def _listeners(
         Listener(
             service.site,
             _bind(same[0], config),
-            turn,
+            coalescer,
             http1=service.http1,
             max_connections=service.max_connections,
             tls=tls if any(is_tls(url) for url in same) else None,
@@ -190,7 +193,7 @@ def _tls_settings(config: Config) -> TlsSettings:
     urls = (*config.listen_client_urls, *config.listen_client_http_urls)
     hosts = [split_host_port(url)[0] for url in urls if not is_unix(url)]
     settings = config.client_tls
-    return with_own_certificate(settings, Path(config.data_dir, *settings.auto_place), hosts)
+    return with_own_certificate(settings, Path(config.data_dir, *settings.auto_directory), hosts)
 
 
 def _warn_of_plain(urls: tuple[str, ...], config: Config) -> None:

@@ -81,8 +81,8 @@ class Membership:
             self._known_level = cluster.level
             fields = {"cluster-level": cluster.level, "supported-level": LEVEL}
             log.info("cluster level", extra=fields)
-            core.level_news.set()
-            core.level_news = asyncio.Event()
+            core.level_raised.set()
+            core.level_raised = asyncio.Event()
         self.tag_terms()
         self._transport.set_peers({i: info.peer_urls for i, info in cluster.members.items()})
         self._router.learner = core.member.raft.is_learner

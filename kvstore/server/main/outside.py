@@ -174,4 +174,4 @@ def _peer_tls(config: Config) -> TlsSettings:
     if not urls:
         return settings
     hosts = [split_host_port(url)[0] for url in urls if not is_unix(url)]
-    return with_own_certificate(settings, Path(config.data_dir, *settings.auto_place), hosts)
+    return with_own_certificate(settings, Path(config.data_dir, *settings.auto_directory), hosts)

@@ -91,7 +91,7 @@ def register_services(
     queues = WaitQueues(core, made.kv, made.lease)
     _watch_users(router, core)
     router.has_leader = lambda: bool(core.member.raft.leader)
-    router.unfinished.backlog = core.member.proposals.backlog
+    router.upload_memory.backlog = core.member.proposals.backlog
     register(router, "KV", made.kv, RangeStreamService(core))
     register(router, "Watch", WatchService(core))
     register(router, "Lease", made.lease)
@@ -104,9 +104,9 @@ def register_services(
     register(router, "grpc.health.v1.Health", made.health)
     # This parser counts the operations on the wire, before it builds anything from them.
     router.methods[TXN_PATH].parse = partial(parse_txn, max_txn_ops=core.max_txn_ops)
-    router.methods[TXN_PATH].quick = made.kv.quick_txn
-    router.methods[RANGE_PATH].quick = made.kv.quick_get
-    router.methods[PUT_PATH].quick = made.kv.quick_put
+    router.methods[TXN_PATH].fast_path = made.kv.fast_txn
+    router.methods[RANGE_PATH].fast_path = made.kv.fast_get
+    router.methods[PUT_PATH].fast_path = made.kv.fast_put
     for path, allowed in ON_LEARNER.items():
         router.methods[path].on_learner = allowed
     SlowRequests(config, core.member.apply_times).watch(router)
@@ -123,7 +123,7 @@ def _watch_users(router: GrpcRouter, core: Core) -> None:
     def changed() -> None:
         router.gatekeeper = core.callers if users.store.enabled else None
 
-    router.news = core.callers.news
+    router.await_login = core.callers.await_login
     users.on_change = changed
     changed()
 

@@ -33,8 +33,8 @@ class SlowRequests:
 
     def watch(self, router: GrpcRouter) -> None:
         """Start logging the unary calls of a router."""
-        router.notable_s = -1.0 if self._all else min(self._warning_s, self._times.warning_s)
-        router.on_notable = self._took
+        router.slow_call_s = -1.0 if self._all else min(self._warning_s, self._times.warning_s)
+        router.on_slow_call = self._took
 
     def _took(
         self, call: Call, request: Message | None, response: bytes | None, seconds: float

@@ -16,7 +16,7 @@ from __future__ import annotations
 import struct
 
 from kvstore.server.mvcc.index import KeyIndex, KeyRecord
-from kvstore.server.mvcc.keyvalue import TOMBSTONE_MARK, key_of, revision_key
+from kvstore.server.mvcc.keyvalue import TOMBSTONE_SUFFIX, key_of, revision_key
 from kvstore.server.mvcc.scan import scan_slice
 from kvstore.server.storage.backend.contract import META, REVISIONS, Backend, Readable
 
@@ -85,6 +85,6 @@ class CompactionPass:
         for position in range(count):
             revision = record.revisions[position]
             stored = revision_key(revision >> 1, record.sub(position))
-            self._backend.delete(REVISIONS, stored + TOMBSTONE_MARK if revision & 1 else stored)
+            self._backend.delete(REVISIONS, stored + TOMBSTONE_SUFFIX if revision & 1 else stored)
         if count:
             self._index.drop_oldest(key, record, count)

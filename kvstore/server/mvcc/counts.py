@@ -18,7 +18,7 @@ BOUNDS_BYTES: Final = 64 << 10
 """Longest start and end of a kept count, together. This bounds the memory to 16 MiB."""
 
 
-class Counts:
+class CountCache:
     """The latest counts of intervals at old revisions."""
 
     def __init__(self) -> None:

@@ -1,9 +1,9 @@
 """What clients have written and read last, so that it need not come from the backend.
 
-`Written` has the newest values as they are stored: whoever reads a key first has often just heard
-of a change to it. `Fields` has those that were read, as a RangeResponse has them. Reading a value
-from the backend, checking it and framing it take 4 µs, a lookup in `Fields` 0.1 µs. The trade-off:
-up to 128 MiB of memory for both.
+`WriteCache` has the newest values as they are stored: whoever reads a key first has often just
+heard of a change to it. `FieldCache` has those that were read, as a RangeResponse has them. Reading
+a value from the backend, checking it and framing it take 4 µs, a lookup in `FieldCache` 0.1 µs. The
+trade-off: up to 128 MiB of memory for both.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ SPARE_BYTES: Final = KEPT_BYTES // 64
 """Dropped in addition, so that the next fields find room."""
 
 
-class Fields:
+class FieldCache:
     """`kept` maps a key to its field number 2 of a RangeResponse, tag and length included."""
 
     __slots__ = ("_read_once", "bytes", "kept")
@@ -51,9 +51,9 @@ class Fields:
         kept.update(zip(keys, fields, strict=True))
         self.bytes += sum(map(len, keys)) + sum(map(len, fields)) + ENTRY_BYTES * len(keys)
         if self.bytes > KEPT_BYTES:
-            self._make_room(self.bytes - KEPT_BYTES + SPARE_BYTES)
+            self._evict(self.bytes - KEPT_BYTES + SPARE_BYTES)
 
-    def _make_room(self, size: int) -> None:
+    def _evict(self, size: int) -> None:
         """Drop the oldest fields. A dict walks over all that has left it each time, so this drops
         many at once."""
         oldest = []
@@ -73,30 +73,30 @@ class Fields:
 
 
 WRITTEN_BYTES: Final = 32 << 20
-"""Bytes of values in a generation of `Written`; there are two."""
+"""Bytes of values in a generation of `WriteCache`; there are two."""
 
 WRITTEN_VALUE_BYTES: Final = 1 << 14
 """Longest value that is kept. Longer ones are few, and soon read again from the backend."""
 
 
-class Written:
+class WriteCache:
     """The values written last: KeyValues as they are stored.
 
     Old ones leave by generations, because counting the bytes of each would cost every write more
     than most are worth.
     """
 
-    __slots__ = ("_old", "_room", "_young")
+    __slots__ = ("_free_bytes", "_old", "_young")
 
     def __init__(self) -> None:
         self._young: dict[bytes, bytes] = {}
         self._old: dict[bytes, bytes] = {}
-        self._room = WRITTEN_BYTES
+        self._free_bytes = WRITTEN_BYTES
 
     def _next_generation(self) -> None:
         """Drop the older values."""
         self._old, self._young = self._young, {}
-        self._room = WRITTEN_BYTES
+        self._free_bytes = WRITTEN_BYTES
 
     def add(self, key: bytes, value: bytes) -> None:
         """Note a write."""
@@ -104,8 +104,8 @@ class Written:
             self.forget(key)
             return
         self._young[key] = value
-        self._room -= len(value) + ENTRY_BYTES
-        if self._room < 0:
+        self._free_bytes -= len(value) + ENTRY_BYTES
+        if self._free_bytes < 0:
             self._next_generation()
 
     def add_many(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
@@ -116,8 +116,8 @@ class Written:
                 self.add(key, value)
             return
         self._young.update(zip(keys, values, strict=True))
-        self._room -= size + ENTRY_BYTES * len(keys)
-        if self._room < 0:
+        self._free_bytes -= size + ENTRY_BYTES * len(keys)
+        if self._free_bytes < 0:
             self._next_generation()
 
     def forget(self, key: bytes) -> None:

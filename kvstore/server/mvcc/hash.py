@@ -13,7 +13,7 @@ import google_crc32c
 from kvstore.server.mvcc.compaction import META_SCHEDULED, NEVER, load_meta
 from kvstore.server.mvcc.keyvalue import (
     TOMBSTONE_KEY_SIZE,
-    TOMBSTONE_MARK,
+    TOMBSTONE_SUFFIX,
     decode_revision_key,
     key_of,
     key_span,
@@ -146,7 +146,7 @@ def _kept(store: Store, stored: bytes, value: bytes, keep_at: int) -> bool:
 
 def _hashed(stored: bytes, value: bytes) -> tuple[bytes, ...]:
     if len(stored) == TOMBSTONE_KEY_SIZE:
-        return stored[:8], b"_", stored[8:16], TOMBSTONE_MARK, value[: key_span(value)[1]]
+        return stored[:8], b"_", stored[8:16], TOMBSTONE_SUFFIX, value[: key_span(value)[1]]
     return stored[:8], b"_", stored[8:], value
 
 

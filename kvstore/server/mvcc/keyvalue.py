@@ -17,7 +17,7 @@ from collections.abc import Sequence
 
 from kvstore.pb.kv_pb2 import KeyValue
 
-TOMBSTONE_MARK = b"t"
+TOMBSTONE_SUFFIX = b"t"
 TOMBSTONE_KEY_SIZE = 17
 _REVISION = struct.Struct(">QQ")
 _UINT64_MASK = (1 << 64) - 1

@@ -48,7 +48,7 @@ FREED_RUNS = 16
 _first = itemgetter(0)
 
 
-class Room:
+class ResponseBudget:
     """Bytes that an answer may still use; 0 from the start if no caller waits for the answer."""
 
     __slots__ = ("left",)
@@ -82,7 +82,10 @@ def interval(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
 
 
 def range_steps(
-    store: Store, request: RangeRequest, now: int | None = None, room: Room | None = None
+    store: Store,
+    request: RangeRequest,
+    now: int | None = None,
+    budget: ResponseBudget | None = None,
 ) -> Steps[Range]:
     """Answer a range in slices. Each slice looks at up to SLICE_KEYS keys or SLICE_BYTES of values.
 
@@ -91,7 +94,7 @@ def range_steps(
     Args:
         now: the revision to use as the latest. The caller has then checked and pinned what the
             request reads.
-        room: space for the KeyValues, unlimited by default.
+        budget: space for the KeyValues, unlimited by default.
 
     Raises:
         EtcdError: FUTURE_REV, COMPACTED, ANSWER_TOO_LARGE.
@@ -108,9 +111,9 @@ def range_steps(
             count = yield from _count(store, start, end, at)
             return Range([], False, count, revision)
         if in_key_order(request) and not is_filtered(request):
-            key_values, count = yield from _in_order(store, request, start, end, at, room)
+            key_values, count = yield from _in_order(store, request, start, end, at, budget)
         else:
-            key_values, count = yield from _sorted(store, request, start, end, at, room)
+            key_values, count = yield from _sorted(store, request, start, end, at, budget)
         # So far, `count` is the number of selected keys. RNG-13 refers to those, RNG-14 to all
         # keys.
         more = 0 < request.limit < count
@@ -270,7 +273,7 @@ def _in_order(
     start: bytes,
     end: bytes | None,
     at: int,
-    room: Room | None,
+    budget: ResponseBudget | None,
 ) -> Steps[tuple[list[bytes], int]]:
     """Read in key order, up to the limit. Return (KeyValues, count of all keys)."""
     limit = max(request.limit, 0)
@@ -279,7 +282,7 @@ def _in_order(
     while True:
         wanted = min(SLICE_KEYS, limit - len(key_values)) if limit else SLICE_KEYS
         found, rest_start = keys_at(store, cursor, end, at, wanted)
-        yield from _fetch(store, found, request.keys_only, key_values, room)
+        yield from _fetch(store, found, request.keys_only, key_values, budget)
         if rest_start is None:
             return key_values, len(key_values)
         cursor = rest_start
@@ -290,15 +293,19 @@ def _in_order(
 
 
 def _fetch(
-    store: Store, found: list[Found], keys_only: bool, out: list[bytes], room: Room | None
+    store: Store,
+    found: list[Found],
+    keys_only: bool,
+    out: list[bytes],
+    budget: ResponseBudget | None,
 ) -> Steps[None]:
     """Append the KeyValues of `found` to `out`."""
     size, start, number = 0, 0, 1
     while start < len(found):
         values, read = _read(store, found[start : start + number], keys_only)
         start += number
-        if room is not None and not room.take(sum(map(len, values))):
-            raise EtcdError(errors.ANSWER_TOO_LARGE)
+        if budget is not None and not budget.take(sum(map(len, values))):
+            raise EtcdError(errors.RESPONSE_TOO_LARGE)
         out += values
         size += read
         # Read as many as fit in the slice, assuming that the next values are of similar size.
@@ -330,7 +337,7 @@ def _sorted(
     start: bytes,
     end: bytes | None,
     at: int,
-    room: Room | None,
+    budget: ResponseBudget | None,
 ) -> Steps[tuple[list[bytes], int]]:
     """Select, filter and sort the whole interval, then apply the limit (RNG-16..22).
 
@@ -350,7 +357,7 @@ def _sorted(
             if reader.size >= SLICE_BYTES:
                 reader.size = 0
                 yield
-            if not filtered or _passes(reader, request, entry):
+            if not filtered or _passes_filters(reader, request, entry):
                 selected.append((_sort_key(reader, target, entry), entry))
                 count += 1
         selected.sort(**order)
@@ -362,7 +369,7 @@ def _sorted(
     while entries := [entry for _, entry in islice(merged, SLICE_KEYS)]:
         if key_values:
             yield
-        yield from _fetch(store, entries, request.keys_only, key_values, room)
+        yield from _fetch(store, entries, request.keys_only, key_values, budget)
     while len(runs) > 1:  # freeing them takes time, too
         del runs[-FREED_RUNS:]
         yield
@@ -384,7 +391,7 @@ class _Reader:
         return KeyValue.FromString(value)
 
 
-def _passes(reader: _Reader, request: RangeRequest, found: Found) -> bool:
+def _passes_filters(reader: _Reader, request: RangeRequest, found: Found) -> bool:
     mod = found[1]
     if request.min_mod_revision and mod < request.min_mod_revision:
         return False

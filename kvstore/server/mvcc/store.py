@@ -24,12 +24,12 @@ from kvstore.server.mvcc.compaction import (
 )
 from kvstore.server.mvcc.compaction_hashes import CompactionHashes
 from kvstore.server.mvcc.contents import Contents, load_steps
-from kvstore.server.mvcc.counts import Counts
-from kvstore.server.mvcc.fields import Fields, Written
+from kvstore.server.mvcc.counts import CountCache
+from kvstore.server.mvcc.fields import FieldCache, WriteCache
 from kvstore.server.mvcc.hash import HashKV, hash_kv_steps
 from kvstore.server.mvcc.keyvalue import (
     TOMBSTONE_KEY_SIZE,
-    TOMBSTONE_MARK,
+    TOMBSTONE_SUFFIX,
     decode_revision_key,
     encode_key_value,
     encode_tombstone,
@@ -146,8 +146,8 @@ class Store:
         if backend is not None:
             self.backend = backend
         found = drain(load_steps(self.backend)) if contents is None else contents
-        self.fields, self.written = Fields(), Written()
-        self.counts = Counts()
+        self.fields, self.written = FieldCache(), WriteCache()
+        self.counts = CountCache()
         self.index = found.index
         self.revision = self.newest = max(found.revision, FIRST_REVISION)
         self.half_written = False
@@ -277,8 +277,8 @@ class Store:
             for position, value in zip(positions, stored, strict=True):
                 values[position] = value
             # Read as many as fit in the slice, assuming that the next values are of similar size.
-            room = (SLICE_BYTES - read) * start // (read + 1)
-            number = min(FETCH_KEYS, 4 * number, 1 + max(room, 0))
+            fitting = (SLICE_BYTES - read) * start // (read + 1)
+            number = min(FETCH_KEYS, 4 * number, 1 + max(fitting, 0))
         return values
 
     def _forget(self, keys: Sequence[bytes]) -> None:
@@ -543,7 +543,7 @@ class WriteTxn:
             previous, previous_sub = index_delete(key, main, sub)
             stored = encode_tombstone(key, mod_field)
             events.append((DELETE, key, stored, previous, previous_sub))
-            revisions.append(revision_key(main, sub) + TOMBSTONE_MARK)
+            revisions.append(revision_key(main, sub) + TOMBSTONE_SUFFIX)
             values.append(stored)
             forget(key)
         store._forget(keys)

@@ -138,7 +138,7 @@ def check(users: Users, identity: Identity | None, data: bytes, request: Any = N
         raise EtcdError(UNREADABLE_ENTRY) from None
     if identity.revision == UNCHECKED:
         identity = Identity(identity.user, users.store.revision)
-    users.guard.check(path or path_of(body), request, identity)
+    users.authorizer.check(path or path_of(body), request, identity)
 
 
 def _is_usual_txn(body: bytes) -> bool:

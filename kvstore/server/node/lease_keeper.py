@@ -21,7 +21,7 @@ from typing import Final
 from kvstore.api.errors import NO_LEADER, EtcdError, Status
 from kvstore.pb.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
 from kvstore.server.apply.applier import read
-from kvstore.server.lease import wire
+from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import RENEW_EXPIRED
 from kvstore.server.node.as_user import decode_as
 from kvstore.server.node.member import MAX_APPLY_LAG, Member
@@ -77,7 +77,7 @@ class LeaseKeeper:
         if error is not None:
             return
         for lease_id in lessor.expired(expired_by):
-            body = wire.encode_expiry(lease_id, lessor.grant_of(lease_id))
+            body = encoding.encode_expiry(lease_id, lessor.grant_of(lease_id))
             member.propose_as_leader(Kind.LEASE_EXPIRE, body)
             self.expired += 1
         # With many due at once, do not wait for the next tick, but leave room for clients' writes.
@@ -91,7 +91,7 @@ class LeaseKeeper:
             for lease_id, rest in self._lessor.checkpoints_due(self._now())
         ]
         if due:
-            self._member.propose_as_leader(Kind.LEASE_CHECKPOINT, wire.encode_checkpoints(due))
+            self._member.propose_as_leader(Kind.LEASE_CHECKPOINT, encoding.encode_checkpoints(due))
 
     def renew(self, lease_ids: Sequence[int], done: Renewed) -> None:
         """Confirm the leadership, then renew leases (LSE-09).
@@ -161,8 +161,8 @@ class LeaseKeeper:
         """Replicate an entry that restores the full TTL of leases. If that fails, the next renewal
         tries again."""
         lessor = self._lessor
-        marks = [(lease_id, lessor.checkpoint_mark(lease_id)) for lease_id in lease_ids]
-        body = wire.encode_checkpoints([(i, lessor.grant_of(i), 0) for i in lease_ids])
+        marks = [(lease_id, lessor.last_checkpoint(lease_id)) for lease_id in lease_ids]
+        body = encoding.encode_checkpoints([(i, lessor.grant_of(i), 0) for i in lease_ids])
 
         def applied(result: Result) -> None:
             self._taking_back.difference_update(lease_ids)
@@ -179,9 +179,9 @@ def _decided_by_leader(data: bytes) -> list[int]:
     """Return the leases that an entry expires or checkpoints."""
     with suppress(EtcdError):  # applying skips an unreadable entry
         if data[0] == Kind.LEASE_EXPIRE:
-            return [read(wire.decode_expiry, data[HEADER_SIZE:])[0]]
+            return [read(encoding.decode_expiry, data[HEADER_SIZE:])[0]]
         if data[0] == Kind.LEASE_CHECKPOINT:
-            return [lease for lease, _, _ in read(wire.decode_checkpoints, data[HEADER_SIZE:])]
+            return [lease for lease, _, _ in read(encoding.decode_checkpoints, data[HEADER_SIZE:])]
     return []
 
 

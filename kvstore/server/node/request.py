@@ -47,7 +47,7 @@ class Kind(IntEnum):
     PUBLISH = 7
     ALARM = 9
     LEASE_EXPIRE = 11
-    """The leader's own revocation of an expired lease (`lease.wire`)."""
+    """The leader's own revocation of an expired lease (`lease.encoding`)."""
     LEASE_CHECKPOINT = 12
     """10 was an older checkpoint format that did not identify the grant of the lease."""
     BEGIN_LIFE = 13

@@ -21,12 +21,12 @@ from kvstore.server.peer.handshake import MAGIC, Verdict, encode_answer
 from kvstore.server.peer.resolver import Resolver
 from kvstore.server.peer.streams import HANDSHAKE_S, Incoming
 from kvstore.server.sockets import end_sending, peer_of
-from kvstore.tls.contexts import ClientTls, ServerTls, shown_by
+from kvstore.tls.contexts import ClientTls, ServerTls, peer_chain
 from kvstore.tls.failures import describe
 from kvstore.tls.reasons import BAD_CERTIFICATE
 from kvstore.tls.settings import TlsSettings
 from kvstore.tls.stream import TlsProtocol
-from kvstore.tls.verify import Identity, Refused, identify, is_for, names_to_look_up
+from kvstore.tls.verify import Identity, Refused, identify, is_valid_for, names_to_look_up
 
 if TYPE_CHECKING:
     from kvstore.server.peer.transport import PeerTransport
@@ -67,7 +67,7 @@ class PeerTls:
         """Decide about a member that calls from the address `host`. Raises Refused.
 
         Args:
-            shown: its certificate and those of its authorities (`contexts.shown_by`).
+            shown: its certificate and those of its authorities (`contexts.peer_chain`).
         """
         self.server.check(shown, host)
         if not shown or self._settings.skip_client_san:
@@ -85,7 +85,7 @@ class PeerTls:
         """
         session = transport.get_extra_info("ssl_object")
         if session is not None and self._settings.cert_file:
-            verified = [] if self._settings.auto else shown_by(session)
+            verified = [] if self._settings.auto else peer_chain(session)
             self.server.check(verified, None)
 
     async def _belongs(self, identity: Identity, names: Iterable[str], host: str) -> bool:
@@ -98,7 +98,7 @@ class PeerTls:
         async def is_called() -> bool:
             with contextlib.suppress(OSError):
                 found = await self._resolver.names_of(host)
-                return any(is_for(identity, name) for name in found)
+                return any(is_valid_for(identity, name) for name in found)
             return False
 
         async def is_found() -> bool:
@@ -139,7 +139,7 @@ class Entrance(asyncio.Protocol):
         try:
             async with asyncio.timeout(HANDSHAKE_S):
                 await tls.handshake()
-                await self._tls.check(shown_by(tls.session), _host(address))
+                await self._tls.check(peer_chain(tls.session), _host(address))
             self._owner.guard.incoming.pop(plain, None)  # from here on, the secured one counts
             tls.open(Incoming(self._owner))
         except (OSError, Refused) as error:

@@ -51,39 +51,39 @@ class AuthService:
         """The turn of the call that has the thread."""
         self._random = random.SystemRandom()
 
-    async def _in_turn(self, call: Call, work: Callable[[], Result]) -> Result:
+    async def _run_queued(self, call: Call, work: Callable[[], Result]) -> Result:
         """Run `work` in the turn of the call's connection. Raises REQUEST_TOO_MANY_REQUESTS."""
         loop, waiting, client = self._core.loop, self._waiting, call.client
         size = 3 * len(call.body)  # the bytes, the parsed request and the password
         queued = len(waiting.clients.get(client, ()))
-        if queued >= MAX_WAITING or not waiting.has_room(client, size):
+        if queued >= MAX_WAITING or not waiting.has_capacity(client, size):
             raise EtcdError(REQUEST_TOO_MANY_REQUESTS)
-        turn: asyncio.Future[None] = loop.create_future()
-        waiting.add(client, turn, size)
-        self._next_turn()
+        slot: asyncio.Future[None] = loop.create_future()
+        waiting.add(client, slot, size)
+        self._start_next()
         try:
-            await turn
+            await slot
             return await self._on_thread(work)
         finally:
-            waiting.discard(client, turn)
-            if self._running is turn:
+            waiting.discard(client, slot)
+            if self._running is slot:
                 self._running = None
-                self._next_turn()
+                self._start_next()
 
     def _on_thread(self, work: Callable[[], Result]) -> asyncio.Future[Result]:
         return self._core.loop.run_in_executor(self._thread, work)
 
-    def _next_turn(self) -> None:
+    def _start_next(self) -> None:
         while self._running is None and self._waiting.clients:
-            turn = self._waiting.pop()
-            if not turn.cancelled():
-                self._running = turn
-                turn.set_result(None)
+            slot = self._waiting.pop()
+            if not slot.cancelled():
+                self._running = slot
+                slot.set_result(None)
 
     async def _change(self, call: Call, request: Any) -> bytes:
         """Carry out an RPC through the log."""
         name = call.path.rpartition("/")[2]
-        await self._core.reach(USERS_LEVEL)
+        await self._core.wait_for_level(USERS_LEVEL)
         return await self._core.propose(Kind.AUTH, encode_operation(name, request), call)
 
     auth_enable = auth_disable = _change
@@ -101,7 +101,9 @@ class AuthService:
         return await self._with_password(call, request)
 
     async def _with_password(self, call: Call, request: Any) -> bytes:
-        hashed = await self._in_turn(call, partial(passwords.without_password, request, self._cost))
+        hashed = await self._run_queued(
+            call, partial(passwords.without_password, request, self._cost)
+        )
         return await self._change(call, hashed)
 
     async def authenticate(self, call: Call, request: rpc_pb2.AuthenticateRequest) -> bytes:
@@ -114,8 +116,8 @@ class AuthService:
         while True:
             await core.read_index()
             revision, hashed = store.revision, store.password_hash(request.name)
-            check = partial(passwords.is_right, request.password, hashed, self._cost)
-            if not await self._in_turn(call, check):
+            check = partial(passwords.is_correct, request.password, hashed, self._cost)
+            if not await self._run_queued(call, check):
                 raise EtcdError(AUTH_FAILED)
             body = encode_login(request.name, revision, pick_letters(self._random))
             try:
@@ -130,29 +132,29 @@ class AuthService:
         await self._core.confirm(call, request)
         store = self._users.store
         response = rpc_pb2.AuthStatusResponse(enabled=store.enabled, authRevision=store.revision)
-        return self._answer(response)
+        return self._response(response)
 
     async def user_get(self, call: Call, request: rpc_pb2.AuthUserGetRequest) -> bytes:
         await self._core.confirm(call, request)
         roles = self._users.store.user_get(request.name)
-        return self._answer(rpc_pb2.AuthUserGetResponse(roles=roles))
+        return self._response(rpc_pb2.AuthUserGetResponse(roles=roles))
 
     async def user_list(self, call: Call, request: rpc_pb2.AuthUserListRequest) -> bytes:
         await self._core.confirm(call, request)
         users = self._users.store.user_list()
-        return self._answer(rpc_pb2.AuthUserListResponse(users=users))
+        return self._response(rpc_pb2.AuthUserListResponse(users=users))
 
     async def role_get(self, call: Call, request: rpc_pb2.AuthRoleGetRequest) -> bytes:
         await self._core.confirm(call, request)
         permissions = self._users.store.role_get(request.role)
-        return self._answer(rpc_pb2.AuthRoleGetResponse(perm=permissions))
+        return self._response(rpc_pb2.AuthRoleGetResponse(perm=permissions))
 
     async def role_list(self, call: Call, request: rpc_pb2.AuthRoleListRequest) -> bytes:
         await self._core.confirm(call, request)
         roles = self._users.store.role_list()
-        return self._answer(rpc_pb2.AuthRoleListResponse(roles=roles))
+        return self._response(rpc_pb2.AuthRoleListResponse(roles=roles))
 
-    def _answer(self, response: Any) -> bytes:
+    def _response(self, response: Any) -> bytes:
         return self._core.header(self._core.store.revision) + bytes(response.SerializeToString())
 
     def close(self) -> None:

@@ -22,12 +22,12 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.apply.users import Users
 from kvstore.server.auth.checks import RULES, Access
 from kvstore.server.auth.permissions import Grants
-from kvstore.server.auth.tokens import Identity, may_come
+from kvstore.server.auth.tokens import Identity, is_from_unapplied_entry
 from kvstore.server.front.calls import Call
 
 WATCH_PATH: Final = "/etcdserverpb.Watch/Watch"
 
-_THROUGH_A_CLIENT: Final = ("/v3lockpb.", "/v3electionpb.")
+_UNKNOWN_CODE_SERVICES: Final = ("/v3lockpb.", "/v3electionpb.")
 """Services whose errors have no code of their own, since etcd's go through a client (CON-08)."""
 
 _PATHS: Final = {
@@ -82,7 +82,7 @@ class Callers:
         """Return if the caller may send this request now.
 
         Raises:
-            EtcdError: see `auth.guard.Guard.check`; INVALID_AUTH_TOKEN.
+            EtcdError: see `auth.authorization.Authorizer.check`; INVALID_AUTH_TOKEN.
         """
         path = call.path
         if not self.on or path not in RULES or path == WATCH_PATH:
@@ -90,9 +90,9 @@ class Callers:
         if RULES[path].access is Access.OPEN:
             return  # a token that has ended must not keep its owner from a new one
         try:
-            self._users.guard.check(path, request, self.identify(call))
+            self._users.authorizer.check(path, request, self.identify(call))
         except EtcdError as error:
-            if path.startswith(_THROUGH_A_CLIENT):
+            if path.startswith(_UNKNOWN_CODE_SERVICES):
                 raise EtcdError(Status(Code.UNKNOWN, error.message)) from None
             raise
 
@@ -144,12 +144,12 @@ class Callers:
         if not self.on:
             return
         try:
-            self._users.guard.check(WATCH_PATH, request, self.identify(call))
+            self._users.authorizer.check(WATCH_PATH, request, self.identify(call))
         except EtcdError:
             with contextlib.suppress(EtcdError):
                 await self._read_index()
             if self.on:
-                self._users.guard.check(WATCH_PATH, request, self.identify(call))
+                self._users.authorizer.check(WATCH_PATH, request, self.identify(call))
 
     def check_keys(self, call: Call, keys: Sequence[bytes]) -> None:
         """Check that the caller may know keys that another member has named.
@@ -169,19 +169,19 @@ class Callers:
             return
         path = _PATHS.get(type(request), call.path)
         if call.path in RULES and RULES[call.path].access is Access.CONTENT:
-            self._users.guard.check(path, request, self.identify(call))
+            self._users.authorizer.check(path, request, self.identify(call))
 
     def catch_up(self) -> asyncio.Future[None]:
         """Return what is done once this member has applied all changes that have succeeded."""
         return self._read_index()
 
-    def news(self, call: Call) -> asyncio.Future[None] | None:
+    def await_login(self, call: Call) -> asyncio.Future[None] | None:
         """Return what to await if the call's token may be of a login that is not applied here."""
         assert call.credentials is not None
         try:
             identity = self.identify(call)
         except EtcdError:
-            behind = may_come(call.credentials, self.applied_index())
+            behind = is_from_unapplied_entry(call.credentials, self.applied_index())
         else:
             assert identity is not None
             # A signed token. AuthEnable keeps the auth revision, and AuthDisable raises it.

@@ -122,12 +122,12 @@ class ClusterService:
         """Promote a learner that has caught up to a voter (CLU-13)."""
         await self._core.admit(call, request)
         try:
-            answer = await self.promote(request.ID, call, request)
+            response = await self.promote(request.ID, call, request)
         except EtcdError as error:
             self.promotion_failures[error.message] += 1
             raise
         self.promotions += 1
-        return answer
+        return response
 
     async def promote(self, member_id: int, call: Call | None = None, request: Any = None) -> bytes:
         """Promote for a client, or without a call for the server itself. Raises EtcdError."""

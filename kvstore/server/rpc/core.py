@@ -42,7 +42,7 @@ _INDEFINITE = frozenset((TIMEOUT, TIMEOUT_DUE_TO_LEADER_FAIL, TIMEOUT_DUE_TO_CON
 
 LEVEL_WAIT_S = 3.0
 
-Seen = TypeVar("Seen")
+T = TypeVar("Seen")
 
 PeerCall = Callable[[int, int, bytes, float], Awaitable[bytes]]
 """(member id, method, payload, timeout in seconds) -> answer."""
@@ -69,7 +69,7 @@ class Core:
     max_txn_keys: int
     request_timeout_s: float
     election_s: float
-    level_news: asyncio.Event = field(default_factory=asyncio.Event)
+    level_raised: asyncio.Event = field(default_factory=asyncio.Event)
     """Set and replaced when the cluster level rises."""
     timings: dict[Kind, Timing] = field(default_factory=lambda: {kind: Timing() for kind in Kind})
     """Duration of proposals, from here to their answer, by kind."""
@@ -115,7 +115,7 @@ class Core:
             with contextlib.suppress(EtcdError):
                 await self.read_index()
 
-    async def reach(self, level: int) -> None:
+    async def wait_for_level(self, level: int) -> None:
         """Wait until the cluster has a level. A new one reaches its own once its members have met.
 
         If that takes longer than `LEVEL_WAIT_S`, what needs the level is proposed and refused.
@@ -123,7 +123,7 @@ class Core:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LEVEL_WAIT_S):
                 while self.cluster.level < level:
-                    await self.level_news.wait()
+                    await self.level_raised.wait()
 
     def no_space(self) -> asyncio.Future[bytes]:
         """Answer a write that exceeds the quota: NO_SPACE, once the alarm is raised (MNT-15)."""
@@ -131,7 +131,7 @@ class Core:
         self.member.quota.alarm(partial(_resolve, future, NO_SPACE))
         return future
 
-    def carry_out(self, call: Call, kind: Kind, caller: Identity | None = None) -> int:
+    def propose_call(self, call: Call, kind: Kind, caller: Identity | None = None) -> int:
         """Replicate a call's request as it came, and answer the call once it is applied here.
 
         Args:
@@ -145,10 +145,10 @@ class Core:
         if caller is not None:
             kind, body = Kind.AS_USER, encode_as(caller, kind, body)
         elif self.callers.on or call.common_name:
-            kind, body = self._named(kind, body, call)
+            kind, body = self._with_caller(kind, body, call)
         return self.member.propose(kind, body, call.reply, call.is_over)
 
-    def _named(self, kind: Kind, body: bytes, call: Call | None) -> tuple[Kind, bytes]:
+    def _with_caller(self, kind: Kind, body: bytes, call: Call | None) -> tuple[Kind, bytes]:
         """Return an entry that names the caller. Without a call, the server itself has asked.
 
         While authentication is off, only the server and certificates are named. It may be on once
@@ -180,7 +180,7 @@ class Core:
         """
         future: asyncio.Future[bytes] = self.loop.create_future()
         timing = self.timings[kind]
-        kind, body = self._named(kind, body, call)
+        kind, body = self._with_caller(kind, body, call)
         self.member.propose(
             kind,
             body,
@@ -199,10 +199,10 @@ class Core:
             after a timeout it keeps waiting until the request is applied. Cancel the outcome to
             stop that.
         """
-        answer: asyncio.Future[bytes] = self.loop.create_future()
+        response: asyncio.Future[bytes] = self.loop.create_future()
         outcome: asyncio.Future[bytes] = self.loop.create_future()
-        answered = partial(_resolve_timed, answer, self.timings[kind], perf_counter())
-        kind, body = self._named(kind, body, call)
+        respond = partial(_resolve_timed, response, self.timings[kind], perf_counter())
+        kind, body = self._with_caller(kind, body, call)
 
         def done(result: Result) -> None:
             if not isinstance(result, bytes) and result in _INDEFINITE:
@@ -210,10 +210,10 @@ class Core:
                 outcome.add_done_callback(lambda _: self.member.forget(number))
             else:
                 _resolve(outcome, result)
-            answered(result)
+            respond(result)
 
-        number = self.member.propose(kind, body, done, answer.done)
-        return answer, outcome
+        number = self.member.propose(kind, body, done, response.done)
+        return response, outcome
 
     def renew(self, lease_ids: Sequence[int]) -> asyncio.Future[list[int]]:
         """Renew leases as leader; the future yields the results of `Lessor.renew`."""
@@ -226,7 +226,7 @@ class Core:
 
         Its entry names no user, so this is the last check of the caller.
         """
-        await self.read_index_at_last()
+        await self.read_index_with_retry()
         if call is not None:
             self.callers.check(call, request)
         future: asyncio.Future[bytes] = self.loop.create_future()
@@ -243,10 +243,10 @@ class Core:
         self.member.wait_compacted(partial(_resolve, future))
         return future
 
-    def between_entries(self, look: Callable[[], Seen]) -> asyncio.Future[Seen]:
-        """Call `look` as soon as no entry is half applied. The future yields its outcome."""
-        future: asyncio.Future[Seen] = self.loop.create_future()
-        self.member.machine.between_entries(partial(_resolve_with, future, look))
+    def between_entries(self, read: Callable[[], T]) -> asyncio.Future[T]:
+        """Call `read` as soon as no entry is half applied. The future yields its outcome."""
+        future: asyncio.Future[T] = self.loop.create_future()
+        self.member.machine.between_entries(partial(_resolve_with, future, read))
         return future
 
     def read_index(self) -> asyncio.Future[None]:
@@ -261,7 +261,7 @@ class Core:
         self.member.local_reads.add(partial(_resolve_read, future))
         return future
 
-    async def read_index_at_last(self) -> None:
+    async def read_index_with_retry(self) -> None:
         """Like `read_index`, but keep waiting while there is no leader.
 
         Raises:
@@ -292,10 +292,10 @@ def _resolve(future: asyncio.Future[bytes], result: Result) -> None:
         future.set_exception(EtcdError(result))
 
 
-def _resolve_with(future: asyncio.Future[Seen], look: Callable[[], Seen]) -> None:
+def _resolve_with(future: asyncio.Future[T], read: Callable[[], T]) -> None:
     if not future.done():
         try:
-            future.set_result(look())
+            future.set_result(read())
         except EtcdError as error:
             future.set_exception(error)
 

@@ -65,7 +65,7 @@ class DowngradeService:
                 error.
         """
         if request.action == DowngradeRequest.CANCEL:
-            return self._answer()
+            return self._response()
         if request.action not in (DowngradeRequest.VALIDATE, DowngradeRequest.ENABLE):
             raise EtcdError(UNKNOWN_METHOD)
         target = minor_version(request.version)
@@ -74,7 +74,7 @@ class DowngradeService:
         check_target(target, self._cluster_version())
         if request.action == DowngradeRequest.ENABLE:
             raise EtcdError(NOT_IMPLEMENTED)
-        return self._answer()
+        return self._response()
 
     def _cluster_version(self) -> str:
         version = self._core.cluster.version
@@ -82,7 +82,7 @@ class DowngradeService:
             raise EtcdError(CLUSTER_VERSION_UNAVAILABLE)
         return version
 
-    def _answer(self) -> bytes:
+    def _response(self) -> bytes:
         major, minor = minor_version(self._cluster_version())
         response = DowngradeResponse(version=f"{major}.{minor}")
         return self._core.header(self._core.store.revision) + response.SerializeToString()

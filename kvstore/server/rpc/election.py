@@ -21,8 +21,8 @@ from kvstore.server.front.router import single_request
 from kvstore.server.mvcc.creation import created, first_created_steps
 from kvstore.server.mvcc.steps import Steps
 from kvstore.server.rpc.core import Core
-from kvstore.server.rpc.places import interval_of
-from kvstore.server.rpc.queue import LocalWatch, WaitQueues, through_a_client
+from kvstore.server.rpc.queue import LocalWatch, WaitQueues, errors_as_unknown
+from kvstore.server.rpc.waiters import interval_of
 
 Send = Callable[[list[bytes]], Awaitable[None]]
 
@@ -43,22 +43,22 @@ class ElectionService:
             EtcdError: ELECTION_NOT_LEADER if the lease ended during the wait, and other errors with
                 their own text and code Unknown.
         """
-        with through_a_client():
+        with errors_as_unknown():
             async with self._queues.joined(
                 call, request.name, request.lease, request.value
-            ) as place:
+            ) as waiter:
                 leader = election_pb2.LeaderKey(
-                    name=place.name, key=place.key, rev=place.revision, lease=place.lease
+                    name=waiter.name, key=waiter.key, rev=waiter.revision, lease=waiter.lease
                 )
-                if await self._queues.turn(place) is None:
+                if await self._queues.wait_for_head(waiter) is None:
                     raise EtcdError(ELECTION_NOT_LEADER)
-        return place.header + election_pb2.CampaignResponse(leader=leader).SerializeToString()
+        return waiter.header + election_pb2.CampaignResponse(leader=leader).SerializeToString()
 
     async def proclaim(self, call: Call, request: election_pb2.ProclaimRequest) -> bytes:
         """Write a new value if the caller still leads, else raise ELECTION_NOT_LEADER (CON-11)."""
         if not request.HasField("leader"):
             raise EtcdError(ELECTION_MISSING_LEADER)
-        with through_a_client():
+        with errors_as_unknown():
             header = await self._proclaim(call, request.leader, request.value)
         return election_pb2.ProclaimResponse(header=header).SerializeToString()
 
@@ -67,46 +67,48 @@ class ElectionService:
     ) -> rpc_pb2.ResponseHeader:
         lease = await self._queues.session(call, leader.lease)
         put = rpc_pb2.PutRequest(key=leader.key, value=value, lease=lease)
-        answer = await self._while_seated(call, leader, rpc_pb2.RequestOp(request_put=put))
-        if not answer.succeeded:
+        response = await self._if_still_leader(call, leader, rpc_pb2.RequestOp(request_put=put))
+        if not response.succeeded:
             raise EtcdError(ELECTION_NOT_LEADER)
-        return answer.header
+        return response.header
 
     async def resign(self, call: Call, request: election_pb2.ResignRequest) -> bytes:
         """Give up leadership. Having lost it already is not an error (CON-11)."""
         if not request.HasField("leader"):
             raise EtcdError(ELECTION_MISSING_LEADER)
         delete = rpc_pb2.DeleteRangeRequest(key=request.leader.key)
-        with through_a_client():
+        with errors_as_unknown():
             op = rpc_pb2.RequestOp(request_delete_range=delete)
-            answer = await self._while_seated(call, request.leader, op)
-        return election_pb2.ResignResponse(header=answer.header).SerializeToString()
+            response = await self._if_still_leader(call, request.leader, op)
+        return election_pb2.ResignResponse(header=response.header).SerializeToString()
 
-    async def _while_seated(
+    async def _if_still_leader(
         self, call: Call, leader: election_pb2.LeaderKey, op: rpc_pb2.RequestOp
     ) -> rpc_pb2.TxnResponse:
         """Carry out `op` if the leader's key is still the one that was elected."""
-        seated = rpc_pb2.Compare(
+        still_leader = rpc_pb2.Compare(
             key=leader.key,
             target=rpc_pb2.Compare.CREATE,
             result=rpc_pb2.Compare.EQUAL,
             create_revision=leader.rev,
         )
-        return await self._queues.txn(call, rpc_pb2.TxnRequest(compare=[seated], success=[op]))
+        return await self._queues.txn(
+            call, rpc_pb2.TxnRequest(compare=[still_leader], success=[op])
+        )
 
     async def leader(self, call: Call, request: election_pb2.LeaderRequest) -> bytes:
         """Return the leader's key and value. Raises ELECTION_NO_LEADER (CON-12)."""
         core = self._core
-        with through_a_client():
+        with errors_as_unknown():
             await core.read_index()
             core.callers.check_again(call, request)
-            key = await self._first(call, request.name)
+            key = await self._leader_key(call, request.name)
             core.callers.check_again(call, request)
             if key is None:
                 raise EtcdError(ELECTION_NO_LEADER)
             return self._response(core.store.revision, core.store.get(key) or b"")
 
-    async def _first(self, call: Call, name: bytes) -> bytes | None:
+    async def _leader_key(self, call: Call, name: bytes) -> bytes | None:
         """Return the leader's key, which is still the leader's when this returns."""
         store, (start, end) = self._core.store, interval_of(name)
 
@@ -136,14 +138,14 @@ class ElectionService:
         """
         core, seen = self._core, (b"", 0)
         request = await single_request(requests)
-        await core.read_index_at_last()
-        with through_a_client():
+        await core.read_index_with_retry()
+        with errors_as_unknown():
             core.callers.check_again(call, request)
         while True:
-            key = await self._first(call, request.name)
+            key = await self._leader_key(call, request.name)
             watch = LocalWatch(core)
             try:
-                # Nothing is applied between `_first` and the start of the watch.
+                # Nothing is applied between `_leader_key` and the start of the watch.
                 if key is None:
                     watch.add(*interval_of(request.name))
                     await watch.responses()
@@ -168,6 +170,6 @@ class ElectionService:
                 for event in response.events:
                     if event.type == kv_pb2.Event.DELETE:
                         return seen
-                    said = election_pb2.LeaderResponse(header=response.header, kv=event.kv)
-                    await send([said.SerializeToString()])
+                    update = election_pb2.LeaderResponse(header=response.header, kv=event.kv)
+                    await send([update.SerializeToString()])
                     seen = event.kv.key, event.kv.mod_revision

@@ -25,12 +25,12 @@ from kvstore.server.rpc.core import Core
 from kvstore.server.rpc.peer_calls import PeerCalls, PeerMethod, ask_leader
 from kvstore.server.rpc.renewals import Renewal, Renewals
 
-KEPT_ANSWERS = 10_000
+CACHED_RESPONSES = 10_000
 """Answers whose encoding is kept: 2 MB at most."""
 
 
-@lru_cache(maxsize=KEPT_ANSWERS)
-def _renewed(lease_id: int, ttl: int) -> bytes:
+@lru_cache(maxsize=CACHED_RESPONSES)
+def _encode_renewal(lease_id: int, ttl: int) -> bytes:
     """Return a LeaseKeepAliveResponse without its header. Clients renew the same leases again and
     again, and a long id takes a microsecond to encode."""
     return b"".join((b"\x10", varint(lease_id), b"\x18", varint(ttl)))
@@ -91,16 +91,16 @@ class LeaseService:
         """Answer each request in order (LSE-05). A half-close ends the stream (LSE-15)."""
         # Read the revision before renewing: a success then never shows a revision at which
         # the lease was already revoked (LSE-07).
-        answer = partial(self._answer, batch, self._core.store.revision)
-        renewal = self._renewals.begin([request.ID for request in batch.requests], answer)
+        respond = partial(self._respond, batch, self._core.store.revision)
+        renewal = self._renewals.begin([request.ID for request in batch.requests], respond)
         batch.on_cancel = partial(self._renewals.forget, renewal)
 
-    def _answer(self, batch: Batch, revision: int, outcome: Renewal | Exception) -> None:
+    def _respond(self, batch: Batch, revision: int, outcome: Renewal | Exception) -> None:
         if isinstance(outcome, Exception):
             batch.reply(outcome)
             return
         head, pairs = self._core.header(revision), zip(outcome.ids, outcome.ttls, strict=True)
-        batch.reply([head + _renewed(*pair) for pair in pairs])
+        batch.reply([head + _encode_renewal(*pair) for pair in pairs])
 
     # The leader's side.
 

@@ -12,7 +12,7 @@ from kvstore.server.apply.checks import check_delete_range
 from kvstore.server.front.calls import Call
 from kvstore.server.node.request import Kind
 from kvstore.server.rpc.core import Core
-from kvstore.server.rpc.queue import WaitQueues, through_a_client
+from kvstore.server.rpc.queue import WaitQueues, errors_as_unknown
 
 
 class LockService:
@@ -29,19 +29,19 @@ class LockService:
             EtcdError: LOCK_SESSION_EXPIRED if the lease ended during the wait, and other errors
                 with their own text and code Unknown (CON-08).
         """
-        with through_a_client():
-            async with self._queues.joined(call, request.name, request.lease) as place:
-                header = await self._queues.turn(place)
+        with errors_as_unknown():
+            async with self._queues.joined(call, request.name, request.lease) as waiter:
+                header = await self._queues.wait_for_head(waiter)
                 if header is None:
                     raise EtcdError(LOCK_SESSION_EXPIRED)
-        return header + lock_pb2.LockResponse(key=place.key).SerializeToString()
+        return header + lock_pb2.LockResponse(key=waiter.key).SerializeToString()
 
     async def unlock(self, call: Call, request: lock_pb2.UnlockRequest) -> bytes:
         """Delete the key, no matter who calls and whether the key exists (CON-07)."""
-        with through_a_client():
+        with errors_as_unknown():
             delete = rpc_pb2.DeleteRangeRequest(key=request.key)
             check_delete_range(delete)
-            answer = rpc_pb2.DeleteRangeResponse.FromString(
+            response = rpc_pb2.DeleteRangeResponse.FromString(
                 await self._core.propose(Kind.DELETE_RANGE, delete.SerializeToString(), call)
             )
-        return lock_pb2.UnlockResponse(header=answer.header).SerializeToString()
+        return lock_pb2.UnlockResponse(header=response.header).SerializeToString()

@@ -38,7 +38,7 @@ UNLIMITED_QUOTA: Final = -1
 """The quota that Status reports if there is none: a negative number, like the flag's value."""
 TRANSFER_POLL_S = 0.01
 """How often to check whether leadership has moved, seconds."""
-ANSWER_EARLY_S = 0.5
+DEADLINE_MARGIN_S = 0.5
 """Report a stuck transfer this many seconds before the caller's deadline (at most a tenth of the
 time left), while the caller is still listening."""
 
@@ -184,4 +184,4 @@ class MaintenanceService:
         now = self._core.loop.time()
         if call.deadline is None:
             return now + self._core.request_timeout_s
-        return call.deadline - min((call.deadline - now) / 10, ANSWER_EARLY_S)
+        return call.deadline - min((call.deadline - now) / 10, DEADLINE_MARGIN_S)

@@ -75,7 +75,7 @@ def grpc_metrics(router: GrpcRouter, *, extensive: bool) -> dict[str, Value]:
         "etcd_network_client_grpc_sent_bytes_total": router.sent_bytes,
         "etcd_network_client_grpc_received_bytes_total": router.received_bytes,
         "kvstore_http2_errors_total": {(code,): n for code, n in router.broken_rules.items()},
-        "kvstore_http2_refused_requests_total": router.unfinished.refused,
+        "kvstore_http2_refused_requests_total": router.upload_memory.refused,
         "kvstore_http2_unread_connections_total": router.unread_connections,
         "etcd_network_server_stream_failures_total": _stream_failures(router),
         "etcd_server_client_requests_total": {

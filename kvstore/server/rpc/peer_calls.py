@@ -24,14 +24,14 @@ from kvstore.server.scheduling.scheduler import Scheduler
 RETRY_S = 0.05
 """Pause before retrying a call that found no leader, seconds."""
 
-LOOK_S = 0.1
+LEADER_POLL_S = 0.1
 """How often to check whether the leader that was asked still leads, seconds."""
 
 Handler = Callable[[bytes], Awaitable[bytes]]
-QuickHandler = Callable[[int, bytes], bytes | None]
+FastHandler = Callable[[int, bytes], bytes | None]
 """(calling member, payload) -> the answer, or None if that takes the `Handler`."""
 
-ASK_AGAIN = (NO_LEADER, LEADER_CHANGED, REQUEST_TOO_MANY_REQUESTS)
+RETRYABLE = (NO_LEADER, LEADER_CHANGED, REQUEST_TOO_MANY_REQUESTS)
 """Errors that stand for no answer."""
 
 
@@ -46,7 +46,7 @@ class PeerMethod(IntEnum):
     DEFRAGMENT = 5
     """See `main.auto_defrag` for these two."""
     REACHES = 6
-    HAS_ROOM = 7
+    FITS_QUOTA = 7
     """See `rpc.promotion` for these two."""
     HASH_KV = 10
 
@@ -57,22 +57,22 @@ class PeerCalls:
     def __init__(self, scheduler: Scheduler | None = None) -> None:
         self._scheduler = scheduler or Scheduler()
         self._handlers: dict[int, Handler] = {}
-        self._quick: dict[int, QuickHandler] = {}
+        self._fast_paths: dict[int, FastHandler] = {}
 
     def register(
-        self, method: PeerMethod, handler: Handler, quick: QuickHandler | None = None
+        self, method: PeerMethod, handler: Handler, fast_path: FastHandler | None = None
     ) -> None:
         """Answer `method` with ``await handler(payload)``, which may raise EtcdError."""
         if method in self._handlers:
             raise ValueError(f"{method!r} is registered twice")
         self._handlers[method] = handler
-        if quick is not None:
-            self._quick[method] = quick
+        if fast_path is not None:
+            self._fast_paths[method] = fast_path
 
-    def handle_quickly(self, peer: int, method: int, payload: bytes) -> bytes | None:
+    def handle_fast(self, peer: int, method: int, payload: bytes) -> bytes | None:
         """Return the answer to another member's call, or None if that takes `handle`."""
-        quick = self._quick.get(method)
-        return quick(peer, payload) if quick and self._scheduler.has_time() else None
+        fast_path = self._fast_paths.get(method)
+        return fast_path(peer, payload) if fast_path and self._scheduler.has_time() else None
 
     async def handle(self, method: int, payload: bytes) -> bytes:
         """Answer another member's call. Raises EtcdError: UNIMPLEMENTED for an unknown number."""
@@ -93,11 +93,11 @@ async def ask_leader(core: Core, method: PeerMethod, payload: bytes, local: Hand
     """
     deadline = core.loop.time() + core.request_timeout_s
     while core.loop.time() < deadline:
-        answer = await try_leader(core, method, payload, local, deadline)
-        if answer is not None:
-            return answer
+        response = await try_leader(core, method, payload, local, deadline)
+        if response is not None:
+            return response
         await asyncio.sleep(RETRY_S)
-    raise EtcdError(gave_up(core))
+    raise EtcdError(timeout_status(core))
 
 
 async def try_leader(
@@ -123,7 +123,7 @@ async def try_leader(
                 return await local(payload)
             return await core.peer_call(leader, method, payload, deadline - now())
     except EtcdError as error:
-        if error.status not in ASK_AGAIN:
+        if error.status not in RETRYABLE:
             raise
     except (ConnectionError, TimeoutError):
         pass
@@ -138,16 +138,16 @@ class _LeaderWatch:
     def __init__(self, core: Core, deadline: float) -> None:
         self.limit = asyncio.timeout(None)
         self._core, self._leader, self._deadline = core, core.member.raft.leader, deadline
-        self._look_later()
+        self._poll_later()
 
-    def _look_later(self) -> None:
+    def _poll_later(self) -> None:
         loop = self._core.loop
-        self._timer = loop.call_later(min(LOOK_S, self._deadline - loop.time()), self._look)
+        self._timer = loop.call_later(min(LEADER_POLL_S, self._deadline - loop.time()), self._poll)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         now = self._core.loop.time()
         if self._core.member.raft.leader == self._leader and now < self._deadline:
-            self._look_later()
+            self._poll_later()
         else:
             self.limit.reschedule(now)
 
@@ -156,6 +156,6 @@ class _LeaderWatch:
         del self.limit  # it refers to the task, whose exception may refer to this watch
 
 
-def gave_up(core: Core) -> Status:
+def timeout_status(core: Core) -> Status:
     """Return the error for a call that no leader answered in time."""
     return TIMEOUT if core.member.raft.leader else NO_LEADER

@@ -35,9 +35,9 @@ class ProbeCounts:
     last: dict[tuple[str, ...], float] = field(default_factory=dict)
     results: dict[tuple[str, ...], float] = field(default_factory=dict)
 
-    def count(self, probe: str, check: str, held: bool) -> None:
-        self.last[probe, check] = float(held)
-        key = probe, check, SUCCESS if held else FAILURE
+    def count(self, probe: str, check: str, passed: bool) -> None:
+        self.last[probe, check] = float(passed)
+        key = probe, check, SUCCESS if passed else FAILURE
         self.results[key] = self.results.get(key, 0.0) + 1
 
 

@@ -26,12 +26,12 @@ class PromotionChecks:
     def __init__(self, core: Core, calls: PeerCalls, peers: Stats) -> None:
         self._core = core
         self._peers = peers
-        calls.register(PeerMethod.REACHES, self._answer_reaches)
-        calls.register(PeerMethod.HAS_ROOM, self._answer_has_room)
+        calls.register(PeerMethod.REACHES, self._serve_reaches)
+        calls.register(PeerMethod.FITS_QUOTA, self._serve_fits_quota)
 
     async def check(self, learner: int) -> None:
         """Raise an EtcdError that begins like LEARNER_NOT_READY and says what is missing."""
-        problem = await self._ask(learner, PeerMethod.HAS_ROOM, b"")
+        problem = await self._ask(learner, PeerMethod.FITS_QUOTA, b"")
         give_up = self._core.loop.time() + SETTLE_S
         while not problem and (unreachable := await self._unreachable(learner)):
             if self._core.loop.time() >= give_up:
@@ -46,19 +46,23 @@ class PromotionChecks:
         core, process = self._core, self._peers.processes.get(learner, 0)
         payload = learner.to_bytes(8, "big") + process.to_bytes(8, "big")
         others = [i for i in core.member.raft.conf_state.voters if i in self._peers.connected]
-        answers = await asyncio.gather(*(self._ask(i, PeerMethod.REACHES, payload) for i in others))
-        return self._reaches(learner, process) or next(filter(None, answers), "")
+        responses = await asyncio.gather(
+            *(self._ask(i, PeerMethod.REACHES, payload) for i in others)
+        )
+        return self._reaches(learner, process) or next(filter(None, responses), "")
 
     async def _ask(self, member_id: int, method: PeerMethod, payload: bytes) -> str:
         try:
-            answer = await self._core.peer_call(member_id, method, payload, self._core.election_s)
+            response = await self._core.peer_call(member_id, method, payload, self._core.election_s)
         except EtcdError as error:
             return "" if error.status.code is Code.UNIMPLEMENTED else error.message
         except (ConnectionError, TimeoutError):
-            return f"member {member_id:x} does not answer" if method is PeerMethod.HAS_ROOM else ""
-        return answer.decode(errors="replace")
+            return (
+                f"member {member_id:x} does not answer" if method is PeerMethod.FITS_QUOTA else ""
+            )
+        return response.decode(errors="replace")
 
-    async def _answer_reaches(self, payload: bytes) -> bytes:
+    async def _serve_reaches(self, payload: bytes) -> bytes:
         learner, process = (int.from_bytes(part, "big") for part in (payload[:8], payload[8:]))
         return self._reaches(learner, process).encode()
 
@@ -79,7 +83,7 @@ class PromotionChecks:
             f" check the network, or run `kvstore member update {learner:x} --peer-urls=URL`"
         )
 
-    async def _answer_has_room(self, payload: bytes) -> bytes:
+    async def _serve_fits_quota(self, payload: bytes) -> bytes:
         quota = self._core.member.quota
         if not quota.exceeded(1):
             return b""

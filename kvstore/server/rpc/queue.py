@@ -2,7 +2,7 @@
 
 A place in a queue is an ordinary key ``<name>/<lease id in hex>``. Its turn has come when no live
 key under ``<name>/`` was created before it. `WaitQueues` joins a queue, waits for the turn, and
-gives the place up if its call fails. `rpc.places` writes and removes the keys; the two services
+gives the place up if its call fails. `rpc.waiters` writes and removes the keys; the two services
 define the answers.
 
 Joining costs one log entry; waiting costs none. A waiter looks at this member's own store, and
@@ -27,7 +27,7 @@ from kvstore.server.mvcc.creation import created, last_created_before_steps
 from kvstore.server.rpc.core import Core
 from kvstore.server.rpc.kv import KVService
 from kvstore.server.rpc.lease import LeaseService
-from kvstore.server.rpc.places import Place, Places, interval_of
+from kvstore.server.rpc.waiters import Waiter, Waiters, interval_of
 
 SESSION_TTL_S = 60
 """TTL of the lease granted to a call that brings none, seconds (CON-03, CON-15)."""
@@ -37,7 +37,7 @@ TAKE_BYTES = 1 << 20
 
 
 @contextmanager
-def through_a_client() -> Iterator[None]:
+def errors_as_unknown() -> Iterator[None]:
     """Give errors raised inside the code Unknown: etcd's services go through a client (CON-08).
 
     A request that timed out keeps its code (GEN-11).
@@ -84,14 +84,16 @@ class WaitQueues:
         self._core = core
         self._kv = kv
         self._leases = leases
-        self._places = Places(core)
+        self._waiters = Waiters(core)
 
     async def session(self, call: Call, lease: int) -> int:
         """Return the lease, or for 0 a new one that nobody renews (CON-03)."""
         if lease:
             return lease
-        answer = await self._leases.lease_grant(call, rpc_pb2.LeaseGrantRequest(TTL=SESSION_TTL_S))
-        return int(rpc_pb2.LeaseGrantResponse.FromString(answer).ID)
+        response = await self._leases.lease_grant(
+            call, rpc_pb2.LeaseGrantRequest(TTL=SESSION_TTL_S)
+        )
+        return int(rpc_pb2.LeaseGrantResponse.FromString(response).ID)
 
     async def txn(self, call: Call, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
         """Run a transaction as the KV service does."""
@@ -100,7 +102,7 @@ class WaitQueues:
     @asynccontextmanager
     async def joined(
         self, call: Call, name: bytes, lease: int, value: bytes | None = None
-    ) -> AsyncIterator[Place]:
+    ) -> AsyncIterator[Waiter]:
         """Take a place, or the one that the lease already has (CON-04), and give it this value.
 
         If the body fails or is cancelled, the place is given up unless others want it (CON-06). If
@@ -113,20 +115,20 @@ class WaitQueues:
         await scheduler.turn()
         # Pick the id here, so that a call given up before the answer leaves no lease either.
         owner = lease or self._core.lessor.pick_id(self._core.random)
-        place = self._places.begin(call, name, owner, session=not lease)
+        waiter = self._waiters.begin(call, name, owner, session=not lease)
         granted = False
         try:
-            if place.session:
+            if waiter.session:
                 request = rpc_pb2.LeaseGrantRequest(ID=owner, TTL=SESSION_TTL_S)
                 await self._leases.lease_grant(call, request)
                 await scheduler.turn()
-            await self._places.take(place, value)
-            yield place
+            await self._waiters.take(waiter, value)
+            yield waiter
             granted = True
         finally:
-            self._places.end(place, granted=granted, stopped=call.stopped)
+            self._waiters.end(waiter, granted=granted, stopped=call.stopped)
 
-    async def turn(self, place: Place) -> bytes | None:
+    async def wait_for_head(self, waiter: Waiter) -> bytes | None:
         """Wait until no older place is left; return the header field for that moment (CON-05).
 
         Returns:
@@ -135,40 +137,40 @@ class WaitQueues:
         Raises:
             EtcdError: STOPPED, NO_SPACE.
         """
-        core, places = self._core, self._places
-        start, end = interval_of(place.name)
+        core, waiters = self._core, self._waiters
+        start, end = interval_of(waiter.name)
         await core.scheduler.turn()
         while True:
             older = await core.reader.search(
-                place.call,
-                partial(last_created_before_steps, core.store, start, end, place.revision),
+                waiter.call,
+                partial(last_created_before_steps, core.store, start, end, waiter.revision),
             )
-            if not places.holds(place):
+            if not waiters.holds(waiter):
                 return None
             if older is not None:
-                await self._change(place, older)
-            elif await places.confirm(place):
-                return await self._grant(place)
+                await self._wait_for_deletion(waiter, older)
+            elif await waiters.confirm(waiter):
+                return await self._grant(waiter)
 
-    async def _grant(self, place: Place) -> bytes | None:
+    async def _grant(self, waiter: Waiter) -> bytes | None:
         """Confirm a turn by a linearizable read, and return the header field of that read.
 
         A call that never had to wait needs this too. On a lagging member, even its first look can
         come after older keys have left, and after its own lease has ended on the other members.
         """
         core = self._core
-        await core.read_index_at_last()
-        return core.header(core.store.revision) if self._places.holds(place) else None
+        await core.read_index_with_retry()
+        return core.header(core.store.revision) if self._waiters.holds(waiter) else None
 
-    async def _change(self, place: Place, older: bytes) -> None:
+    async def _wait_for_deletion(self, waiter: Waiter, older: bytes) -> None:
         """Return once either key has been deleted, or may have been."""
         watch, store = LocalWatch(self._core), self._core.store
         try:
             watch.add(older)
-            watch.add(place.key)
+            watch.add(waiter.key)
             # Nothing is applied between a look at the store and the wait after it.
-            while self._places.holds(place) and 0 < created(store, older) < place.revision:
-                place.claim.found_first = False
+            while self._waiters.holds(waiter) and 0 < created(store, older) < waiter.revision:
+                waiter.key_state.found_first = False
                 if any(response.canceled for response in await watch.responses()):
                     return  # a snapshot brought a store with later compactions: look again
         finally:

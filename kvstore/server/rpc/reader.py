@@ -26,14 +26,14 @@ from kvstore.server.scheduling.scheduler import Scheduler, Wakeup, Work
 
 Result = TypeVar("Result")
 
-PLACES: Final = 12
-PLACES_OF_A_CLIENT: Final = 4
+SLOTS: Final = 12
+SLOTS_PER_CLIENT: Final = 4
 """Reads of several slices that are under way at the same time."""
 
-LOOK_AGAIN_S: Final = 0.01
+POLL_S: Final = 0.01
 """Time between two looks at clients that have to read answers before they get more, seconds."""
 
-OWN: Final = "this member"
+INTERNAL_CLIENT: Final = "this member"
 """Stands for the client of reads without a call. They are never refused."""
 
 
@@ -52,9 +52,9 @@ class Read:
 
     @property
     def client(self) -> str:
-        return OWN if self.call is None else self.call.client
+        return INTERNAL_CLIENT if self.call is None else self.call.client
 
-    def is_welcome(self) -> bool:
+    def client_is_ready(self) -> bool:
         """Return whether its client can take another answer."""
         return self.call is None or not self.call.backed_up
 
@@ -72,8 +72,8 @@ class Reader:
         self.installs = self.refused = 0
         self._loop = loop
         self._new: Lanes[Read] = Lanes()
-        self._unplaced: Lanes[Read] = Lanes()
-        self._placed: deque[tuple[Read, Steps[Any], int]] = deque()
+        self._awaiting_slot: Lanes[Read] = Lanes()
+        self._running: deque[tuple[Read, Steps[Any], int]] = deque()
         """(read, its remaining slices, `installs` when it began)."""
         self._short = Wakeup(scheduler, Work.READS, self._begin_next)
         self._long = Wakeup(scheduler, Work.READS, self._continue_next)
@@ -84,7 +84,7 @@ class Reader:
         lanes = self._new.clients
         if (
             self._scheduler.has_time()
-            and read.is_welcome()
+            and read.client_is_ready()
             and not (lanes and read.client in lanes)
         ):
             self._begin(read)
@@ -119,7 +119,7 @@ class Reader:
         if read.is_given_up():
             return
         size = 0 if read.call is None else len(read.call.body) + read.parsed_bytes
-        if read.call is None or lanes.has_room(read.client, size):
+        if read.call is None or lanes.has_capacity(read.client, size):
             lanes.add(read.client, read, size)
             if read.call is not None:
                 read.call.on_cancel = partial(self._dequeue, read)
@@ -131,7 +131,7 @@ class Reader:
     def _dequeue(self, read: Read) -> None:
         """Free the room of a read that was given up while it waited."""
         self._new.discard(read.client, read)
-        self._unplaced.discard(read.client, read)
+        self._awaiting_slot.discard(read.client, read)
         if read.call is not None:
             read.call.on_cancel = None
 
@@ -142,19 +142,19 @@ class Reader:
         steps = read.begin()
         if not self._slice(read, steps):
             return
-        if waited or (self._has_place(read) and not self._unplaced.advance(self._has_place)):
-            self._placed.append((read, steps, self.installs))
+        if waited or (self._has_slot(read) and not self._awaiting_slot.advance(self._has_slot)):
+            self._running.append((read, steps, self.installs))
             self._long.later(served=True)
         else:
             steps.close()
-            self._queue(self._unplaced, read)
+            self._queue(self._awaiting_slot, read)
 
-    def _has_place(self, read: Read) -> bool:
+    def _has_slot(self, read: Read) -> bool:
         client = read.client
         return (
-            len(self._placed) < PLACES
-            and read.is_welcome()
-            and sum(other.client == client for other, _, _ in self._placed) < PLACES_OF_A_CLIENT
+            len(self._running) < SLOTS
+            and read.client_is_ready()
+            and sum(other.client == client for other, _, _ in self._running) < SLOTS_PER_CLIENT
         )
 
     def _slice(self, read: Read, steps: Steps[Any]) -> bool:
@@ -174,35 +174,35 @@ class Reader:
 
     def _begin_next(self) -> bool:
         """Begin a read of the next client."""
-        if not self._new.advance(Read.is_welcome):
-            return self._look_again_later()
+        if not self._new.advance(Read.client_is_ready):
+            return self._poll_later()
         self._begin(self._new.pop())
         return True
 
     def _continue_next(self) -> bool:
         """Give a free place to a long read, or run a slice of one that has a place."""
-        if self._unplaced.advance(self._has_place):
-            self._begin(self._unplaced.pop(), waited=True)
+        if self._awaiting_slot.advance(self._has_slot):
+            self._begin(self._awaiting_slot.pop(), waited=True)
             return True
-        if not self._placed:
-            return self._look_again_later()
-        read, steps, installs = self._placed[0]
+        if not self._running:
+            return self._poll_later()
+        read, steps, installs = self._running[0]
         if installs != self.installs:
             steps.close()
             steps = in_one_slice(_data_replaced)
         if self._slice(read, steps):
-            self._placed.rotate(-1)
+            self._running.rotate(-1)
         else:
-            self._placed.popleft()
+            self._running.popleft()
         return True
 
-    def _look_again_later(self) -> bool:
+    def _poll_later(self) -> bool:
         """End a job. The reads that are left wait until their clients have read some answers."""
-        if self._timer is None and (self._new.clients or self._unplaced.clients):
-            self._timer = self._loop.call_later(LOOK_AGAIN_S, self._look_again)
+        if self._timer is None and (self._new.clients or self._awaiting_slot.clients):
+            self._timer = self._loop.call_later(POLL_S, self._poll)
         return False
 
-    def _look_again(self) -> None:
+    def _poll(self) -> None:
         self._timer = None
         self._short.later()
         self._long.later()

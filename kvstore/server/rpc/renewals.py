@@ -20,7 +20,14 @@ from kvstore.api.errors import TIMEOUT, EtcdError, Status
 from kvstore.server.http2.sending import nothing
 from kvstore.server.lease.lessor import RENEW_EXPIRED
 from kvstore.server.rpc.core import Core
-from kvstore.server.rpc.peer_calls import ASK_AGAIN, LOOK_S, RETRY_S, PeerCalls, PeerMethod, gave_up
+from kvstore.server.rpc.peer_calls import (
+    LEADER_POLL_S,
+    RETRY_S,
+    RETRYABLE,
+    PeerCalls,
+    PeerMethod,
+    timeout_status,
+)
 
 CALL_RENEWALS = 1000
 """Renewals after which a call takes no more; those of one client stay together. They keep the
@@ -79,7 +86,7 @@ class Renewals:
         self._core = core
         self._waiting: dict[Renewal, None] = {}
         self._call: _Call | None = None
-        self._due = self._looking = False
+        self._due = self._polling = False
         calls.register(PeerMethod.LEASE_RENEW, self._renew_here, self._renew_at_once)
 
     def begin(self, ids: Sequence[int], done: Done) -> Renewal:
@@ -113,9 +120,9 @@ class Renewals:
             del self._waiting[renewal]
             call.asked.append((renewal, missing := renewal.missing()))
             ids += map(renewal.ids.__getitem__, missing)
-        if not self._looking:
-            self._looking = True
-            core.loop.call_later(LOOK_S, self._look)
+        if not self._polling:
+            self._polling = True
+            core.loop.call_later(LEADER_POLL_S, self._poll)
         if core.member.is_leader:
             core.leases.renew(ids, partial(self._renewed, call))
         elif not call.leader:
@@ -129,13 +136,13 @@ class Renewals:
             except ConnectionError as error:
                 done(error)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Give a call up if it is late. A paused leader never reports that it was replaced."""
         core, call = self._core, self._call
-        self._looking = call is not None
+        self._polling = call is not None
         if call is None:
             return
-        core.loop.call_later(LOOK_S, self._look)
+        core.loop.call_later(LEADER_POLL_S, self._poll)
         if core.member.raft.leader != call.leader or core.loop.time() >= call.asked[0][0].deadline:
             call.cancel()
             self._answered(call, None)
@@ -158,7 +165,7 @@ class Renewals:
         if call is not self._call:  # it was given up
             return
         self._call, core = None, self._core
-        if isinstance(outcome, EtcdError) and outcome.status in ASK_AGAIN:
+        if isinstance(outcome, EtcdError) and outcome.status in RETRYABLE:
             outcome = None
         if isinstance(outcome, Exception):  # the streams raise it, so none of them waits forever
             for renewal, _ in call.asked:
@@ -171,7 +178,7 @@ class Renewals:
                 if RENEW_EXPIRED not in renewal.ttls:
                     renewal.end()
                 elif now >= renewal.deadline:
-                    renewal.end(EtcdError(gave_up(core)))
+                    renewal.end(EtcdError(timeout_status(core)))
                 else:
                     again.append(renewal)
             if again:

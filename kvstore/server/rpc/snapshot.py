@@ -32,7 +32,7 @@ image. Clients that do not read must neither keep others from their backups nor 
 grow."""
 
 
-class Image(Protocol):
+class Backup(Protocol):
     """A database file, read once from front to back while its context is open."""
 
     @property
@@ -50,7 +50,7 @@ class Image(Protocol):
         """Return the SHA-256 of all bytes, once they are read. Raises EtcdError."""
 
 
-OpenImage = Callable[[], AbstractAsyncContextManager[Image]]
+OpenBackup = Callable[[], AbstractAsyncContextManager[Backup]]
 """Takes an image of the current state. Raises EtcdError."""
 
 Admit = Callable[[Call, rpc_pb2.SnapshotRequest], Awaitable[None]]
@@ -62,15 +62,15 @@ class SnapshotService:
 
     def __init__(
         self,
-        open_image: OpenImage,
+        open_backup: OpenBackup,
         admit: Admit,
         *,
         stall_s: float = STALL_S,
         urgent_stall_s: float = URGENT_STALL_S,
     ) -> None:
-        self._open_image = open_image
+        self._open_backup = open_backup
         self._admit = admit
-        self._turns = asyncio.Semaphore(MAX_SNAPSHOTS)
+        self._slots = asyncio.Semaphore(MAX_SNAPSHOTS)
         self._stall_s = stall_s
         self._urgent_stall_s = urgent_stall_s
         self._waiting = 0
@@ -83,39 +83,39 @@ class SnapshotService:
         """Send the image in order, then its digest as one more blob (MNT-25, MNT-26)."""
         async for request in requests:
             await self._admit(call, request)
-            async with self._turn(), self._open_image() as image:
+            async with self._slot(), self._open_backup() as backup:
                 await self._admit(call, request)  # the image may be much newer than the call
-                await self._stream(image, send)
+                await self._stream(backup, send)
             return
 
     @asynccontextmanager
-    async def _turn(self) -> AsyncIterator[None]:
-        if self._turns.locked():
+    async def _slot(self) -> AsyncIterator[None]:
+        if self._slots.locked():
             soon = asyncio.get_running_loop().time() + self._urgent_stall_s
             for limit in self._sending:
                 if not limit.expired():
                     limit.reschedule(min(soon, limit.when() or soon))
         self._waiting += 1
         try:
-            await self._turns.acquire()
+            await self._slots.acquire()
         finally:
             self._waiting -= 1
         try:
             yield
         finally:
-            self._turns.release()
+            self._slots.release()
 
-    async def _stream(self, image: Image, send: SendMessages) -> None:
-        left = image.size
+    async def _stream(self, backup: Backup, send: SendMessages) -> None:
+        left = backup.size
         while left:
-            piece = await image.read(min(left, PIECE_BYTES))
+            piece = await backup.read(min(left, PIECE_BYTES))
             messages = []
             for at in range(0, len(piece), BLOB_BYTES):
                 blob = piece[at : at + BLOB_BYTES]
                 left -= len(blob)
                 messages.append(_message(blob, left))
-            await self._send(messages, send, urgent=image.urgent)
-        await self._send([_message(await image.digest(), 0)], send, urgent=image.urgent)
+            await self._send(messages, send, urgent=backup.urgent)
+        await self._send([_message(await backup.digest(), 0)], send, urgent=backup.urgent)
 
     async def _send(self, messages: list[bytes], send: SendMessages, *, urgent: bool) -> None:
         stall_s = self._urgent_stall_s if urgent or self._waiting else self._stall_s

@@ -12,12 +12,12 @@ from collections.abc import Iterable, Iterator
 from kvstore.api.version import STORAGE_VERSION
 from kvstore.pb.lease_pb2 import Lease
 from kvstore.server.bbolt.writer import BoltWriter, Output
-from kvstore.server.lease.wire import decode_lease
+from kvstore.server.lease.encoding import decode_lease
 from kvstore.server.members.cluster import load_members
 from kvstore.server.mvcc.compaction import META_FINISHED, META_SCHEDULED, NEVER, load_meta
 from kvstore.server.mvcc.keyvalue import (
     TOMBSTONE_KEY_SIZE,
-    TOMBSTONE_MARK,
+    TOMBSTONE_SUFFIX,
     decode_revision_key,
     key_span,
 )
@@ -54,7 +54,7 @@ def buckets(tables: Readable) -> dict[bytes, Iterable[Pair]]:
         for key, value in tables.scan(REVISIONS, b"", None):
             if len(key) == TOMBSTONE_KEY_SIZE:
                 yield (
-                    b"%b_%b%b" % (key[:8], key[8:16], TOMBSTONE_MARK),
+                    b"%b_%b%b" % (key[:8], key[8:16], TOMBSTONE_SUFFIX),
                     value[: key_span(value)[1]],
                 )
             else:

@@ -18,7 +18,7 @@ from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.pb.lease_pb2 import Lease
 from kvstore.server.apply.alarms import Alarms
 from kvstore.server.bbolt.reader import Bucket, Database
-from kvstore.server.lease.wire import encode_id, encode_lease
+from kvstore.server.lease.encoding import encode_id, encode_lease
 from kvstore.server.mvcc.compaction import META_SCHEDULED, NEVER, save_meta
 from kvstore.server.mvcc.keyvalue import (
     TOMBSTONE_KEY_SIZE,

@@ -20,7 +20,7 @@ import json
 from typing import Final
 
 from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.mvcc.keyvalue import TOMBSTONE_MARK
+from kvstore.server.mvcc.keyvalue import TOMBSTONE_SUFFIX
 from raft import ConfState
 
 KEY: Final = b"key"
@@ -62,7 +62,7 @@ def own_revision_key(key: bytes) -> bytes:
     """
     if len(key) not in (_PUT_KEY_BYTES, _PUT_KEY_BYTES + 1):
         raise ValueError(f"a revision has {_PUT_KEY_BYTES} or {_PUT_KEY_BYTES + 1} bytes")
-    if key[8:9] != _SEPARATOR or key[_PUT_KEY_BYTES:] not in (b"", TOMBSTONE_MARK):
+    if key[8:9] != _SEPARATOR or key[_PUT_KEY_BYTES:] not in (b"", TOMBSTONE_SUFFIX):
         raise ValueError("a revision is main, '_', sub and perhaps 't'")
     if key[0] & 0x80 or key[9] & 0x80:
         raise ValueError("a revision is not negative")

@@ -5,7 +5,7 @@ cost depends only on what the watchers are sent, not on other writes, but it sui
 `read_slice` reads all revisions of a stretch once, for all watchers positioned there. It finds the
 watchers of each event with the same kind of index that serves live events.
 
-Watchers that need exactly the same responses form a cohort. The caller (`behind.py`) chooses the
+Watchers that need exactly the same responses form a cohort. The caller (`unsynced.py`) chooses the
 watchers and sends the responses.
 
 The trade-off: a slice serves a limited number of cohorts. With very many watchers of different
@@ -23,7 +23,7 @@ from kvstore.server.mvcc.index import KeyRecord
 from kvstore.server.mvcc.keyvalue import encode_tombstone, mod_revision_field
 from kvstore.server.mvcc.steps import Slice, Steps
 from kvstore.server.mvcc.store import DELETE, PUT, Event, Store
-from kvstore.server.watch import wire
+from kvstore.server.watch import encoding
 from kvstore.server.watch.index import WatchIndex
 from kvstore.server.watch.stream import Watcher
 
@@ -66,14 +66,14 @@ class Encoded:
                 self._with_prev = self._encode_with_prev()
             return self._with_prev
         if self._plain is None:
-            self._plain = wire.event(self._event[0], self._event[2], None)
+            self._plain = encoding.event(self._event[0], self._event[2], None)
         return self._plain
 
     def _encode_with_prev(self) -> bytes:
         kind, _, kv, prev_main, prev_sub = self._event
         if prev_main == 0:  # the key was created, or its previous value is compacted
             return self.field(prev_kv=False)
-        return wire.event(kind, kv, self._store.value_at(prev_main, prev_sub) or None)
+        return encoding.event(kind, kv, self._store.value_at(prev_main, prev_sub) or None)
 
 
 Need = tuple[bytes, bytes | None, int, int, bool]
@@ -192,7 +192,7 @@ def read_keys(store: Store, cohort: Cohort) -> int:
             previous = index.records[key].previous(main, sub)
             before = store.value_at(*previous) if previous[0] else b""
             size += len(before)
-        cohort.add(main, wire.event(kind, stored, before or None))
+        cohort.add(main, encoding.event(kind, stored, before or None))
     return store.revision
 
 
@@ -269,6 +269,6 @@ def live_cohorts(watchers: Iterable[Watcher], first: int) -> list[Cohort]:
         need = w.next_revision if w.next_revision > first else first, w.drop, w.prev_kv
         cohort = cohorts.get(need)
         if cohort is None:
-            cohort = cohorts[need] = Cohort(w.key, w.end, *need, wire.MERGED_BYTES)
+            cohort = cohorts[need] = Cohort(w.key, w.end, *need, encoding.MERGED_BYTES)
         cohort.members.append(w)
     return list(cohorts.values())

@@ -37,19 +37,19 @@ class Pacer:
         self._now = now
         self._later = later
         self._resume = resume
-        self._free_at = 0.0
-        self._timed = False
+        self._next_fan_out_at = 0.0
+        self._timer_set = False
 
     def fan_out(self) -> Steps[None]:
         """Do `WatchHub.fan_out`, unless the events should wait."""
         hub = self._hub
-        if hub.may_wait and (wait_s := self._free_at - self._now()) >= SHORTEST_S:
-            if not self._timed:
-                self._timed = True
-                self._later(wait_s, self._waited)
+        if hub.may_wait and (wait_s := self._next_fan_out_at - self._now()) >= SHORTEST_S:
+            if not self._timer_set:
+                self._timer_set = True
+                self._later(wait_s, self._on_timer)
         elif responses := (yield from hub.fan_out()):
-            self._free_at = self._now() + min(responses * RESPONSE_S, LONGEST_S)
+            self._next_fan_out_at = self._now() + min(responses * RESPONSE_S, LONGEST_S)
 
-    def _waited(self) -> None:
-        self._timed = False
+    def _on_timer(self) -> None:
+        self._timer_set = False
         self._resume()

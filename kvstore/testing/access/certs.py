@@ -23,8 +23,8 @@ from typing import Final
 
 from kvstore.client import Tls
 from kvstore.tls.certificates import (
-    BOTH,
-    CALLS,
+    CLIENT_USAGE,
+    PEER_USAGE,
     Authority,
     Pair,
     hosts_of,
@@ -133,7 +133,9 @@ def make_certificates(
             pair = None if force else _existing(folder, name)
             if pair is not None:
                 _check_kept(folder, name, pair, authority, names, now)
-            made = pair or authority.issue(common_name, names, BOTH if names else CALLS, now, years)
+            made = pair or authority.issue(
+                common_name, names, PEER_USAGE if names else CLIENT_USAGE, now, years
+            )
             owner = ", ".join(hosts_of(made.certificate)) or f"user {common_name}"
             entries.append(Entry(name, owner, made, pair is None))
         make_private_directory(folder.path)

@@ -12,7 +12,7 @@ from kvstore.api.errors import ROLE_ALREADY_EXIST, USER_ALREADY_EXIST
 from kvstore.client import Tls, prefix_end
 from kvstore.pb import auth_pb2, rpc_pb2
 from kvstore.testing.access.rpc_errors import ignoring
-from kvstore.tls.certificates import BOTH, CALLS, Authority
+from kvstore.tls.certificates import CLIENT_USAGE, PEER_USAGE, Authority
 
 ROOT: Final = "root"
 """The administrator's user name, role name and default password."""
@@ -116,6 +116,6 @@ class Certificates:
 
     def _issue(self, name: str, hosts: Sequence[str]) -> tuple[str, str]:
         cert, key = map(Path, self.member_files(name))
-        usages = BOTH if hosts else CALLS
+        usages = PEER_USAGE if hosts else CLIENT_USAGE
         self.authority.issue(name, hosts, usages, datetime.now(UTC), years=1).write(cert, key)
         return str(cert), str(key)

@@ -14,7 +14,7 @@ from typing import Any
 
 from kvstore.testing.access.security import Certificates
 from kvstore.testing.net.peer_flags import client_context
-from kvstore.tls.certificates import CALLS
+from kvstore.tls.certificates import CLIENT_USAGE
 
 
 class Contexts:
@@ -53,7 +53,9 @@ class Contexts:
             if protocol is not None:
                 context.set_alpn_protocols([protocol])
             if name is not None:
-                pair = self._certificates.authority.issue(name, (), CALLS, datetime.now(UTC), 1)
+                pair = self._certificates.authority.issue(
+                    name, (), CLIENT_USAGE, datetime.now(UTC), 1
+                )
                 with tempfile.TemporaryDirectory() as directory:  # ssl loads only files
                     path = Path(directory, "client.pem")
                     path.write_bytes(pair.certificate + pair.key)

@@ -25,7 +25,7 @@ from h2.settings import SettingCodes
 
 from kvstore.api.errors import Code, Status
 from kvstore.server.front.messages import PREFIX_BYTES, framed
-from kvstore.server.front.wire import Http2Wire
+from kvstore.server.front.protocols import Http2Protocol
 from kvstore.server.http2.frames import GOAWAY, HEAD_BYTES, MAX_STREAM, read_head
 from kvstore.testing.world.loop import Loop, Violation
 from kvstore.testing.world.rpc import DELAY_S, LOST, REFUSED, SPLIT, Answers
@@ -149,7 +149,7 @@ class Socket(asyncio.Transport):
     def waiting_bytes(self) -> int:
         """What the member holds for a client that is slow."""
         wire = self._protocol
-        held = wire.connection.waiting_bytes if isinstance(wire, Http2Wire) else 0
+        held = wire.connection.waiting_bytes if isinstance(wire, Http2Protocol) else 0
         return self._buffered + held
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:

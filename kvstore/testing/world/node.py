@@ -366,7 +366,7 @@ class Node:
         self.parts = assemble(self, state, self.outside)
         self.server = Server(self.parts)
         self.door = Door()
-        listener = Listener(self.parts.sites.clients, cast(Any, self.door), self.parts.turn)
+        listener = Listener(self.parts.sites.clients, cast(Any, self.door), self.parts.coalescer)
         self.server.ports = [listener if self.around.http2 else SimPort(self.calls)]
         self.up = True
         self.published = False

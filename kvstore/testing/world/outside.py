@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from kvstore.server.apply.operations import Answer
-from kvstore.server.auth.passwords import is_right
+from kvstore.server.auth.passwords import is_correct
 from kvstore.server.bootstrap.datadir import State
 from kvstore.server.main.assembly import Parts, PeerEvents, Sizes
 from kvstore.server.main.outside import Transport
@@ -205,13 +205,13 @@ def _follow_users(node: Node, parts: Parts) -> None:
     on_thread = auth._on_thread
 
     def quickly(work: partial[Any]) -> Awaitable[Any]:
-        known = partial(_is_right, *work.args) if work.func is is_right else work
+        known = partial(_is_right, *work.args) if work.func is is_correct else work
         return cast(Awaitable[Any], on_thread(known))
 
     auth._on_thread = quickly
 
 
-_is_right = cache(is_right)
+_is_right = cache(is_correct)
 """Simulated clients have few passwords, and each check would take a real millisecond."""
 
 

@@ -200,7 +200,7 @@ class Exchange(Answers):
         self._aio.deliver(partial(self._receive_packet, packet))
 
     def _receive_packet(self, packet: list[Callable[[], None]]) -> None:
-        """Handle a packet if the member has time, else in a later turn, as `front.wire` does."""
+        """Handle a packet if the member has time, else defer it, as `front.protocols` does."""
         is_put_off = bool(self._unhandled)
         self._unhandled += packet
         if is_put_off:
@@ -283,7 +283,7 @@ class Exchange(Answers):
         if self.work is not None:
             self.work.cancel()
 
-    def answer(self, number: int, message: bytes) -> None:
+    def send_response(self, number: int, message: bytes) -> None:
         """Take the answer to a unary call (`Caller`)."""
         self.streams.clear()
         self._respond((message,), OK)

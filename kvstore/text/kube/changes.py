@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kvstore.text.field_diff import ABSENT, FieldChange, field_changes, path_text, written
+from kvstore.text.field_diff import ABSENT, FieldChange, field_changes, json_text, path_text
 from kvstore.text.kube.objects import Stored, decode
 from kvstore.text.line_diff import Line, line_diff, replaced_line, shortened
 from kvstore.text.printable import as_text
@@ -70,7 +70,9 @@ def _is_bookkeeping(change: FieldChange) -> bool:
 
 
 def _line(change: FieldChange) -> Line:
-    texts = ("(none)" if value is ABSENT else written(value) for value in (change.old, change.new))
+    texts = (
+        "(none)" if value is ABSENT else json_text(value) for value in (change.old, change.new)
+    )
     old, new = replaced_line(*texts)
     return Line("~", f"{shortened(path_text(change.path))}: {old.text} → {new.text}")
 

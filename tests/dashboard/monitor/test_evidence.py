@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from kvstore.dashboard.monitor.silence import REFUSED, TIMED_OUT
 from kvstore.dashboard.monitor.state import Comparison, MemberState
-from kvstore.dashboard.monitor.survey import Answer, Survey
+from kvstore.dashboard.monitor.survey import Response, Survey
 from kvstore.pb import rpc_pb2
 
 CALLS = frozenset({"read", "status", "list", "compare"})
@@ -70,7 +70,7 @@ class Truth:
             state.peers = {other: self.connected(id_, other) for other in self.ids if other != id_}
             state.last_log_index = 100 - self.newest_first.index(id_)
         state.learner = learner and state.answers
-        return Answer(state, self.member_list(id_) if "list" in got else [])
+        return Response(state, self.member_list(id_) if "list" in got else [])
 
     def member_list(self, asked):
         missed = "" if self.follows(asked) or not self.follows(self.candidate) else self.ids

@@ -7,7 +7,7 @@ import pytest
 from kvstore.dashboard.monitor.member import take_metrics
 from kvstore.dashboard.monitor.metrics import Metrics
 from kvstore.dashboard.monitor.state import Comparison, MemberState
-from kvstore.dashboard.monitor.survey import CONNECT_S, Answer, Survey
+from kvstore.dashboard.monitor.survey import CONNECT_S, Response, Survey
 from kvstore.pb import rpc_pb2
 
 REAL, STRAY = "00000000000000aa", "00000000000000bb"
@@ -37,7 +37,7 @@ def answer(id_, *series, history=REAL, listed="abc", peers="abc", uptime_s=60, *
         )
         for each in listed
     ]
-    return Answer(state, members)
+    return Response(state, members)
 
 
 def refused(id_, reason):
@@ -153,5 +153,5 @@ def test_members_that_never_connected_are_reported_once_they_have_had_time(chang
 
 def test_the_link_to_a_member_without_metrics_stays_unknown():
     bare = MemberState(id="c", endpoint="http://c:1", answers=True, serves=True)
-    state = combined(answer("a"), answer("b", peers="a"), Answer(bare, []))
+    state = combined(answer("a"), answer("b", peers="a"), Response(bare, []))
     assert (state.links[2].up, state.problems) == (None, [])

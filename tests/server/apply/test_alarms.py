@@ -10,7 +10,7 @@ from kvstore.api.errors import CORRUPT, NO_SPACE, EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.applier import Applier
 from kvstore.server.apply.operations import whole
-from kvstore.server.lease import wire
+from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.members.cluster import Cluster
 from kvstore.server.mvcc.store import Store
@@ -65,7 +65,7 @@ def revoke(applier: Applier) -> None:
 
 
 def expire(applier: Applier) -> None:
-    whole(applier.lease_expire_steps(wire.encode_expiry(7, GRANT)))
+    whole(applier.lease_expire_steps(encoding.encode_expiry(7, GRANT)))
 
 
 def compact(applier: Applier) -> None:

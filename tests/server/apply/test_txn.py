@@ -526,12 +526,12 @@ def test_an_answer_beyond_the_limit_is_an_error_and_the_writes_stay(member: KvMe
     before = member.revision
     with pytest.raises(EtcdError) as raised:
         member.txn(success=[*reads, put_op(b"written")])
-    assert raised.value.message == errors.ANSWER_TOO_LARGE.message
+    assert raised.value.message == errors.RESPONSE_TOO_LARGE.message
     assert member.revision == before + 1
     assert member.range(b"written").count == 1
     with pytest.raises(EtcdError) as raised:
         member.txn(success=reads)
-    assert raised.value.message == errors.ANSWER_TOO_LARGE.message
+    assert raised.value.message == errors.RESPONSE_TOO_LARGE.message
     assert len(member.txn(success=reads[:12]).responses) == 12
 
 
@@ -545,7 +545,7 @@ def test_previous_values_beyond_the_limit_are_an_error_and_the_deletion_stays(
     member.put(b"k0", bytes(900))
     with pytest.raises(EtcdError) as raised:
         member.delete(b"k", b"l", prev_kv=True)
-    assert raised.value.message == errors.ANSWER_TOO_LARGE.message
+    assert raised.value.message == errors.RESPONSE_TOO_LARGE.message
     assert member.range(b"k", b"l").count == 0
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.api.errors import PERMISSION_DENIED
 from kvstore.api.rpcs import find_rpc
-from kvstore.server.auth.guard import Guard
+from kvstore.server.auth.authorization import Authorizer
 from kvstore.server.auth.ranges import FROM_KEY
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.storage.backend.memory import MemoryBackend
@@ -154,7 +154,7 @@ def test_a_request_is_denied_exactly_if_it_could_touch_a_forbidden_key(name):
         fields, needs = REQUESTS[name](draw)
         request = rpc.request(**fields)
         for forbidden, store in stores.items():
-            check = Guard(store, lessor).check
+            check = Authorizer(store, lessor).check
             error = error_of(check, rpc.path, request, as_user(store, "ann"))
             assert error == (PERMISSION_DENIED if forbidden in needs else None), (forbidden, fields)
             assert error_of(check, rpc.path, request, as_user(store, "root")) is None

@@ -13,7 +13,7 @@ from kvstore.pb.rpc_pb2 import AuthUserAddRequest, AuthUserChangePasswordRequest
 from kvstore.server.auth.passwords import (
     MIN_COST,
     hash_password,
-    is_right,
+    is_correct,
     usable_cost,
     without_password,
 )
@@ -23,8 +23,8 @@ from kvstore.server.auth.passwords import (
 def test_only_the_same_password_is_right(password: str) -> None:
     """AUT-12."""
     hashed = hash_password(password, MIN_COST).encode()
-    assert is_right(password, hashed)
-    assert not is_right("x" + password, hashed)
+    assert is_correct(password, hashed)
+    assert not is_correct("x" + password, hashed)
 
 
 def test_a_password_of_73_bytes_cannot_be_set_but_logs_in_by_its_first_72() -> None:
@@ -32,13 +32,13 @@ def test_a_password_of_73_bytes_cannot_be_set_but_logs_in_by_its_first_72() -> N
     for password in (longest + "p", longest[1:] + "ü"):
         with pytest.raises(EtcdError, match=r"^bcrypt: password length exceeds 72 bytes$"):
             hash_password(password, MIN_COST)
-    assert is_right(longest + "p", hash_password(longest, MIN_COST).encode())
+    assert is_correct(longest + "p", hash_password(longest, MIN_COST).encode())
 
 
 @pytest.mark.parametrize("hashed", [b"", b"no hash", b"$2b$04$short", b"x" * 60])
 def test_no_password_is_right_without_a_hash(hashed: bytes) -> None:
     """AUT-06: unknown users and users without password."""
-    assert not is_right("", hashed, MIN_COST)
+    assert not is_correct("", hashed, MIN_COST)
 
 
 @pytest.mark.parametrize("kind", [AuthUserAddRequest, AuthUserChangePasswordRequest])
@@ -47,7 +47,7 @@ def test_the_log_gets_the_hash_only(kind: Any) -> None:
     request = kind(name="ann", password="secret", hashedPassword="planted")
     entry = without_password(request, MIN_COST)
     assert b"secret" not in entry.SerializeToString()
-    assert is_right("secret", entry.hashedPassword.encode())
+    assert is_correct("secret", entry.hashedPassword.encode())
     assert (entry.name, request.password) == ("ann", "secret")
 
 
@@ -80,9 +80,9 @@ def test_an_unknown_user_costs_a_whole_comparison_and_is_refused_even_if_it_matc
         return True
 
     monkeypatch.setattr(bcrypt, "checkpw", matches)
-    assert not is_right("secret", b"", 5)
+    assert not is_correct("secret", b"", 5)
     # bcrypt 4.0 would panic on these.
     whole = hash_password("secret", MIN_COST).encode()
-    assert not any(is_right("secret", whole[:cut]) for cut in range(1, len(whole)))
+    assert not any(is_correct("secret", whole[:cut]) for cut in range(1, len(whole)))
     [dummy] = compared
     assert (dummy[:7], len(dummy), compare(b"secret", dummy)) == (b"$2b$05$", len(whole), False)

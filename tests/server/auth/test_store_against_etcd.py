@@ -22,7 +22,7 @@ from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
 from kvstore.pb.auth_pb2 import Permission, UserAddOptions
 from kvstore.server.auth import records
-from kvstore.server.auth.passwords import MIN_COST, is_right, without_password
+from kvstore.server.auth.passwords import MIN_COST, is_correct, without_password
 from kvstore.server.auth.store import AuthStore
 from kvstore.server.snapshot.file import open_snapshot
 from kvstore.server.snapshot.load import load
@@ -149,7 +149,7 @@ def without_hash(stored: dict[bytes, bytes]) -> dict[bytes, bytes]:
         if key.startswith(records.USERS):
             user = records.decode_user(value)
             assert records.encode_user(user) == value, "the encoding differs from etcd's"
-            assert is_right(PASSWORD, user.password) is not user.no_password
+            assert is_correct(PASSWORD, user.password) is not user.no_password
             plain[key] = records.encode_user(replace(user, password=b""))
     return plain
 

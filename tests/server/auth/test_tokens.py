@@ -12,7 +12,7 @@ from kvstore.server.auth.tokens import (
     TTL_S,
     Identity,
     SimpleTokens,
-    may_come,
+    is_from_unapplied_entry,
     pick_letters,
 )
 from tests.server.auth.stores import error_of
@@ -75,7 +75,7 @@ def test_only_the_tokens_of_one_user_are_forgotten() -> None:
 )  # fmt: skip
 def test_waiting_is_worthwhile_for_later_entries_only(token: str, coming: bool) -> None:
     """AUT-13."""
-    assert may_come(token, applied=10) is coming
+    assert is_from_unapplied_entry(token, applied=10) is coming
 
 
 @pytest.mark.parametrize("limit", [1, 3, 100])

@@ -19,7 +19,7 @@ from kvstore.server.front.exchange import Exchange
 from kvstore.server.front.http1 import MAX_BODY_BYTES
 from kvstore.server.front.listener import Listener
 from kvstore.server.front.site import Limits, Site
-from kvstore.server.http2 import calm
+from kvstore.server.http2 import rate_limit
 from kvstore.server.http2.frames import (
     DATA,
     END_HEADERS,
@@ -114,7 +114,7 @@ def test_a_chunked_body_may_be_longer_than_any_message() -> None:
         size = 0
         while piece := await request.read():
             size += len(piece)
-        await request.answer(200, [], b"%d" % size)
+        await request.send_response(200, [], b"%d" % size)
 
     size = MAX_BODY_BYTES + 1
     head = b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n" % size
@@ -174,7 +174,7 @@ def request_block() -> bytes:
 
 def test_a_client_may_give_up_many_calls_at_once(server: Running) -> None:
     """They may all time out together. Each was a request, and its reset belongs to it."""
-    block, last = request_block(), 4 * calm.FRAMES + 1
+    block, last = request_block(), 4 * rate_limit.FRAMES + 1
     calls = b"".join(
         frame(HEADERS, END_HEADERS, number, block) + rst_stream(number, Error.CANCEL)
         for number in range(1, last, 2)
@@ -194,7 +194,7 @@ def test_a_flood_of_resets_costs_the_flooder_its_connection(
     server: Running, client: RawClient
 ) -> None:
     flood = frame(HEADERS, END_HEADERS, 1, request_block())
-    flood += 2 * calm.FRAMES * rst_stream(1, Error.CANCEL)
+    flood += 2 * rate_limit.FRAMES * rst_stream(1, Error.CANCEL)
     with socket.create_connection(("127.0.0.1", server.port), timeout=WAIT_S) as flooder:
         flooder.sendall(PREFACE + settings({}) + flood)
         answer = b"".join(iter(lambda: flooder.recv(65_536), b""))
@@ -219,9 +219,9 @@ def test_a_client_that_pings_too_often_is_told_so() -> None:
 @pytest.mark.parametrize("quick_s", [WAIT_S, -1])
 def test_a_ping_is_acknowledged_however_quickly_its_client_calls(monkeypatch, quick_s):
     """The timer does it for a quick client, and the next response for any other."""
-    monkeypatch.setattr("kvstore.server.front.wire.QUICK_S", quick_s)
+    monkeypatch.setattr("kvstore.server.front.protocols.BUSY_CLIENT_GAP_S", quick_s)
     if quick_s < 0:
-        monkeypatch.setattr("kvstore.server.front.turn.LAZY_S", 3600)
+        monkeypatch.setattr("kvstore.server.front.coalescing.LAZY_S", 3600)
     with Running() as server, RawClient(server.port) as client:
         client.call("echo", message(put(b"first")))
         client.h2.ping(bytes(8))
@@ -248,7 +248,7 @@ def test_a_client_that_answers_no_ping_is_given_up() -> None:
 
 def test_a_ping_does_not_wait_for_the_next_tick(monkeypatch: pytest.MonkeyPatch) -> None:
     """GEN-19: else an interval of one second would become two."""
-    for module in ("listener", "wire"):
+    for module in ("listener", "protocols"):
         monkeypatch.setattr(f"kvstore.server.front.{module}.TICK_S", 3600.0)
     with Running(limits=Limits(keepalive_s=0.5)) as server, RawClient(server.port) as client:
         client.call("echo", message(put()))
@@ -256,8 +256,8 @@ def test_a_ping_does_not_wait_for_the_next_tick(monkeypatch: pytest.MonkeyPatch)
         client.flush()
         while not any(isinstance(e, h2.events.PingAckReceived) for e in client.events):
             assert client.read()
-        (wire,) = server.listener.wires
-        server.on_loop(lambda: wire.tick(server.loop.time()))
+        (protocol,) = server.listener.protocols
+        server.on_loop(lambda: protocol.tick(server.loop.time()))
         while not any(isinstance(e, h2.events.PingReceived) for e in client.events):
             assert client.read()
 

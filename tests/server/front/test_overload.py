@@ -14,13 +14,13 @@ from h2.events import ConnectionTerminated, DataReceived, PingAckReceived, Respo
 from h2.settings import SettingCodes
 
 from kvstore.server.front.calls import Call, Deadlines
+from kvstore.server.front.coalescing import WriteCoalescer
 from kvstore.server.front.http1 import IGNORED_BYTES, UNREAD_BYTES
+from kvstore.server.front.protocols import Http2Protocol
 from kvstore.server.front.router import SendMessages
-from kvstore.server.front.turn import Turn
-from kvstore.server.front.wire import Http2Wire
 from kvstore.server.http2.sending import CONNECTION_WINDOW
 from kvstore.server.mvcc import fields
-from kvstore.server.mvcc.fields import Fields
+from kvstore.server.mvcc.fields import FieldCache
 from tests.harness.http_client import ask
 from tests.server.front.service import SERVICE, WAIT_S, Put, RawClient, Running, frame, put
 from tests.server.scheduling.processor import always_late
@@ -93,8 +93,8 @@ def test_requests_in_advance_wait_in_the_socket(server: Running) -> None:
 class Wire:
     """A connection that has always more to do."""
 
-    def __init__(self, turn: Turn, *, fails: bool = False) -> None:
-        self.turn = turn
+    def __init__(self, coalescer: WriteCoalescer, *, fails: bool = False) -> None:
+        self.coalescer = coalescer
         self.fails = fails
         self.went_on = self.flushed = self.aborted = 0
 
@@ -105,7 +105,7 @@ class Wire:
 
     def go_on(self) -> None:
         self.went_on += 1
-        self.turn.put_off(self, busy=True)
+        self.coalescer.defer(self, busy=True)
 
     def abort(self) -> None:
         self.aborted += 1
@@ -113,27 +113,27 @@ class Wire:
 
 def test_connections_that_have_much_to_say_take_turns() -> None:
     async def scenario() -> None:
-        turn = Turn(asyncio.get_running_loop(), always_late())
-        wires = [Wire(turn) for _ in range(5)]
-        for wire in wires:
-            turn.put_off(wire, busy=True)
+        coalescer = WriteCoalescer(asyncio.get_running_loop(), always_late())
+        wires = [Wire(coalescer) for _ in range(5)]
+        for protocol in wires:
+            coalescer.defer(protocol, busy=True)
         await asyncio.sleep(0)
         for expected in range(1, 11):
             await asyncio.sleep(0)
-            assert sum(wire.went_on for wire in wires) == expected
-        assert {wire.went_on for wire in wires} == {2}
+            assert sum(protocol.went_on for protocol in wires) == expected
+        assert {protocol.went_on for protocol in wires} == {2}
 
     asyncio.run(scenario())
 
 
 def test_a_connection_that_asks_for_little_passes_those_that_never_end() -> None:
     async def scenario() -> None:
-        turn = Turn(asyncio.get_running_loop(), always_late())
+        coalescer = WriteCoalescer(asyncio.get_running_loop(), always_late())
         for _ in range(100):
-            turn.put_off(Wire(turn), busy=True)
+            coalescer.defer(Wire(coalescer), busy=True)
         await asyncio.sleep(0)
-        modest = Wire(turn)
-        turn.put_off(modest, busy=False)
+        modest = Wire(coalescer)
+        coalescer.defer(modest, busy=False)
         for _ in range(3):
             await asyncio.sleep(0)
         assert modest.went_on == 1
@@ -216,7 +216,7 @@ def test_small_calls_do_not_wait_for_a_long_answer(monkeypatch: pytest.MonkeyPat
 
 def test_a_client_that_reads_nothing_cannot_ask_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvstore.server.front.connection.WAITING_BYTES", 100_000)
-    monkeypatch.setattr("kvstore.server.front.wire.WAITING_REQUESTS", 20)
+    monkeypatch.setattr("kvstore.server.front.protocols.WAITING_REQUESTS", 20)
     with Running() as server, RawClient(server.port) as client:
         with contextlib.suppress(OSError):
             send_unread(client, 80)
@@ -228,11 +228,11 @@ def test_a_client_that_reads_nothing_cannot_ask_for_ever(monkeypatch: pytest.Mon
 
 def test_answers_leave_though_another_connection_fails(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
-        turn = Turn(asyncio.get_running_loop())
-        broken, fine = Wire(turn, fails=True), Wire(turn)
-        turn.touch(broken)
-        turn.touch(fine)
-        turn.flush()
+        coalescer = WriteCoalescer(asyncio.get_running_loop())
+        broken, fine = Wire(coalescer, fails=True), Wire(coalescer)
+        coalescer.flush_soon(broken)
+        coalescer.flush_soon(fine)
+        coalescer.flush()
         assert (broken.aborted, fine.flushed, fine.aborted) == (1, 1, 0)
 
     asyncio.run(scenario())
@@ -274,7 +274,7 @@ def test_deadlines_of_calls_that_have_ended_cost_little() -> None:
             deadlines.add(call)
         for call in calls[::2]:
             call.over = True
-        deadlines._look()
+        deadlines._start_timers()
         assert [call.tick > 0 for call in calls[:4]] == [False, True, False, True]
         for call in calls:
             deadlines.discard(call)
@@ -287,7 +287,7 @@ def test_deadlines_of_calls_that_have_ended_cost_little() -> None:
 def test_the_oldest_answers_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fields, "KEPT_BYTES", 100_000)
     monkeypatch.setattr(fields, "SPARE_BYTES", 10_000)
-    kept = Fields()
+    kept = FieldCache()
     for number in range(10_000):
         kept.keep([b"%d" % number], [b"field"])
         assert kept.bytes <= 100_000
@@ -299,7 +299,7 @@ def test_the_oldest_answers_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_values_written_long_ago_leave_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fields, "WRITTEN_BYTES", 100_000)
-    written = fields.Written()
+    written = fields.WriteCache()
     for number in range(10_000):
         written.add(b"%d" % number, b"value %d" % number)
         assert written.get_many([b"%d" % number]) == [b"value %d" % number]
@@ -328,14 +328,14 @@ def test_unread_answers_hold_up_reads_before_other_calls(monkeypatch: pytest.Mon
     monkeypatch.setattr("kvstore.server.front.connection.READS_WAIT_BYTES", 100_000)
     with Running() as server, RawClient(server.port) as client:
         streams = send_unread(client, 60)
-        (wire,) = server.listener.wires
-        assert isinstance(wire, Http2Wire)
+        (protocol,) = server.listener.protocols
+        assert isinstance(protocol, Http2Protocol)
         assert client.call("fail", frame(put(b"answered", b"5"))).message == "answered"
-        assert wire.connection.backed_up
+        assert protocol.connection.backed_up
         for stream in streams:
             client.reset(stream)
         assert client.call("fail", frame(put(b"answered", b"5"))).message == "answered"
-        assert not wire.connection.backed_up
+        assert not protocol.connection.backed_up
 
 
 def test_a_response_that_many_streams_share_counts_once() -> None:

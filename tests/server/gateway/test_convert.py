@@ -13,15 +13,15 @@ from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.pb.rpc_pb2 import RangeResponse, TxnRequest
 from kvstore.server.front.exchange import Exchange
 from kvstore.server.gateway.convert import (
+    INLINE_BYTES,
+    INLINE_VALUES,
     MAX_VALUES,
-    QUICK_BYTES,
-    QUICK_VALUES,
     THREAD_BYTES,
     request_message,
     response_json,
 )
 from kvstore.server.gateway.routes import ROUTES
-from kvstore.server.gateway.streams import TURN_BYTES, Requests
+from kvstore.server.gateway.streams import STEP_BYTES, Requests
 from tests.server.front.service import turns_during
 from tests.server.scheduling.processor import always_late
 
@@ -44,8 +44,8 @@ def test_others_have_their_turns_while_a_long_response_is_written() -> None:
     assert turns > 10
 
 
-@pytest.mark.parametrize("values", [1, QUICK_VALUES + 1])
-@pytest.mark.parametrize("size", [3, 2 * QUICK_BYTES])
+@pytest.mark.parametrize("values", [1, INLINE_VALUES + 1])
+@pytest.mark.parametrize("size", [3, 2 * INLINE_BYTES])
 def test_the_way_makes_no_difference(values: int, size: int) -> None:
     """Neither to what is read nor to what is refused."""
     body = b'{"x":[' + b"0," * values + b'0],"value":"' + b"A" * 4 * size + b'"%s}'
@@ -69,7 +69,7 @@ def test_a_request_with_too_many_values_is_not_parsed(value: bytes) -> None:
 
 def test_others_have_their_turns_while_the_body_of_a_stream_is_looked_at() -> None:
     """Also when all of it is there already."""
-    pieces = [b" " * TURN_BYTES] * 50 + [b" " * 10**6, b""]
+    pieces = [b" " * STEP_BYTES] * 50 + [b" " * 10**6, b""]
 
     class Body:
         async def read(self) -> bytes:

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from kvstore.api.errors import Code
-from kvstore.server.gateway.app import CALLS_OF_A_CONNECTION, JSON_PER_BYTE
+from kvstore.server.gateway.app import CALLS_PER_CONNECTION, JSON_PER_BYTE
 from kvstore.server.gateway.convert import THREAD_BYTES
-from kvstore.server.http2.unfinished import BACKLOG_BYTES
+from kvstore.server.http2.upload_memory import BACKLOG_BYTES
 from tests.server.front.service import RawClient
 from tests.server.gateway.server import MAX_RECV_BYTES, WAIT_S, Running, raw
 
@@ -268,11 +268,11 @@ def test_a_unary_call_that_waits_ends_with_its_client(server: Running) -> None:
 def test_calls_of_one_connection_are_served_some_at_a_time_but_locks_at_once() -> None:
     """A lock may wait for a later call of the same client."""
     with Running() as server, RawClient(server.port) as client:
-        for path in [*["/v3/kv/compaction"] * (CALLS_OF_A_CONNECTION + 1), "/v3/lock/lock"]:
+        for path in [*["/v3/kv/compaction"] * (CALLS_PER_CONNECTION + 1), "/v3/lock/lock"]:
             client.data(client.open(path, content_type="application/json"), b"{}", end=True)
-        for _ in range(CALLS_OF_A_CONNECTION + 1):
+        for _ in range(CALLS_PER_CONNECTION + 1):
             server.await_seen("started")
-        assert server.router.methods["/etcdserverpb.KV/Compact"].started == CALLS_OF_A_CONNECTION
+        assert server.router.methods["/etcdserverpb.KV/Compact"].started == CALLS_PER_CONNECTION
         assert ask(server, "/v3/kv/put", {})[0] == 200
         client.reset(1)
         assert {server.service.seen.get(timeout=WAIT_S) for _ in "12"} == {"cancelled", "started"}
@@ -289,6 +289,6 @@ def test_a_long_request_waits_for_the_backlog(
         calls_at_looks.append(len(server.service.calls))
         return BACKLOG_BYTES
 
-    monkeypatch.setattr(server.router.unfinished, "backlog", backlog)
+    monkeypatch.setattr(server.router.upload_memory, "backlog", backlog)
     assert ask(server, "/v3/kv/put", {"key": "aw==", "value": b64(bytes(5000))})[0] == 200
     assert calls_at_looks == [calls] * 3

@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from kvstore.server.http2 import unfinished
+from kvstore.server.http2 import upload_memory
 from kvstore.testing.launch.processes import wait_until
 from tests.server.front.service import RawClient
 from tests.server.gateway.server import WAIT_S, Running
@@ -20,15 +20,15 @@ MOST = 12 * len(BODY)
 
 @pytest.fixture
 def server(monkeypatch):
-    monkeypatch.setattr(unfinished, "STEP_BYTES", 4 * len(BODY))
-    monkeypatch.setattr(unfinished, "LANE_BYTES", 2 * len(BODY))
-    monkeypatch.setattr(unfinished, "CROWDED_BYTES", 2 * len(BODY))
-    monkeypatch.setattr(unfinished, "STALL_LOOKS", 2)
+    monkeypatch.setattr(upload_memory, "STEP_BYTES", 4 * len(BODY))
+    monkeypatch.setattr(upload_memory, "LANE_BYTES", 2 * len(BODY))
+    monkeypatch.setattr(upload_memory, "CROWDED_BYTES", 2 * len(BODY))
+    monkeypatch.setattr(upload_memory, "STALL_POLLS", 2)
     monkeypatch.setattr("kvstore.server.gateway.app.JSON_PER_BYTE", 100)
     with Running() as server:
-        server.router.unfinished.most = MOST
+        server.router.upload_memory.most = MOST
         yield server
-        wait_until(lambda: not server.router.unfinished.held, WAIT_S, "all memory has returned")
+        wait_until(lambda: not server.router.upload_memory.held, WAIT_S, "all memory has returned")
 
 
 def begin(server, sent):
@@ -43,7 +43,7 @@ def put(server):
 
 
 def test_paused_bodies_have_a_bound_and_hold_up_no_other(server):
-    memory = server.router.unfinished
+    memory = server.router.upload_memory
     with ExitStack() as stack:
         paused = [stack.enter_context(begin(server, BODY[:-1])) for _ in range(20)]
         assert put(server) == 200
@@ -57,7 +57,7 @@ def test_paused_bodies_have_a_bound_and_hold_up_no_other(server):
 
 
 def test_more_bodies_at_once_than_fit_are_slowed_and_not_refused(server, monkeypatch):
-    monkeypatch.setattr(unfinished, "STALL_LOOKS", 10_000)
+    monkeypatch.setattr(upload_memory, "STALL_POLLS", 10_000)
     with ThreadPoolExecutor(40) as pool:
         assert set(pool.map(put, [server] * 80)) == {200}
 

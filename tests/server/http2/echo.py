@@ -42,7 +42,7 @@ class Echo:
                     self.streams.append(body)
                     body.respond(b"\x88")
                 else:
-                    self.connection.answer(number, body)
+                    self.connection.response(number, body)
             if not self.connection.busy:
                 break
         streams = self.connection.streams.values()

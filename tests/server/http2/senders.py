@@ -10,10 +10,10 @@ import h2.events
 
 from kvstore.server.front.connection import GrpcConnection
 from kvstore.server.front.messages import PREFIX_BYTES, framed, read_prefix
-from kvstore.server.http2 import unfinished
+from kvstore.server.http2 import upload_memory
 from kvstore.server.http2.frames import FRAME_BYTES
 from kvstore.server.http2.head import Heads
-from kvstore.server.http2.unfinished import LOOK_S, Unfinished
+from kvstore.server.http2.upload_memory import POLL_S, UploadMemory
 
 FIELDS = [(":method", "POST"), (":scheme", "http"), (":path", "/"), (":authority", "a")]
 SIZE = 300_000
@@ -30,7 +30,7 @@ ENDINGS = ("with the last bytes", "empty frame", "trailers")
 
 def shrink_budgets(monkeypatch):
     for name, size in BUDGETS.items():
-        monkeypatch.setattr(unfinished, name, size)
+        monkeypatch.setattr(upload_memory, name, size)
 
 
 def _unary(head):
@@ -53,7 +53,7 @@ class Sender:
     """The offsets in the body at which its window has ended at some time."""
 
     def due(self, now):
-        paced = self.rate * (now - self.began_at + LOOK_S)
+        paced = self.rate * (now - self.began_at + POLL_S)
         return int(min(len(self.body), self.pause_at, paced)) - self.sent
 
 
@@ -64,7 +64,7 @@ class Port:
         self.now = 0.0
         self.links = []
         self._timers = []
-        self.memory = Unfinished(MOST, lambda _, call: self._timers.append(call))
+        self.memory = UploadMemory(MOST, lambda _, call: self._timers.append(call))
 
     def link(self, rate=math.inf):
         self.links.append(Link(self, rate))
@@ -80,7 +80,7 @@ class Port:
         end = self.now + seconds
         self.carry()
         while self.now < end and not (until and all(sender.outcome for sender in until)):
-            self.now += LOOK_S
+            self.now += POLL_S
             timers, self._timers = self._timers, []
             for timer in timers:
                 timer()
@@ -91,7 +91,7 @@ class Link:
     """A connection of `rate` bytes a second. It sends one frame of each request in turn."""
 
     def __init__(self, port, rate):
-        self.server = GrpcConnection(Heads(_unary), unfinished=port.memory)
+        self.server = GrpcConnection(Heads(_unary), upload_memory=port.memory)
         self.client = h2.connection.H2Connection()
         self.client.initiate_connection()
         self.frozen = False
@@ -148,7 +148,7 @@ class Link:
         sender.sent += size
         last = sender.sent == len(sender.body) and sender.ending == ENDINGS[0]
         self.client.send_data(number, piece, last, padding)
-        self._free_at = max(self._free_at, self._port.now - LOOK_S) + size / self._rate
+        self._free_at = max(self._free_at, self._port.now - POLL_S) + size / self._rate
         del self._unsent[number]
         if not last:
             self._unsent[number] = sender

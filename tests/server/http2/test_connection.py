@@ -17,11 +17,11 @@ from hypothesis import strategies as st
 from kvstore.api.errors import Code, Status
 from kvstore.server.front.connection import GrpcConnection
 from kvstore.server.front.messages import framed
-from kvstore.server.http2 import calm, frames, sending
-from kvstore.server.http2.connection import IGNORED, SHARE_BYTES
+from kvstore.server.http2 import frames, rate_limit, sending
+from kvstore.server.http2.connection import MAX_IGNORED_STREAMS, SHARE_BYTES
 from kvstore.server.http2.frames import DATA, END_STREAM, Error, frame
 from kvstore.server.http2.head import Heads
-from kvstore.server.http2.unfinished import Unfinished
+from kvstore.server.http2.upload_memory import UploadMemory
 from tests.server.http2.echo import PIECEWISE, WHOLE, Echo, fields, greeted, whole
 
 
@@ -191,18 +191,18 @@ def test_a_turn_handles_only_its_share_of_small_frames() -> None:
 
 
 def test_frames_that_bring_no_request_are_counted_and_grow_back() -> None:
-    quiet = calm.Calm(0.0)
-    for _ in range(calm.FRAMES):
+    quiet = rate_limit.ControlFrameLimiter(0.0)
+    for _ in range(rate_limit.FRAMES):
         quiet.spend(100.0)
     with pytest.raises(Exception, match="too many frames"):
         quiet.spend(100.0)
-    for _ in range(int(calm.FRAMES_PER_S) - 2):
+    for _ in range(int(rate_limit.FRAMES_PER_S) - 2):
         quiet.spend(101.0)
 
 
 def test_pings_may_come_as_often_as_the_flag_says() -> None:
     """GEN-21: three strikes, and an answer in between makes up for them."""
-    patient = calm.Calm(5.0)
+    patient = rate_limit.ControlFrameLimiter(5.0)
     for at in (0.0, 5.0, 10.0, 11.0, 12.0):
         patient.pinged(at, active=True)
     patient.answered()
@@ -210,7 +210,7 @@ def test_pings_may_come_as_often_as_the_flag_says() -> None:
         patient.pinged(at, active=True)
     with pytest.raises(Exception, match="too_many_pings"):
         patient.pinged(15.0, active=True)
-    idle = calm.Calm(5.0)
+    idle = rate_limit.ControlFrameLimiter(5.0)
     for at in (0.0, 100.0, 200.0):
         idle.pinged(at, active=False)
     with pytest.raises(Exception, match="too_many_pings"):
@@ -232,9 +232,9 @@ def test_the_client_may_send_no_more_than_the_windows_allow() -> None:
 
 def test_requests_that_never_end_share_a_budget() -> None:
     """The newest is given up, and its client hears that nobody has looked at it."""
-    unfinished = Unfinished(100_000)
+    unfinished = UploadMemory(100_000)
     refused = int(Error.REFUSED_STREAM).to_bytes(4, "big")
-    greedy, modest = (GrpcConnection(Heads(whole), unfinished=unfinished) for _ in range(2))
+    greedy, modest = (GrpcConnection(Heads(whole), upload_memory=unfinished) for _ in range(2))
     for connection in (greedy, modest):
         greeted(connection)
     client = Client()
@@ -272,9 +272,9 @@ def test_a_refusal_is_one_frame() -> None:
 
 def test_what_is_remembered_of_ended_streams_is_bounded() -> None:
     connection = GrpcConnection(Heads(whole))
-    for number in range(1, 4 * IGNORED, 2):
+    for number in range(1, 4 * MAX_IGNORED_STREAMS, 2):
         connection.ignore(number)
-    assert len(connection._ignored) == IGNORED
+    assert len(connection._ignored) == MAX_IGNORED_STREAMS
 
 
 @pytest.mark.parametrize("seed", range(40))
@@ -302,7 +302,7 @@ def test_frames_that_arrive_together_mean_the_same_as_one_by_one(seed):
             assert connection.receive(piece, 0.0, share=1 << 20) == len(piece)
         bodies = {number: body for number, (_, body) in connection.take_requests().items()}
         uploads = {each.number: (each.data, each.credit) for each in connection.uploads(0.0)}
-        return bodies, uploads, connection._unfinished.held, connection._credit, connection.over
+        return bodies, uploads, connection._upload_memory.held, connection._credit, connection.over
 
     assert state([b"".join(sent)]) == state(sent)
 
@@ -310,15 +310,15 @@ def test_frames_that_arrive_together_mean_the_same_as_one_by_one(seed):
 @pytest.mark.parametrize("ending", ["time", "bulk", "failure"])
 def test_the_answer_to_a_ping_waits_behind_small_answers_only(ending):
     connection, timers = GrpcConnection(Heads(whole)), []
-    connection.on_lazy_output = lambda: timers.append(connection.end_wait)
+    connection.on_lazy_output = lambda: timers.append(connection.flush_lazy)
     greeted(connection)
     connection.receive(frame(frames.PING, 0, 0, b"8 bytes."), 0.0)
-    connection.answer(1, b"small")
+    connection.response(1, b"small")
     assert b"8 bytes." not in connection.take()
     if ending == "time":
         timers[0]()
     elif ending == "bulk":
-        connection.answer(3, bytes(sending.BULK_BYTES))
+        connection.response(3, bytes(sending.BULK_BYTES))
     else:
         connection.receive(frame(frames.PING, 0, 0, b"short"), 0.0)
     assert connection.take().count(b"8 bytes.") == 1

@@ -11,7 +11,7 @@ from collections.abc import Callable
 import pytest
 
 from kvstore.server.front.connection import GrpcConnection
-from kvstore.server.http2 import calm, frames
+from kvstore.server.http2 import frames, rate_limit
 from kvstore.server.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, Error, frame
 from kvstore.server.http2.head import Heads
 from kvstore.server.http2.hpack import literal
@@ -37,7 +37,7 @@ FLOODS = {
 
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Echo:
-    monkeypatch.setattr(calm, "FRAMES", BUDGET)
+    monkeypatch.setattr(rate_limit, "FRAMES", BUDGET)
     echo = Echo(GrpcConnection(Heads(whole), ping_s=5.0))
     greeted(echo.connection)
     return echo
@@ -113,8 +113,8 @@ def test_every_request_may_have_continued_headers(server: Echo) -> None:
 def test_a_flood_ends_the_connection_however_much_it_has_worked(
     server: Echo, monkeypatch: pytest.MonkeyPatch, flood: str, calls: int
 ) -> None:
-    monkeypatch.setattr(calm, "MAX_FRAMES", 2 * BUDGET)
-    server.connection.calm.ping_s = 0.0  # as over TLS
+    monkeypatch.setattr(rate_limit, "MAX_FRAMES", 2 * BUDGET)
+    server.connection.limiter.ping_s = 0.0  # as over TLS
     for number in range(1, 2 * calls, 2):
         send(server, call(number))
     answers = [send(server, FLOODS[flood]) for _ in range(2 * BUDGET + 1)]

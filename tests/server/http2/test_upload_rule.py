@@ -1,4 +1,4 @@
-"""The rule of `kvstore.server.http2.unfinished` holds for random mixes of senders."""
+"""The rule of `kvstore.server.http2.upload_memory` holds for random mixes of senders."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from kvstore.server.front.messages import PREFIX_BYTES
 from kvstore.server.http2.sending import NARROW_WINDOW, STREAM_WINDOW
-from kvstore.server.http2.unfinished import LOOK_S, STALL_LOOKS
+from kvstore.server.http2.upload_memory import POLL_S, STALL_POLLS
 from tests.server.http2.senders import BUDGETS, ENDINGS, SIZE, Port, outcomes, shrink_budgets
 
 LINKS = 3
-STALL_S = STALL_LOOKS * LOOK_S
+STALL_S = STALL_POLLS * POLL_S
 
 sizes = st.sampled_from([2_000, 70_000, 130_000, SIZE])
 slow = st.fixed_dictionaries({"rate": st.sampled_from([500, 20_000, 150_000])})
@@ -78,7 +78,7 @@ def test_every_upload_that_goes_on_arrives_and_all_memory_returns(mix):
     assert outcomes(senders) <= {"served", "REFUSED_STREAM"}
     assert (port.memory.held, port.memory.crowded) == (0, False)
     [after] = port.links[0].upload()
-    port.run(LOOK_S)
+    port.run(POLL_S)
     assert after.outcome == "served"
 
 
@@ -116,5 +116,5 @@ def test_an_upload_can_end_although_windows_shrink_after_its_last_byte(size, end
     link.server.adjust_first_window()
     link.client.receive_data(link.server.take())
     port.memory.backlog = lambda: 0
-    port.run(LOOK_S)
+    port.run(POLL_S)
     assert sender.outcome == "served"

@@ -61,7 +61,7 @@ def test_what_is_on_its_way_stands_against_a_renewal_until_it_is_settled() -> No
     assert not lessor.is_checkpointed(1)
     lessor.checkpoints_due(300.0)
     assert lessor.is_checkpointed(1)
-    mark = lessor.checkpoint_mark(1)
+    mark = lessor.last_checkpoint(1)
     lessor.checkpoint(1, 700, 300.0)
     lessor.checkpoint(1, 0, 301.0)
     lessor.settle_checkpoints(1, mark)
@@ -73,7 +73,7 @@ def test_taking_back_an_older_checkpoint_does_not_settle_a_newer_one() -> None:
     lessor = leader()
     lessor.grant(1, 1000, 0.0)
     lessor.checkpoints_due(300.0)
-    mark = lessor.checkpoint_mark(1)
+    mark = lessor.last_checkpoint(1)
     lessor.checkpoint(1, 700, 300.0)
     assert lessor.checkpoints_due(600.0) == [(1, 400)]
     lessor.checkpoint(1, 0, 600.0)
@@ -124,4 +124,4 @@ def test_an_unknown_lease_is_not_checkpointed(lease_id: int) -> None:
     lessor = leader()
     lessor.settle_checkpoints(lease_id, 3)
     assert not lessor.is_checkpointed(lease_id)
-    assert lessor.checkpoint_mark(lease_id) == 0
+    assert lessor.last_checkpoint(lease_id) == 0

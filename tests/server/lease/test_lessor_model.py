@@ -204,7 +204,7 @@ class Model:
 
     def take_mark(self):
         lease_id, lease = self.draw()
-        mark = self.lessor.checkpoint_mark(lease_id)
+        mark = self.lessor.last_checkpoint(lease_id)
         self.marks.append((lease_id, mark, lease and lease.checkpoint_in_flight))
 
     def settle(self):

@@ -21,7 +21,7 @@ from kvstore.server.main import conversion
 from kvstore.server.main.backups import Backups, FileImage, PipedImage
 from kvstore.server.main.loans import Failure, Loans
 from kvstore.server.mvcc.keyvalue import encode_key_value, mod_revision_field, revision_key
-from kvstore.server.rpc.snapshot import Image
+from kvstore.server.rpc.snapshot import Backup
 from kvstore.server.storage.backend.contract import META, REVISIONS
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 
@@ -64,7 +64,7 @@ def run(work: Coroutine[Any, Any, None]) -> None:
     asyncio.run(asyncio.wait_for(work, 120))
 
 
-async def content(image: Image) -> bytes:
+async def content(image: Backup) -> bytes:
     data = b""
     while len(data) < image.size:
         data += await image.read(min(1 << 18, image.size - len(data)))

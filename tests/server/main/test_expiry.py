@@ -10,7 +10,7 @@ import pytest
 
 from kvstore.server.config.config import Config
 from kvstore.server.main.expiry import certificate_files, seconds_left, warn_of_expiry
-from kvstore.tls.certificates import BOTH, EXPIRES_SOON, YEAR, Authority, own_certificate
+from kvstore.tls.certificates import EXPIRES_SOON, PEER_USAGE, YEAR, Authority, own_certificate
 from kvstore.tls.settings import TlsSettings
 from tests.harness.cluster import Cluster
 from tests.harness.prometheus import scrape
@@ -22,7 +22,7 @@ def issue(path: Path, ends_in: timedelta) -> Path:
     """Write a certificate of one year that began long enough ago."""
     begun = datetime.now(UTC) + ends_in - YEAR
     authority = Authority.create("test", begun)
-    pair = authority.issue("server", ["127.0.0.1"], BOTH, begun, years=1)
+    pair = authority.issue("server", ["127.0.0.1"], PEER_USAGE, begun, years=1)
     pair.write(path, path.with_suffix(".key"))
     return path
 
@@ -60,7 +60,7 @@ def test_all_certificates_of_a_member_are_watched(tmp_path: Path) -> None:
     peer = TlsSettings(peer=True, auto=True)
     client = TlsSettings(cert_file="c", key_file="k", client_cert_file="o", trusted_ca_file="a")
     config = Config(data_dir=str(tmp_path), client_tls=client, peer_tls=peer)
-    made, _ = own_certificate(tmp_path.joinpath(*peer.auto_place), ["localhost"], 1)
+    made, _ = own_certificate(tmp_path.joinpath(*peer.auto_directory), ["localhost"], 1)
     assert certificate_files(config) == {
         "cert-file": Path("c"),
         "client-cert-file": Path("o"),

@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from kvstore.server.mvcc.counts import BOUNDS_BYTES, COUNTS_KEPT, Counts
-from kvstore.server.mvcc.fields import ENTRY_BYTES, LONG_RANGE, Fields, Written
+from kvstore.server.mvcc.counts import BOUNDS_BYTES, COUNTS_KEPT, CountCache
+from kvstore.server.mvcc.fields import ENTRY_BYTES, LONG_RANGE, FieldCache, WriteCache
 from kvstore.server.mvcc.index import KeyIndex
 from kvstore.server.mvcc.store import Store
 from kvstore.server.storage.backend.memory import MemoryBackend
@@ -19,7 +19,7 @@ KEYS = [b"%02d" % number for number in range(12)]
 def test_the_oldest_fields_make_room_once_the_limit_is_passed(monkeypatch):
     limit, spare = 6 * (ENTRY_BYTES + 4), ENTRY_BYTES + 4
     lower_limits(monkeypatch, KEPT_BYTES=limit, SPARE_BYTES=spare)
-    random, fields, expected = Random(0), Fields(), {}
+    random, fields, expected = Random(0), FieldCache(), {}
 
     def size():
         return sum(len(key) + len(field) + ENTRY_BYTES for key, field in expected.items())
@@ -38,7 +38,7 @@ def test_the_oldest_fields_make_room_once_the_limit_is_passed(monkeypatch):
 
 def test_only_so_many_long_ranges_are_remembered_as_read(monkeypatch):
     lower_limits(monkeypatch, LONG_RANGE=2, RANGES_NOTED=3)
-    fields, ranges = Fields(), [[key, b"last"] for key in KEYS[:4]]
+    fields, ranges = FieldCache(), [[key, b"last"] for key in KEYS[:4]]
     assert not fields.is_first([b"short"])
     assert [fields.is_first(keys) for keys in ranges[:3] * 2] == [True] * 3 + [False] * 3
     assert fields.is_first(ranges[3])
@@ -48,7 +48,7 @@ def test_only_so_many_long_ranges_are_remembered_as_read(monkeypatch):
 def test_written_values_stay_for_two_generations_unless_they_are_long(monkeypatch):
     limit = 3 * (ENTRY_BYTES + 2)
     lower_limits(monkeypatch, WRITTEN_BYTES=limit, WRITTEN_VALUE_BYTES=3)
-    random, written, entries, generation, used = Random(0), Written(), {}, 0, 0
+    random, written, entries, generation, used = Random(0), WriteCache(), {}, 0, 0
     for _ in range(600):
         keys = random.sample(KEYS, random.randint(1, 2))
         pairs = [(key, random.randbytes(random.randint(1, 4))) for key in keys]
@@ -131,7 +131,7 @@ def test_each_attempt_at_a_large_range_caches_one_more_slice(monkeypatch, meter,
 
 
 def test_the_nearest_earlier_count_of_the_same_list_is_found():
-    counts, lists = Counts(), list(product((b"y", b"z", None), (5, 6)))
+    counts, lists = CountCache(), list(product((b"y", b"z", None), (5, 6)))
     for number, (end, revision) in enumerate(lists):
         counts.keep(b"d", end, revision, number)
         counts.keep(b"b", end, revision, 10 + number)
@@ -141,12 +141,12 @@ def test_the_nearest_earlier_count_of_the_same_list_is_found():
 
 
 def test_kept_counts_are_limited_in_number_and_in_size():
-    counts = Counts()
+    counts = CountCache()
     for revision in range(COUNTS_KEPT + 1):
         counts.keep(b"a", None, revision, 7)
     assert [counts.before(b"a", None, revision) for revision in (0, 1)] == [None, (b"a", 7)]
     for end, excess in product((None, b"end"), (0, 1)):
-        counts, start = Counts(), bytes(BOUNDS_BYTES - len(end or b"") + excess)
+        counts, start = CountCache(), bytes(BOUNDS_BYTES - len(end or b"") + excess)
         counts.keep(start, end, 1, 7)
         assert counts.before(start, end, 1) == (None if excess else (start, 7))
 

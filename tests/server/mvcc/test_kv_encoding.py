@@ -55,7 +55,7 @@ def test_revision_keys_sort_as_revisions_do() -> None:
     encoded = [
         keyvalue.revision_key(main, sub) + mark
         for main, sub in revisions
-        for mark in (b"", keyvalue.TOMBSTONE_MARK)
+        for mark in (b"", keyvalue.TOMBSTONE_SUFFIX)
     ]
     assert encoded == sorted(encoded)
     assert [keyvalue.decode_revision_key(key) for key in encoded[1::2]] == revisions

@@ -7,7 +7,7 @@ import pytest
 from kvstore.api import errors
 from kvstore.api.errors import EtcdError
 from kvstore.pb.rpc_pb2 import RangeRequest, RangeResponse
-from kvstore.server.mvcc.fields import LONG_RANGE, Written
+from kvstore.server.mvcc.fields import LONG_RANGE, WriteCache
 from kvstore.server.mvcc.keyvalue import revision_key
 from kvstore.server.mvcc.store import FIRST_REVISION
 from kvstore.server.storage.backend.contract import REVISIONS
@@ -345,7 +345,7 @@ def test_value_that_is_missing_is_damage_and_no_empty_answer(
     member.put(b"a", b"1")
     member.put(b"b", b"2")
     member.backend.delete(REVISIONS, revision_key(2, 0))
-    member.store.written = Written()  # as after enough other writes
+    member.store.written = WriteCache()  # as after enough other writes
     with pytest.raises(CorruptBackend, match="the value is missing") as damage:
         member.ask(request_)
     assert (damage.value.table, damage.value.key) == (REVISIONS, revision_key(2, 0))
@@ -359,7 +359,7 @@ def test_a_long_range_is_the_same_however_often_it_is_read(member: KvMember, wri
 
     def same() -> bool:
         if not written:
-            member.store.written = Written()
+            member.store.written = WriteCache()
         descending = member.range(b"0", b"1", sort_order=DESCEND).kvs
         return list(member.range(b"0", b"1").kvs) == list(reversed(descending))
 

@@ -7,7 +7,7 @@ from kvstore.api import errors
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.pb.rpc_pb2 import RangeRequest, RangeResponse
 from kvstore.server.mvcc.hash import crc32c, hash_kv_steps
-from kvstore.server.mvcc.range import Range, Room, range_parts, range_steps
+from kvstore.server.mvcc.range import Range, ResponseBudget, range_parts, range_steps
 from kvstore.server.storage.backend.contract import REVISIONS
 from tests.server.apply.model import outcome_of
 from tests.server.mvcc.contents import run
@@ -89,10 +89,10 @@ def test_a_range_is_refused_exactly_if_its_answer_leaves_no_room(workload):
         request.revision = workload.readable_revision()
         expected = naive_range(workload.model, request)
         size, spare = sum(map(len, expected.key_values)), workload.random.randint(-1, 2)
-        room = Room(max(size + spare, 0))
-        found = outcome_of(run, range_steps(workload.store, request, room=room))
-        assert found == (errors.ANSWER_TOO_LARGE.message if size and spare <= 0 else expected)
-        assert room.left == max(spare, 0)
+        budget = ResponseBudget(max(size + spare, 0))
+        found = outcome_of(run, range_steps(workload.store, request, budget=budget))
+        assert found == (errors.RESPONSE_TOO_LARGE.message if size and spare <= 0 else expected)
+        assert budget.left == max(spare, 0)
 
 
 def test_a_stream_is_the_range_unless_a_compaction_overtakes_it(workload):

@@ -12,7 +12,7 @@ from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.pb.rpc_pb2 import RangeRequest, RangeResponse
 from kvstore.server.apply.checks import check_range_stream
 from kvstore.server.mvcc import index as index_module
-from kvstore.server.mvcc.counts import Counts
+from kvstore.server.mvcc.counts import CountCache
 from kvstore.server.mvcc.range import PART_BYTES, Part, range_parts
 from tests.harness.kv_member import ALL, KvMember, memory_member
 from tests.server.mvcc.limits import SHORT_SLICE
@@ -149,7 +149,7 @@ def test_a_compaction_ends_the_count_of_what_the_limit_cut_off(
         parts = range_parts(member.store, request)
         assert next(parts) == Part([])
         assert [part.count for part in parts][-1] == KEYS
-        member.store.counts = Counts()
+        member.store.counts = CountCache()
     parts = range_parts(member.store, everything(revision=at, limit=1))
     next(parts)
     member.compact(member.revision)

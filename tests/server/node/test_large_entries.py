@@ -10,7 +10,7 @@ from kvstore.api.errors import OUTCOME_UNKNOWN, REQUEST_TOO_MANY_REQUESTS, EtcdE
 from kvstore.pb import rpc_pb2 as pb
 from kvstore.server.apply.kv import range_body, read_only_txn_body
 from kvstore.server.front.messages import unframed
-from kvstore.server.lease import wire
+from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import RENEW_EXPIRED
 from kvstore.server.mvcc.creation import created, first_created_steps, modified
 from kvstore.server.mvcc.steps import drain
@@ -227,10 +227,10 @@ def test_a_new_leader_renews_while_it_applies_what_its_predecessor_has_left():
         scenario.single.propose(Kind.LEASE_GRANT, request.SerializeToString())
     scenario.half_written("delete")
     for kind, body in (
-        (Kind.LEASE_EXPIRE, wire.encode_expiry(expired, lessor.grant_of(expired))),
+        (Kind.LEASE_EXPIRE, encoding.encode_expiry(expired, lessor.grant_of(expired))),
         (
             Kind.LEASE_CHECKPOINT,
-            wire.encode_checkpoints([(shortened, lessor.grant_of(shortened), 1)]),
+            encoding.encode_checkpoints([(shortened, lessor.grant_of(shortened), 1)]),
         ),
         (Kind.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=revoked).SerializeToString()),
     ):

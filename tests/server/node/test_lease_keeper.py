@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from kvstore.api.errors import NO_LEADER, TIMEOUT
-from kvstore.server.lease import wire
+from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import EXPIRED_LIMIT, RENEW_EXPIRED, RENEW_UNKNOWN
 from kvstore.server.node import lease_keeper
 from kvstore.server.node.as_user import SERVER
@@ -52,7 +52,7 @@ class Keeping(Replica):
     def checkpoints(self):
         """Return {lease: remaining seconds} for each entry of checkpoints in the log."""
         return [
-            {lease: rest for lease, _, rest in wire.decode_checkpoints(data[HEADER_SIZE:])}
+            {lease: rest for lease, _, rest in encoding.decode_checkpoints(data[HEADER_SIZE:])}
             for _, _, data in self.raft.log.slice(2, self.raft.last_index + 1, sys.maxsize)
             if data and data[0] == Kind.LEASE_CHECKPOINT
         ]
@@ -170,8 +170,8 @@ UNRELATED = [put(), compact(1), (Kind.AS_USER, b""), (Kind.LEASE_REVOKE, b"\xff"
 UNRELATED += [(Kind.LEASE_GRANT, b"\xff"), (Kind.LEASE_EXPIRE, b"\xff")]
 OF_CLIENTS = [revoke(1), grant(1), sent_by(SERVER, revoke(1)), sent_by(SERVER, grant(1))]
 OF_LEADERS = [
-    (Kind.LEASE_EXPIRE, wire.encode_expiry(1, 4)),
-    (Kind.LEASE_CHECKPOINT, wire.encode_checkpoints([(7, 2, 2), (1, 4, 2)])),
+    (Kind.LEASE_EXPIRE, encoding.encode_expiry(1, 4)),
+    (Kind.LEASE_CHECKPOINT, encoding.encode_checkpoints([(7, 2, 2), (1, 4, 2)])),
 ]
 
 
@@ -205,7 +205,7 @@ def test_a_conf_change_is_not_mistaken_for_a_request():
 def test_a_new_leader_renews_the_leases_that_no_earlier_entry_ends_or_shortens(change):
     leader = Keeping()
     leader.replay(grant(3, TTL))
-    checkpoint = wire.encode_checkpoints([(3, leader.lessor.grant_of(3), 5)])
+    checkpoint = encoding.encode_checkpoints([(3, leader.lessor.grant_of(3), 5)])
     leader.replay((Kind.LEASE_CHECKPOINT, checkpoint))
     leader.late = True
     leader.replay(change, *UNRELATED)

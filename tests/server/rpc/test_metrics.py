@@ -95,12 +95,12 @@ def test_times_of_calls_that_succeed_fail_and_stream_are_counted_where_asked_for
 def test_a_call_that_takes_longer_than_the_threshold_is_told_with_its_messages() -> None:
     told: list[tuple[str, bytes | None, bytes | None]] = []
     with Running() as server:
-        server.router.on_notable = lambda call, request, response, seconds: told.append(
+        server.router.on_slow_call = lambda call, request, response, seconds: told.append(
             (call.path.rpartition("/")[2], request and request.value, response)
         )
         client = RawClient(server.port)
         client.call("echo", frame(put(b"below the threshold")))
-        server.router.notable_s = -1.0
+        server.router.slow_call_s = -1.0
         client.call("echo", frame(put(b"x")))
         client.call("fail", frame(put(b"gone", key=b"5")))
         client.call("echo", frame(b"\xff"))

@@ -20,8 +20,8 @@ from kvstore.server.http2.head import Heads
 from kvstore.server.mvcc.steps import Steps
 from kvstore.server.rpc import lanes
 from kvstore.server.rpc.reader import (
-    PLACES,
-    PLACES_OF_A_CLIENT,
+    SLOTS,
+    SLOTS_PER_CLIENT,
     Read,
     Reader,
 )
@@ -63,8 +63,8 @@ class Desk:
         before = self.slices
         await asyncio.sleep(0)
         assert self.slices - before <= 3  # one that gets a place, one that has one, and a new one
-        assert self.open.total() <= PLACES
-        assert max(self.open.values(), default=0) <= PLACES_OF_A_CLIENT
+        assert self.open.total() <= SLOTS
+        assert max(self.open.values(), default=0) <= SLOTS_PER_CLIENT
 
 
 @example([(client, 30) for client in "abcd" * 6])
@@ -105,14 +105,14 @@ def test_every_read_ends_and_leaves_nothing(events: list[tuple[str, int] | int |
 def test_endless_reads_leave_places_to_other_clients_and_never_hold_up_short_ones() -> None:
     async def scenario() -> None:
         desk = Desk()
-        for _ in range(2 * PLACES):
+        for _ in range(2 * SLOTS):
             desk.read("greedy", ENDLESS)
         assert await desk.read("greedy", 1) == 1
         assert await desk.read("modest", 10) == 10
-        for client in range(PLACES):
+        for client in range(SLOTS):
             desk.read(str(client), ENDLESS)
         assert await desk.read("modest", 1) == 1
-        assert desk.open.total() == PLACES
+        assert desk.open.total() == SLOTS
 
     asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
 
@@ -120,14 +120,14 @@ def test_endless_reads_leave_places_to_other_clients_and_never_hold_up_short_one
 def test_a_client_with_many_unread_answers_gets_no_further_place() -> None:
     async def scenario() -> None:
         desk = Desk()
-        reads = [desk.read("slow", 50) for _ in range(PLACES)]
+        reads = [desk.read("slow", 50) for _ in range(SLOTS)]
         await desk.read("slow", 1)  # all have had a first slice
         desk.callers["slow"].backed_up = True
         await desk.read("other", 1000)
-        assert sum(read.done() for read in reads) == PLACES_OF_A_CLIENT
+        assert sum(read.done() for read in reads) == SLOTS_PER_CLIENT
         assert not desk.open.total()
         desk.callers["slow"].backed_up = False
-        assert await asyncio.gather(*reads) == [50] * PLACES
+        assert await asyncio.gather(*reads) == [50] * SLOTS
 
     asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
 
@@ -154,7 +154,7 @@ def test_a_cancelled_read_frees_its_room_while_others_wait_ahead_of_it(
                 await desk.turn()
             return call, future
 
-        for _ in range(PLACES_OF_A_CLIENT + 1):
+        for _ in range(SLOTS_PER_CLIENT + 1):
             await start()
         for _ in range(5):
             call, future = await start()

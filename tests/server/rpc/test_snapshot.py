@@ -16,7 +16,7 @@ from kvstore.api.errors import PERMISSION_DENIED, Code, EtcdError, Status
 from kvstore.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from kvstore.server.front.calls import Call
 from kvstore.server.main.backups import FileImage
-from kvstore.server.rpc.snapshot import BLOB_BYTES, MAX_SNAPSHOTS, Admit, Image, SnapshotService
+from kvstore.server.rpc.snapshot import BLOB_BYTES, MAX_SNAPSHOTS, Admit, Backup, SnapshotService
 from tests.harness.direct import DIRECT
 from tests.server.front.service import WAIT_S, RawClient, Running, frame, put
 
@@ -43,7 +43,7 @@ class Images:
         self.error: Status | None = None
 
     @asynccontextmanager
-    async def open(self) -> AsyncIterator[Image]:
+    async def open(self) -> AsyncIterator[Backup]:
         if self.error is not None:
             raise self.error
         with tempfile.TemporaryFile() as file:

@@ -14,7 +14,7 @@ from kvstore.server.scheduling.scheduler import (
     BUDGET_S,
     FLOODED_S,
     MIN_JOBS_S,
-    TURN_S,
+    TIME_SLICE_S,
     WEIGHTS,
     Scheduler,
     Wakeup,
@@ -126,7 +126,7 @@ def test_a_new_job_passes_those_that_never_end_and_cannot_starve_them():
         processor.scheduler.submit(Work.REQUESTS, endless(processor, spent, name))
     processor.iterate()
     assert spent[0] > 0
-    assert spent["old"] == pytest.approx(TURN_S, abs=2 * STEP_S)
+    assert spent["old"] == pytest.approx(TIME_SLICE_S, abs=2 * STEP_S)
 
 
 def test_a_job_that_fails_does_not_stop_the_others():

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from kvstore.server.watch.encoding import MERGED_BYTES
 from kvstore.server.watch.history import LONG_RESPONSE
-from kvstore.server.watch.wire import MERGED_BYTES
 from tests.server.watch.world import PROGRESS_INTERVAL_S, TERM, World, noting_world, revisions
 
 
@@ -127,7 +127,7 @@ def test_periodic_progress_is_not_lost_while_events_wait():
 @pytest.mark.parametrize(("keys", "size"), [(12, 100_000), (3000, 400)])
 def test_a_large_revision_shares_its_response_with_no_other(path, prev_kv, keys, size, monkeypatch):
     """Alone it may be just small enough for the client, however small its first event is."""
-    monkeypatch.setattr("kvstore.server.watch.behind.has_few_keys", lambda *_: path == "few keys")
+    monkeypatch.setattr("kvstore.server.watch.unsynced.has_few_keys", lambda *_: path == "few keys")
     world = noting_world()
     client = world.client()
     large = [(b"k%d" % number, bytes(size)) for number in range(keys)]

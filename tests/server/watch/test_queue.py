@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from itertools import accumulate, product
 
+from kvstore.server.watch.encoding import PREFIX_BYTES
 from kvstore.server.watch.history import CATCH_UP_RESPONSE_BYTES
-from kvstore.server.watch.wire import PREFIX_BYTES
 from tests.server.watch.world import World, revisions
 
 

@@ -6,9 +6,9 @@ import pytest
 
 from kvstore.server.mvcc.store import Store
 from kvstore.server.watch import history as watch_history
-from kvstore.server.watch.behind import CATCH_UP_WATCHERS
 from kvstore.server.watch.history import CATCH_UP_REVISIONS
 from kvstore.server.watch.stream import HISTORY_BYTES, QUEUE_RESPONSES
+from kvstore.server.watch.unsynced import CATCH_UP_WATCHERS
 from tests.server.watch.world import TERM, World, revisions
 
 
@@ -385,7 +385,7 @@ def test_little_history_is_read_ahead_of_a_client(
     few_keys: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Previous values count, though the deletions that bring them are tiny."""
-    monkeypatch.setattr("kvstore.server.watch.behind.has_few_keys", lambda *_: few_keys)
+    monkeypatch.setattr("kvstore.server.watch.unsynced.has_few_keys", lambda *_: few_keys)
     world, keys = World(), [b"k%d" % number for number in range(20)]
     world.txn([(key, bytes(HISTORY_BYTES // 3)) for key in keys])
     deleted = [world.delete(key) for key in keys]

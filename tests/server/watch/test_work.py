@@ -9,7 +9,7 @@ from itertools import product
 import pytest
 
 from kvstore.server.mvcc.steps import SLICE_BYTES, SLICE_KEYS, drain
-from kvstore.server.watch import behind, history, hub, wire
+from kvstore.server.watch import encoding, history, hub, unsynced
 from tests.server.watch.world import NOPUT, TERM, World, noting_world, revisions
 
 
@@ -22,8 +22,8 @@ def sweeps(monkeypatch):
 @pytest.fixture
 def encodings(monkeypatch):
     """A list that grows with each event that is encoded."""
-    calls, encode = [], wire.event
-    monkeypatch.setattr(wire, "event", lambda *event: calls.append(event) or encode(*event))
+    calls, encode = [], encoding.event
+    monkeypatch.setattr(encoding, "event", lambda *event: calls.append(event) or encode(*event))
     return calls
 
 
@@ -126,7 +126,7 @@ def test_the_events_of_a_large_revision_are_freed_in_steps_even_if_nobody_watche
 def test_a_slice_reads_no_further_key_once_it_has_enough_events(monkeypatch):
     keys = [b"a", b"b", b"c", b"d"]
     for enough in range(1, 8):
-        monkeypatch.setattr(behind, "CATCH_UP_EVENTS", enough)
+        monkeypatch.setattr(unsynced, "CATCH_UP_EVENTS", enough)
         world = World()
         for key in keys * 2:
             world.put(key)
@@ -137,7 +137,7 @@ def test_a_slice_reads_no_further_key_once_it_has_enough_events(monkeypatch):
 
 
 def test_watchers_of_single_keys_take_turns(monkeypatch):
-    monkeypatch.setattr(behind, "CATCH_UP_EVENTS", 1)
+    monkeypatch.setattr(unsynced, "CATCH_UP_EVENTS", 1)
     monkeypatch.setattr(history, "CATCH_UP_REVISIONS", 1)
     world, keys = World(), [b"a", b"b", b"c"]
     written, client = [world.put(key) for key in keys * 3], world.client()

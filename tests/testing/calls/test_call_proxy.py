@@ -18,7 +18,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.testing import CLIENTS, Cluster, User, wait_until
 from kvstore.testing.calls.activity import Activity
 from kvstore.testing.recording.recorder import Recorder
-from kvstore.tls.certificates import CALLS
+from kvstore.tls.certificates import CLIENT_USAGE
 
 DEADLINE_S = 30.0
 pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("no_task_errors")]
@@ -166,7 +166,7 @@ def test_a_certificate_keeps_its_user_and_a_stranger_is_refused(tmp_path, progra
             if name is not None:
                 files = (tmp_path / f"{name}.pem", tmp_path / f"{name}.key")
                 authority = cluster._layout.certificates.authority
-                authority.issue(name, (), CALLS, datetime.now(UTC), 1).write(*files)
+                authority.issue(name, (), CLIENT_USAGE, datetime.now(UTC), 1).write(*files)
             tls = Tls(cluster.tls.cacert, *map(str, files))
             with open_channel(cluster.endpoints[0], tls) as channel:
                 request = rpc_pb2.PutRequest(key=key)

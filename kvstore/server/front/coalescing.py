@@ -23,7 +23,7 @@ response, unless its last PING is unanswered. So the wait spares both sides most
 log = logging.getLogger("kvstore.front.turn")
 
 
-class Wire(Protocol):
+class Flushable(Protocol):
     """A connection."""
 
     def flush(self) -> None:
@@ -36,7 +36,7 @@ class Wire(Protocol):
         """End the connection at once."""
 
 
-class Turn:
+class WriteCoalescer:
     """See above.
 
     Attributes:
@@ -46,23 +46,23 @@ class Turn:
     def __init__(self, loop: asyncio.AbstractEventLoop, scheduler: Scheduler | None = None) -> None:
         self.scheduler = scheduler or Scheduler()
         self._loop = loop
-        self._touched: list[Wire] = []
+        self._unflushed: list[Flushable] = []
         self._lazy: dict[Callable[[], None], None] = {}
-        self._gathering = False
-        self._next: deque[Callable[[], object]] = deque()
+        self._coalescing = False
+        self._queued: deque[Callable[[], object]] = deque()
 
     def soon(self, work: Callable[[], object]) -> None:
         """Do something after the present event, and after all input that has arrived with it."""
-        if self._gathering:
-            self._next.append(work)
+        if self._coalescing:
+            self._queued.append(work)
         else:
             self._loop.call_soon(self.run, work)
 
-    def touch(self, wire: Wire) -> None:
+    def flush_soon(self, protocol: Flushable) -> None:
         """Flush a connection soon."""
-        if not self._touched and not self._gathering:
+        if not self._unflushed and not self._coalescing:
             self._loop.call_soon(self.flush)
-        self._touched.append(wire)
+        self._unflushed.append(protocol)
 
     def lazily(self, send: Callable[[], None]) -> None:
         """Call a function within `LAZY_S`."""
@@ -77,37 +77,37 @@ class Turn:
 
     def run(self, work: Callable[[], object]) -> None:
         """Do something that may answer many clients, and send all answers at its end."""
-        if self._gathering:
+        if self._coalescing:
             work()
             return
-        self._gathering, flush_is_due, then = True, bool(self._touched), self._next
+        self._coalescing, flush_is_due, queued = True, bool(self._unflushed), self._queued
         try:
             work()
-            while then and self.scheduler.is_idle():
-                then.popleft()()
+            while queued and self.scheduler.is_idle():
+                queued.popleft()()
         finally:
-            self._gathering = False
-            while then:
-                self._loop.call_soon(self.run, then.popleft())
-            if self._touched and not flush_is_due:
+            self._coalescing = False
+            while queued:
+                self._loop.call_soon(self.run, queued.popleft())
+            if self._unflushed and not flush_is_due:
                 self.flush()
 
     def flush(self) -> None:
         """Send what all connections have gathered."""
-        touched, self._touched = self._touched, []
-        for wire in touched:
-            _guarded(wire, wire.flush)
+        unflushed, self._unflushed = self._unflushed, []
+        for protocol in unflushed:
+            _run_or_abort(protocol, protocol.flush)
 
-    def put_off(self, wire: Wire, *, busy: bool, work: Work = Work.REQUESTS) -> None:
+    def defer(self, protocol: Flushable, *, busy: bool, work: Work = Work.REQUESTS) -> None:
         """Let a connection go on in its turn. `busy`: whether it has just had one."""
-        self.scheduler.submit(work, partial(_guarded, wire, wire.go_on), served=busy)
+        self.scheduler.submit(work, partial(_run_or_abort, protocol, protocol.go_on), served=busy)
 
 
-def _guarded(wire: Wire, step: Callable[[], None]) -> bool:
+def _run_or_abort(protocol: Flushable, step: Callable[[], None]) -> bool:
     """Do a step of a connection, as a job. A failure ends only that connection."""
     try:
         step()
     except Exception:
         log.exception("a connection has failed")
-        wire.abort()
+        protocol.abort()
     return False

@@ -6,7 +6,7 @@ from itertools import product
 
 import pytest
 
-from kvstore.server.lease import wire
+from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.storage.backend.contract import LEASES
 from kvstore.server.storage.backend.memory import MemoryBackend
@@ -20,14 +20,14 @@ def int64s(*numbers):
 
 def test_a_lease_is_stored_under_its_id_as_ttl_remaining_time_and_grant():
     for lease_id, *fields in product(NUMBERS, repeat=4):
-        assert wire.encode_id(lease_id) == int64s(lease_id)
-        assert wire.encode_lease(*fields) == int64s(*fields)
-        assert wire.decode_lease(int64s(lease_id), int64s(*fields)) == (lease_id, *fields)
+        assert encoding.encode_id(lease_id) == int64s(lease_id)
+        assert encoding.encode_lease(*fields) == int64s(*fields)
+        assert encoding.decode_lease(int64s(lease_id), int64s(*fields)) == (lease_id, *fields)
 
 
 def test_a_lease_that_was_stored_without_its_grant_has_grant_zero():
     for lease_id, *fields in product(NUMBERS, repeat=3):
-        assert wire.decode_lease(int64s(lease_id), int64s(*fields)) == (lease_id, *fields, 0)
+        assert encoding.decode_lease(int64s(lease_id), int64s(*fields)) == (lease_id, *fields, 0)
 
 
 def test_a_lease_that_no_entry_granted_is_stored_with_grant_zero():
@@ -40,7 +40,7 @@ def test_a_record_of_any_other_length_is_refused_by_its_key_and_size():
     for key_size, size in set(product((7, 8, 9), range(33))) - {(8, 16), (8, 24)}:
         key = bytes(range(key_size))
         with pytest.raises(ValueError, match=f"leases.*{key.hex()}") as caught:
-            wire.decode_lease(key, bytes(size))
+            encoding.decode_lease(key, bytes(size))
         assert key_size != 8 or f" {size} bytes" in str(caught.value)
 
 
@@ -48,11 +48,11 @@ def test_checkpoints_are_logged_as_triples_of_id_grant_and_remaining_time():
     triples = list(product(NUMBERS, repeat=3))
     for due in ([], triples[:1], triples):
         body = b"".join(int64s(*triple) for triple in due)
-        assert wire.encode_checkpoints(due) == body
-        assert wire.decode_checkpoints(body) == due
+        assert encoding.encode_checkpoints(due) == body
+        assert encoding.decode_checkpoints(body) == due
 
 
 def test_an_expiry_is_logged_as_id_and_grant():
     for pair in product(NUMBERS, repeat=2):
-        assert wire.encode_expiry(*pair) == int64s(*pair)
-        assert wire.decode_expiry(int64s(*pair)) == pair
+        assert encoding.encode_expiry(*pair) == int64s(*pair)
+        assert encoding.decode_expiry(int64s(*pair)) == pair

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.server.mvcc.steps import Slice, Steps
 from kvstore.server.mvcc.store import Store
-from kvstore.server.watch import wire
+from kvstore.server.watch import encoding
 from kvstore.server.watch.history import (
     Cohort,
     Need,
@@ -39,7 +39,7 @@ CATCH_UP_WATCHERS = 500
 """Maximum number of watchers in `_next` that one slice looks at."""
 
 
-class WatchersBehind:
+class UnsyncedWatchers:
     """All watchers of a hub that `fan_out` does not serve."""
 
     def __init__(self, hub: WatchHub, store: Store) -> None:
@@ -72,10 +72,10 @@ class WatchersBehind:
             self._wait_in(self._next, watcher)
         self._hub.on_behind()
 
-    def _wait_in(self, place: dict[Watcher, None], watcher: Watcher) -> None:
+    def _wait_in(self, queue: dict[Watcher, None], watcher: Watcher) -> None:
         watcher.waits_in.pop(watcher, None)
-        watcher.waits_in = place
-        place[watcher] = None
+        watcher.waits_in = queue
+        queue[watcher] = None
 
     def serve(self) -> bool:
         """Read and send one slice of history. Return whether there is more to do."""
@@ -94,7 +94,7 @@ class WatchersBehind:
             self._sweep_steps.close()
             self._sweep_steps = None
 
-    def _settle(self, watcher: Watcher) -> bool:
+    def _reclassify(self, watcher: Watcher) -> bool:
         """Move a watcher on that needs no history or cannot be served now; False for others."""
         store = self._store
         if watcher.next_revision > store.revision:
@@ -113,7 +113,7 @@ class WatchersBehind:
         self.remove(watcher)
         del watcher.stream.watchers[watcher.watch_id]
         watcher.stream.ended.add(watcher.watch_id)
-        flags = wire.CANCELED + wire.compact_revision(self._store.compact_revision)
+        flags = encoding.CANCELED + encoding.compact_revision(self._store.compact_revision)
         watcher.stream.push((self._hub.header(0), flags), watcher.id_field)
 
     def _serve_by_keys(self) -> None:
@@ -126,7 +126,7 @@ class WatchersBehind:
         read: dict[Need, tuple[list[Response], int] | None] = {}
         events = 0
         for watcher in list(islice(self._next, CATCH_UP_WATCHERS)):
-            if self._settle(watcher):
+            if self._reclassify(watcher):
                 continue
             need = need_of(watcher)
             if need not in read:
@@ -143,7 +143,7 @@ class WatchersBehind:
                 self._wait_in(self._sweeping, watcher)
                 continue
             self._feed(watcher, *history)
-            if not self._settle(watcher):
+            if not self._reclassify(watcher):
                 self._wait_in(self._next, watcher)
 
     def _sweep(self) -> Steps[None]:
@@ -152,7 +152,7 @@ class WatchersBehind:
         Stretches move up from the watcher furthest behind, and start over at the end. So no watcher
         waits longer than one sweep, however many others start at the beginning.
         """
-        ready = [watcher for watcher in list(self._sweeping) if not self._settle(watcher)]
+        ready = [watcher for watcher in list(self._sweeping) if not self._reclassify(watcher)]
         if not ready:
             return
         start = min(
@@ -166,7 +166,7 @@ class WatchersBehind:
             for watcher in cohort.members:
                 if watcher in self._sweeping:  # else it was cancelled between two steps
                     self._feed(watcher, cohort.responses, end + 1)
-                    self._settle(watcher)
+                    self._reclassify(watcher)
                 if work.fills(1):
                     yield
 

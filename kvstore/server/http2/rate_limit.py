@@ -31,18 +31,18 @@ IDLE_PING_S: Final = 7200.0
 """Least time between two pings while no stream is open, seconds."""
 
 
-class Calm:
+class ControlFrameLimiter:
     """What one client may still do. Times are seconds of any steady clock."""
 
-    __slots__ = ("_answered", "_frames", "_pinged_at", "_rested_at", "_strikes", "ping_s")
+    __slots__ = ("_answered", "_budget", "_pinged_at", "_refilled_at", "_strikes", "ping_s")
 
     def __init__(self, ping_s: float) -> None:
         """Args:
         ping_s: least time between two pings while a stream is open; 0 allows any number.
         """
         self.ping_s = ping_s
-        self._frames = float(FRAMES)
-        self._rested_at = -1.0
+        self._budget = float(FRAMES)
+        self._refilled_at = -1.0
         self._pinged_at = -IDLE_PING_S
         self._strikes = 0
         self._answered = False
@@ -50,24 +50,24 @@ class Calm:
 
     def spend(self, now: float) -> None:
         """Count a frame that brings no request. Raises ConnectionFailure if it is one too many."""
-        self._frames = min(self._frames, MAX_FRAMES) - 1
-        if self._rested_at < 0:
-            self._rested_at = now
-        if self._frames < 0:
-            self._frames = min(FRAMES, self._frames + (now - self._rested_at) * FRAMES_PER_S)
-            self._rested_at = now
-            if self._frames < 0:
+        self._budget = min(self._budget, MAX_FRAMES) - 1
+        if self._refilled_at < 0:
+            self._refilled_at = now
+        if self._budget < 0:
+            self._budget = min(FRAMES, self._budget + (now - self._refilled_at) * FRAMES_PER_S)
+            self._refilled_at = now
+            if self._budget < 0:
                 raise ConnectionFailure(
                     Error.ENHANCE_YOUR_CALM, "too many frames that bring no request"
                 )
 
     def requested(self, count: int) -> None:
         """Note that `count` requests are being served."""
-        self._frames += count * FRAMES_PER_REQUEST
+        self._budget += count * FRAMES_PER_REQUEST
 
     def answered(self) -> None:
         """Note that something was sent to the client."""
-        self._frames += FRAMES_PER_WRITE
+        self._budget += FRAMES_PER_WRITE
         self._answered = True
 
     def pinged(self, now: float, *, active: bool) -> None:

@@ -10,7 +10,7 @@ The rule, which `tests/server/http2/test_upload_rule.py` checks for random mixes
    narrow first window hides their rate). One that stalls loses its place, but keeps its window.
 3. Of each budget, a connection takes at most half of what the others leave.
 4. Complete uploads wait, and keep their memory, while the application has a backlog.
-5. Nothing is refused below `UNFINISHED_BYTES`. Only stalled uploads and clients that
+5. Nothing is refused below `UPLOAD_BYTES`. Only stalled uploads and clients that
    ignore a `crowded` member's narrow first windows can reach that. The stalled ones go first, and
    may be sent again.
 
@@ -26,8 +26,8 @@ from typing import Final
 from kvstore.server.http2.sending import STREAM_WINDOW
 from kvstore.server.http2.uploads import Account, Queue, Source, Upload
 
-UNFINISHED_BYTES: Final = 256 << 20
-"""Default of `Unfinished.most`."""
+UPLOAD_BYTES: Final = 256 << 20
+"""Default of `UploadMemory.most`."""
 
 STEP_BYTES: Final = 128 << 20
 """Memory of the uploads that are not admitted. Within its first quarter, one step is enough."""
@@ -42,15 +42,15 @@ timeout."""
 CROWDED_BYTES: Final = 32 << 20
 """Bytes in first windows, and in the backlog above its limit, at which first windows shrink."""
 
-QUICK_BYTES_PER_S: Final = 1 << 20
+FAST_BYTES_PER_S: Final = 1 << 20
 """Rate from which an upload takes the quick lane."""
 
-LOOK_S: Final = 0.01
+POLL_S: Final = 0.01
 """Time between two looks at the backlog while uploads wait, seconds."""
 
-STALL_LOOKS: Final = 25
+STALL_POLLS: Final = 25
 STALL_BYTES: Final = 4096
-QUICK_STALL_BYTES: Final = 65_536
+FAST_STALL_BYTES: Final = 65_536
 """A connection stalls in a lane if it uses fewer bytes of its windows during so many looks."""
 
 STALLED_SHARE: Final = 1 / 32
@@ -76,16 +76,16 @@ class _Lane:
         """
         if self.account.total >= LANE_BYTES:
             return None
-        upload = self.queue.take_newest(self._has_room) if self.newest_next else None
-        upload = upload or self.queue.take_next(self._has_room)
+        upload = self.queue.take_newest(self._has_capacity) if self.newest_next else None
+        upload = upload or self.queue.take_next(self._has_capacity)
         self.newest_next ^= upload is not None
         return upload
 
-    def _has_room(self, connection: Source) -> bool:
-        return self.account.has_room(connection, LANE_BYTES)
+    def _has_capacity(self, connection: Source) -> bool:
+        return self.account.has_capacity(connection, LANE_BYTES)
 
 
-class Unfinished:
+class UploadMemory:
     """See above.
 
     Attributes:
@@ -96,7 +96,7 @@ class Unfinished:
 
     def __init__(
         self,
-        most: int = UNFINISHED_BYTES,
+        most: int = UPLOAD_BYTES,
         later: Callable[[float, Callable[[], None]], object] = lambda seconds, call: None,
     ) -> None:
         """Args:
@@ -110,17 +110,17 @@ class Unfinished:
         self._steps = Account()
         self._ungranted = 0
         """Bytes that have come through first windows, and that no grant covers."""
-        self._lanes = self._slow, self._quick = _Lane(STALL_BYTES), _Lane(QUICK_STALL_BYTES)
+        self._lanes = self._slow, self._fast = _Lane(STALL_BYTES), _Lane(FAST_STALL_BYTES)
         self._stalled: OrderedDict[Upload, None] = OrderedDict()
         """Uploads that have lost their place in a lane; first the one that is silent longest."""
         self._complete = Queue()
-        self._takers: dict[Upload, Callable[[], None]] = {}
-        self._passed = 0
+        self._callbacks: dict[Upload, Callable[[], None]] = {}
+        self._handed_over_bytes = 0
         """Bytes handed over since the last look. The backlog may not include them yet."""
-        self._moved: Counter[Source] = Counter()
+        self._progress: Counter[Source] = Counter()
         """Bytes of uploads with a grant, since the last search for stalled ones."""
-        self._looks = 0
-        self._looking = False
+        self._polls = 0
+        self._polling = False
 
     @property
     def held(self) -> int:
@@ -139,23 +139,23 @@ class Unfinished:
         self._count(upload, 1)
         if upload in self._stalled:
             self._stalled.move_to_end(upload)
-        if self._looking and upload.granted:
-            self._moved[upload.connection] += size
+        if self._polling and upload.granted:
+            self._progress[upload.connection] += size
         while self._held.total > self.most:
             self._refuse_one()
 
     def ask(self, upload: Upload) -> None:
         """Give more window to an upload that has used its own, now or in its turn."""
         arrived = len(upload.data)
-        if self._steps.has_room(upload.connection, STEP_BYTES):
-            roomy = self._steps.total + upload.size <= STEP_BYTES // 4
-            step = upload.size if roomy else max(2 * arrived, STREAM_WINDOW)
+        if self._steps.has_capacity(upload.connection, STEP_BYTES):
+            plenty_free = self._steps.total + upload.size <= STEP_BYTES // 4
+            step = upload.size if plenty_free else max(2 * arrived, STREAM_WINDOW)
             self._grant(upload, min(step, upload.size))
             return
         # A narrow window is too small to tell a rate.
-        least = max(STREAM_WINDOW // 2, QUICK_BYTES_PER_S * (upload.heard_at - upload.began_at))
-        quick = arrived >= least or upload.size <= STREAM_WINDOW
-        (self._quick if quick else self._slow).queue.add(upload)
+        least = max(STREAM_WINDOW // 2, FAST_BYTES_PER_S * (upload.received_at - upload.began_at))
+        fast = arrived >= least or upload.size <= STREAM_WINDOW
+        (self._fast if fast else self._slow).queue.add(upload)
         self._admit()
 
     def completed(self, upload: Upload, hand_over: Callable[[], None]) -> None:
@@ -167,7 +167,7 @@ class Unfinished:
             del self._stalled[upload]
             self._count(upload, 1)
         self._complete.add(upload)
-        self._takers[upload] = hand_over
+        self._callbacks[upload] = hand_over
         self._hand_over()
 
     def release(self, *uploads: Upload) -> None:
@@ -178,7 +178,7 @@ class Unfinished:
                 upload.queue.remove(upload)
             self._count(upload, -1)
             self._stalled.pop(upload, None)
-            self._takers.pop(upload, None)
+            self._callbacks.pop(upload, None)
             for lane in self._lanes:
                 freed |= lane.admitted.pop(upload, None) is not None
         if freed:
@@ -200,7 +200,7 @@ class Unfinished:
         self._count(upload, -1)
         more, upload.granted = granted - upload.granted, granted
         if lane is not None:
-            lane.admitted[upload] = self._looks
+            lane.admitted[upload] = self._polls
         self._count(upload, 1)
         upload.connection.widen(upload, more)
 
@@ -214,46 +214,46 @@ class Unfinished:
         for lane in self._lanes:
             while (upload := lane.take()) is not None:
                 self._grant(upload, upload.size, lane)
-        self._look_later()
+        self._poll_later()
 
     def _hand_over(self) -> None:
-        while self._complete and self.backlog() + self._passed < BACKLOG_BYTES:
+        while self._complete and self.backlog() + self._handed_over_bytes < BACKLOG_BYTES:
             upload = self._complete.take_next()
             assert upload is not None
-            self._passed += upload.size
-            self._takers[upload]()
-        self._look_later()
+            self._handed_over_bytes += upload.size
+            self._callbacks[upload]()
+        self._poll_later()
 
-    def _look_later(self) -> None:
-        if self._looking:
+    def _poll_later(self) -> None:
+        if self._polling:
             return
-        if self._passed or self._complete or self._slow.queue or self._quick.queue:
-            self._looking = True
-            self._later(LOOK_S, self._look)
+        if self._handed_over_bytes or self._complete or self._slow.queue or self._fast.queue:
+            self._polling = True
+            self._later(POLL_S, self._poll)
         else:
-            self._moved.clear()
+            self._progress.clear()
 
-    def _look(self) -> None:
-        self._looks += 1
-        self._passed = 0
+    def _poll(self) -> None:
+        self._polls += 1
+        self._handed_over_bytes = 0
         self._hand_over()
-        if self._looks % STALL_LOOKS == 0:
+        if self._polls % STALL_POLLS == 0:
             for lane in self._lanes:
                 if lane.queue:
                     self._drop_stalled(lane)
-            self._moved.clear()
-        self._looking = False
+            self._progress.clear()
+        self._polling = False
         self._admit()
 
     def _drop_stalled(self, lane: _Lane) -> None:
         """Take places from the connections that stall. On a slow link, each stream pauses too."""
         promised: Counter[Source] = Counter()
-        for upload, look in list(lane.admitted.items()):
+        for upload, poll in list(lane.admitted.items()):
             connection = upload.connection
             if (
-                look + STALL_LOOKS <= self._looks
+                poll + STALL_POLLS <= self._polls
                 and not upload.complete
-                and self._moved[connection] < lane.stall_bytes
+                and self._progress[connection] < lane.stall_bytes
                 and promised[connection] < LANE_BYTES * STALLED_SHARE
             ):
                 promised[connection] += upload.size - len(upload.data)

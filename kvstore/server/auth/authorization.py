@@ -32,7 +32,7 @@ class _Outdated(Ranges):
 _OUTDATED: Final = _Outdated(())
 
 
-class Guard:
+class Authorizer:
     """Checks requests against the rules in `checks`."""
 
     __slots__ = ("_leases", "_store")

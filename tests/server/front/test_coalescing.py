@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvstore.server.front.turn import Turn
+from kvstore.server.front.coalescing import WriteCoalescer
 from kvstore.server.scheduling.scheduler import BUDGET_S, Work
 from tests.server.scheduling.processor import Processor
 
@@ -15,21 +15,21 @@ def course(prepare):
     processor, seen = Processor(), []
     processor.scheduler.renew(alone=True)
     prepare(processor)
-    wire = SimpleNamespace(flush=lambda: seen.append("sent"))
+    protocol = SimpleNamespace(flush=lambda: seen.append("sent"))
 
     async def iterations():
-        turn = Turn(asyncio.get_running_loop(), processor.scheduler)
+        coalescer = WriteCoalescer(asyncio.get_running_loop(), processor.scheduler)
 
         def first():
             seen.append("first")
-            turn.soon(lambda: seen.append("second"))
+            coalescer.soon(lambda: seen.append("second"))
 
         def event():
-            turn.run(lambda: turn.soon(first))
-            turn.touch(wire)
+            coalescer.run(lambda: coalescer.soon(first))
+            coalescer.flush_soon(protocol)
             seen.append("event")
 
-        turn.run(event)
+        coalescer.run(event)
         seen.append("next iteration")
         for _ in range(3):
             await asyncio.sleep(0)

@@ -10,7 +10,7 @@ import pytest
 from kvstore.pb.kv_pb2 import Event, KeyValue
 from kvstore.pb.rpc_pb2 import WatchResponse
 from kvstore.server.front.messages import unframed
-from kvstore.server.watch import wire
+from kvstore.server.watch import encoding
 
 
 def encoded(**fields):
@@ -22,26 +22,28 @@ def test_every_field_has_the_bytes_that_protobuf_gives_it():
     for cluster, member, revision, term in product([1, 2**64 - 1], [2, 300], numbers, numbers):
         header = {"cluster_id": cluster, "member_id": member, "revision": revision}
         expected = encoded(header=header | {"raft_term": term})
-        assert wire.header(wire.member_fields(cluster, member), revision, term) == expected
+        assert encoding.header(encoding.member_fields(cluster, member), revision, term) == expected
     for number in (*numbers, -1, -(2**63)):
-        assert wire.watch_id(number) == encoded(watch_id=number)
+        assert encoding.watch_id(number) == encoded(watch_id=number)
     for number in numbers[1:]:
-        assert wire.compact_revision(number) == encoded(compact_revision=number)
+        assert encoding.compact_revision(number) == encoded(compact_revision=number)
     for text in ("no", "é" * 100):
-        assert wire.cancel_reason(text) == encoded(cancel_reason=text)
+        assert encoding.cancel_reason(text) == encoded(cancel_reason=text)
     flags = [encoded(**{flag: True}) for flag in ("created", "canceled", "fragment")]
-    assert flags == [wire.CREATED, wire.CANCELED, wire.FRAGMENT]
+    assert flags == [encoding.CREATED, encoding.CANCELED, encoding.FRAGMENT]
     kvs = [KeyValue(key=b"k", value=bytes(size)) for size in (0, 200)]
     for kind, kv, previous in product((0, 1), kvs, (None, *kvs)):
-        field = wire.event(kind, kv.SerializeToString(), previous and previous.SerializeToString())
+        field = encoding.event(
+            kind, kv.SerializeToString(), previous and previous.SerializeToString()
+        )
         assert field == encoded(events=[Event(type=kind, kv=kv, prev_kv=previous)])
 
 
 def message_of(response):
     parts = encoded(header=response.header), *(encoded(events=[e]) for e in response.events)
     if response.fragment:
-        parts += (wire.FRAGMENT,)
-    return wire.message(parts, sum(map(len, parts)), wire.watch_id(response.watch_id))
+        parts += (encoding.FRAGMENT,)
+    return encoding.message(parts, sum(map(len, parts)), encoding.watch_id(response.watch_id))
 
 
 def naively_merged(responses):
@@ -52,7 +54,10 @@ def naively_merged(responses):
         earlier = [other for other in out[barrier:] if other.watch_id == response.watch_id]
         if earlier:
             both = [*earlier[-1].events, *response.events]
-            if len(both) <= wire.MERGED_EVENTS and len(encoded(events=both)) <= wire.MERGED_BYTES:
+            if (
+                len(both) <= encoding.MERGED_EVENTS
+                and len(encoded(events=both)) <= encoding.MERGED_BYTES
+            ):
                 earlier[-1].MergeFrom(response)
                 continue
         out.append(response)
@@ -64,8 +69,8 @@ def test_responses_of_a_watch_join_as_far_as_limits_and_order_allow(
     most_bytes, most_events, monkeypatch
 ):
     """WCH-23, WCH-39, WCH-42."""
-    monkeypatch.setattr(wire, "MERGED_BYTES", most_bytes)
-    monkeypatch.setattr(wire, "MERGED_EVENTS", most_events)
+    monkeypatch.setattr(encoding, "MERGED_BYTES", most_bytes)
+    monkeypatch.setattr(encoding, "MERGED_EVENTS", most_events)
     random, responses = Random(0), []
     for revision in range(1, 300):
         sizes = random.choices([1, 2, 3], k=random.choice([0, 1, 1, 1, 1, 1, 2, 2, 3, 6]))
@@ -76,16 +81,16 @@ def test_responses_of_a_watch_join_as_far_as_limits_and_order_allow(
             fragment=random.random() < 0.05,
         )
         responses.append(response)
-    merged = wire.merged(list(map(message_of, responses)), [len(r.events) for r in responses])
+    merged = encoding.merged(list(map(message_of, responses)), [len(r.events) for r in responses])
     sent = unframed(b"".join(map(b"".join, merged)))
     assert list(map(WatchResponse.FromString, sent)) == naively_merged(responses)
 
 
 def test_large_parts_are_shared_and_the_small_ones_between_them_are_joined():
-    for sizes in product((1, wire.SHARED_BYTES - 1, wire.SHARED_BYTES, 9999), repeat=3):
+    for sizes in product((1, encoding.SHARED_BYTES - 1, encoding.SHARED_BYTES, 9999), repeat=3):
         parts = [bytes([number]) * size for number, size in enumerate(sizes)]
-        large = [id(part) for part in parts if len(part) >= wire.SHARED_BYTES]
-        pieces = wire.pieces(parts)
+        large = [id(part) for part in parts if len(part) >= encoding.SHARED_BYTES]
+        pieces = encoding.pieces(parts)
         assert b"".join(pieces) == b"".join(parts)
         assert list(map(id, pieces[1::2])) == large
 
@@ -96,12 +101,12 @@ def test_each_fragment_holds_as_many_events_as_stay_below_the_limit():
     for _ in range(200):
         events = [random.randbytes(random.randint(3, 12)) for _ in range(random.randint(1, 8))]
         id_size, limit = random.randrange(4), random.randint(12, 40)
-        *fragments, last = wire.fragments([b"header", *events], id_size, limit)
-        fragments.append((*last, wire.FRAGMENT))
+        *fragments, last = encoding.fragments([b"header", *events], id_size, limit)
+        fragments.append((*last, encoding.FRAGMENT))
         assert [event for fragment in fragments for event in fragment[1:-1]] == events
         for fragment in fragments:
             header, _, *further, flag = fragment
-            assert (header, flag) == (b"header", wire.FRAGMENT)
+            assert (header, flag) == (b"header", encoding.FRAGMENT)
             assert not further or len(b"".join(fragment)) + id_size < limit
         for fragment, following in pairwise(fragments):
             assert len(b"".join(fragment) + following[1]) + id_size >= limit
@@ -109,4 +114,4 @@ def test_each_fragment_holds_as_many_events_as_stay_below_the_limit():
 
 def test_merging_with_a_count_missing_fails_instead_of_dropping_a_response():
     with pytest.raises(ValueError, match="shorter"):
-        wire.merged([message_of(WatchResponse())] * 2, [0])
+        encoding.merged([message_of(WatchResponse())] * 2, [0])

@@ -21,8 +21,8 @@ from kvstore.pb.rpc_pb2 import (
     WatchCreateRequest,
     WatchRequest,
 )
+from kvstore.server.auth.authorization import Authorizer
 from kvstore.server.auth.checks import RULES, Access
-from kvstore.server.auth.guard import Guard
 from kvstore.server.auth.store import AuthStore
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.lease.lessor import Lessor
@@ -52,7 +52,7 @@ class Server:
         lessor.attach(MINE, b"rw/1")
         lessor.attach(SHARED, b"rw/2")
         lessor.attach(SHARED, b"x")
-        self.guard = Guard(self.store, lessor)
+        self.guard = Authorizer(self.store, lessor)
 
     def answer(self, name: str, request: Any, identity: Identity | None) -> str:
         """Return the error's text without its prefix, or "ok"."""

@@ -7,23 +7,23 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from kvstore.server.front.coalescing import LAZY_S, WriteCoalescer
 from kvstore.server.front.connection import GrpcConnection
 from kvstore.server.front.site import Site
-from kvstore.server.front.turn import LAZY_S, Turn
 from kvstore.server.http2.frames import PING, PREFACE, ConnectionFailure, Error, frame
 from kvstore.server.http2.sending import nothing
 from kvstore.server.scheduling.scheduler import Work
 from kvstore.server.sockets import end_sending, peer_of
 
 if TYPE_CHECKING:
-    from kvstore.server.front.http1 import Http1Wire
+    from kvstore.server.front.http1 import Http1Protocol
     from kvstore.server.front.listener import Listener
     from kvstore.server.front.secure import Door
 
 HELD_BYTES: Final = 16_384
 """Most bytes read from a client that must wait (`Listener.hold`)."""
 
-GREETING_S: Final = 10.0
+DETECTION_S: Final = 10.0
 """Time for a client to say which protocol it speaks, seconds."""
 
 TICK_S: Final = 1.0
@@ -36,11 +36,11 @@ BUFFER_BYTES: Final = 1 << 17
 """Bytes that may wait for the socket in this process, and again in the kernel. A watch event has to
 queue behind them, while it can pass the rest of a long answer."""
 
-QUICK_S: Final = LAZY_S / 2
+BUSY_CLIENT_GAP_S: Final = LAZY_S / 2
 """Most time between a client's requests at which its PINGs keep waiting (`LAZY_S`). With fewer
 requests, acknowledging a PING in a write of its own would cost more than the wait saves."""
 
-GOODBYE_S: Final = 2.0
+LINGER_S: Final = 2.0
 """Time for a client to close a connection that has ended, seconds."""
 
 DRAIN_ACK_S: Final = 0.5
@@ -49,34 +49,40 @@ DRAIN_ACK_S: Final = 0.5
 log = logging.getLogger("kvstore.front.wire")
 
 
-class Greeting(asyncio.Protocol):
+class ProtocolDetector(asyncio.Protocol):
     """A connection whose client has not said what it speaks."""
 
     def __init__(
-        self, port: Listener, site: Site, turn: Turn, *, http1: bool, before: Door | None = None
+        self,
+        listener: Listener,
+        site: Site,
+        coalescer: WriteCoalescer,
+        *,
+        http1: bool,
+        previous: Door | None = None,
     ) -> None:
         """Take a new connection.
 
         Args:
-            before: what has stood for it at the port until now.
+            previous: what has stood for it at the port until now.
         """
-        self._port = port
+        self._listener = listener
         self._site = site
-        self._turn = turn
+        self._coalescer = coalescer
         self._http1 = http1
-        self._before = before
+        self._previous = previous
         self._data = b""
-        self._waits = False
+        self._deferred = False
         self._transport: asyncio.Transport
         self._timer: asyncio.TimerHandle
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
-        self._port.replaced(self._before, self)
-        self._before = None
+        self._listener.replaced(self._previous, self)
+        self._previous = None
         loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(GREETING_S, transport.close)
+        self._timer = loop.call_later(DETECTION_S, transport.close)
 
     def data_received(self, data: bytes) -> None:
         self._data += data
@@ -84,25 +90,27 @@ class Greeting(asyncio.Protocol):
             return
         self._timer.cancel()
         transport = self._transport
-        if self._port.held and not self._asks_for_metrics():
-            self._waits = True
+        if self._listener.held and not self._asks_for_metrics():
+            self._deferred = True
             if len(self._data) > HELD_BYTES:  # until then, reading shows if the client leaves
                 transport.pause_reading()
             return
-        self._waits = False
-        wire: Http2Wire | Http1Wire
+        self._deferred = False
+        protocol: Http2Protocol | Http1Protocol
         if self._data.startswith(PREFACE) or not self._http1:
-            wire = Http2Wire(self._port, self._site, self._turn)
+            protocol = Http2Protocol(self._listener, self._site, self._coalescer)
         else:
-            from kvstore.server.front.http1 import Http1Wire  # slow to import, and often not needed
+            from kvstore.server.front.http1 import (
+                Http1Protocol,  # slow to import, and often not needed
+            )
 
-            wire = Http1Wire(self._port, self._site, self._turn)
-        transport.set_protocol(wire)
-        wire.connection_made(transport)
-        self._port.replaced(self, wire)
-        if self._port.held:  # no other request may follow the scrape
+            protocol = Http1Protocol(self._listener, self._site, self._coalescer)
+        transport.set_protocol(protocol)
+        protocol.connection_made(transport)
+        self._listener.replaced(self, protocol)
+        if self._listener.held:  # no other request may follow the scrape
             self._data = self._data[:-2] + b"Connection: close\r\n\r\n"
-        wire.data_received(self._data)
+        protocol.data_received(self._data)
 
     def _asks_for_metrics(self) -> bool:
         whole = self._data.find(b"\r\n\r\n") == len(self._data) - 4
@@ -110,7 +118,7 @@ class Greeting(asyncio.Protocol):
 
     def release(self) -> None:
         """Go on with a client that has waited because the port was held."""
-        if self._waits and not self._transport.is_closing():
+        if self._deferred and not self._transport.is_closing():
             self._transport.resume_reading()
             self.data_received(b"")
 
@@ -119,7 +127,7 @@ class Greeting(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._timer.cancel()
-        self._port.closed(self)
+        self._listener.closed(self)
 
     @property
     def idle(self) -> bool:
@@ -138,97 +146,97 @@ class Greeting(asyncio.Protocol):
         """Do what has become due."""
 
 
-class Http2Wire(asyncio.Protocol):
-    """An HTTP/2 connection (`turn.Wire`)."""
+class Http2Protocol(asyncio.Protocol):
+    """An HTTP/2 connection (`coalescer.Flushable`)."""
 
-    def __init__(self, port: Listener, site: Site, turn: Turn) -> None:
+    def __init__(self, listener: Listener, site: Site, coalescer: WriteCoalescer) -> None:
         self.connection = GrpcConnection(
             site.heads,
             max_streams=site.limits.max_streams,
             ping_s=site.limits.ping_s,
-            unfinished=site.unfinished,
+            upload_memory=site.upload_memory,
         )
-        self._port = port
+        self._listener = listener
         self._site = site
-        self._turn = turn
-        self._rest = b""
+        self._coalescer = coalescer
+        self._unparsed = b""
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport
         self._secure = False
-        self._heard_at = self._loop.time()
-        self._answered_input_at = 0.0
-        """The value of `_heard_at` at the last write."""
+        self._received_at = self._loop.time()
+        self._flushed_input_at = 0.0
+        """The value of `_received_at` at the last write."""
         self._pinged_at = 0.0
         """When the server has asked a silent client for a sign of life; 0 if it has not."""
-        self._silence: asyncio.TimerHandle | None = None
-        self._draining = self._failed = self._over = self._asked = self._waits = False
+        self._keepalive_timer: asyncio.TimerHandle | None = None
+        self._draining = self._failed = self._closing = self._has_requested = self._deferred = False
         self._pushing = False
-        self._goodbye: asyncio.TimerHandle | None = None
+        self._linger_timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         transport.set_write_buffer_limits(BUFFER_BYTES)
         self.connection.peer = peer_of(transport.get_extra_info("peername"))
-        self.connection.on_output = self._touch
-        self.connection.on_lazy_output = partial(self._turn.lazily, self.connection.end_wait)
+        self.connection.on_output = self._flush_soon
+        self.connection.on_lazy_output = partial(self._coalescer.lazily, self.connection.flush_lazy)
         self._secure = transport.get_extra_info("ssl_object") is not None
         self.connection.common_name = self._site.common_name(transport)
         if self._secure:
             # etcd serves TLS with Go's HTTP server, which differs from grpc-go's in these two ways.
-            self.connection.calm.ping_s = 0.0
+            self.connection.limiter.ping_s = 0.0
             self.connection.announces_unlimited = True
 
-    def _touch(self) -> None:
-        self._turn.touch(self)
+    def _flush_soon(self) -> None:
+        self._coalescer.flush_soon(self)
 
     def data_received(self, data: bytes) -> None:
-        self._heard_at = self._loop.time()
-        if self._rest:
-            data = self._rest + data
-        self._rest = data
-        if self._waits:
+        self._received_at = self._loop.time()
+        if self._unparsed:
+            data = self._unparsed + data
+        self._unparsed = data
+        if self._deferred:
             self._transport.pause_reading()
-        elif self._turn.scheduler.has_time():
-            self._turn.run(self._handle)
+        elif self._coalescer.scheduler.has_time():
+            self._coalescer.run(self._handle)
         else:
-            self._put_off(busy=False)
+            self._defer(busy=False)
 
-    def _put_off(self, *, busy: bool) -> None:
-        if not self._waits:
-            self._waits = True
-            self._turn.put_off(self, busy=busy)
+    def _defer(self, *, busy: bool) -> None:
+        if not self._deferred:
+            self._deferred = True
+            self._coalescer.defer(self, busy=busy)
 
     def go_on(self) -> None:
         """Handle what was put off."""
-        self._waits = False
+        self._deferred = False
         if self._transport.is_closing():
             return
-        self._turn.run(self._handle)
-        if not (self._waits or self.connection.paused):
+        self._coalescer.run(self._handle)
+        if not (self._deferred or self.connection.paused):
             self._transport.resume_reading()
 
     def _handle(self) -> None:
-        connection, data = self.connection, self._rest
+        connection, data = self.connection, self._unparsed
         reads = not connection.requests or connection.blocked
         if reads:
-            self._rest = data[connection.receive(data, self._heard_at) :]
+            self._unparsed = data[connection.receive(data, self._received_at) :]
         self._serve()
-        if connection.busy if reads else self._rest:
-            self._put_off(busy=True)
+        if connection.busy if reads else self._unparsed:
+            self._defer(busy=True)
 
     def _serve(self) -> None:
         connection = self.connection
         if not connection.requests:
             connection.hold_credit(False)  # its client may have taken back those that waited
             return
-        if not self._asked:
-            self._asked = True
-            self._port.asked(self)
+        if not self._has_requested:
+            self._has_requested = True
+            self._listener.note_request(self)
         if not connection.blocked:
             connection.hold_credit(False)
-            if self._site.serve(connection, self._turn.scheduler, secure=self._secure):
-                self._put_off(busy=True)
+            if self._site.serve(connection, self._coalescer.scheduler, secure=self._secure):
+                self._defer(busy=True)
         elif len(connection.requests) <= WAITING_REQUESTS:
             connection.hold_credit(True)
         else:
@@ -238,40 +246,40 @@ class Http2Wire(asyncio.Protocol):
     def flush(self) -> None:
         """Send what has gathered."""
         connection, transport = self.connection, self._transport
-        if self._heard_at - self._answered_input_at > QUICK_S:
-            connection.end_wait()
-        self._answered_input_at = self._heard_at
+        if self._received_at - self._flushed_input_at > BUSY_CLIENT_GAP_S:
+            connection.flush_lazy()
+        self._flushed_input_at = self._received_at
         data = connection.take()
-        if self._over or transport.is_closing():
+        if self._closing or transport.is_closing():
             return
         transport.write(data)
         if connection.failure is not None and not self._failed:
             self._failed = True
             self._site.failed(connection.failure, connection.peer)
         if connection.over or (self._draining and self.idle):
-            self._say_goodbye()
+            self._close_gracefully()
             return
-        if connection.unfinished and not self._pushing:
+        if connection.can_send_more and not self._pushing:
             self._pushing = True
-            self._turn.scheduler.submit(Work.READS, self._send_more, served=True)
-        if connection.requests and not self._waits and not connection.blocked:
-            self._put_off(busy=True)  # they have waited for this
+            self._coalescer.scheduler.submit(Work.READS, self._send_more, served=True)
+        if connection.requests and not self._deferred and not connection.blocked:
+            self._defer(busy=True)  # they have waited for this
 
     def _send_more(self) -> bool:
         self._pushing = False
         self.connection.push()
-        self._turn.flush()  # writing is most of the work, so it belongs into this turn
+        self._coalescer.flush()  # writing is most of the work, so it belongs into this turn
         return False
 
-    def _say_goodbye(self) -> None:
+    def _close_gracefully(self) -> None:
         """Close the sending side, and the rest once the client has read everything.
 
         If a socket is closed with unread data in it, the client loses what it has not read yet.
         """
-        self._over = True
+        self._closing = True
         if self._transport.can_write_eof():
             end_sending(self._transport)
-            self._goodbye = self._loop.call_later(GOODBYE_S, self._transport.close)
+            self._linger_timer = self._loop.call_later(LINGER_S, self._transport.close)
         else:
             self._transport.close()
 
@@ -283,17 +291,17 @@ class Http2Wire(asyncio.Protocol):
         self._transport.pause_reading()
 
     def resume_writing(self) -> None:
-        self._heard_at = self._loop.time()  # the client reads; its pings could not be heard
+        self._received_at = self._loop.time()  # the client reads; its pings could not be heard
         self._transport.resume_reading()
         self.connection.resume()
 
     def connection_lost(self, error: Exception | None) -> None:
         self.connection.lost()
         self.connection.on_output, self.connection.on_lazy_output = nothing, None
-        for timer in (self._silence, self._goodbye):
+        for timer in (self._keepalive_timer, self._linger_timer):
             if timer is not None:
                 timer.cancel()
-        self._port.closed(self)
+        self._listener.closed(self)
 
     # For the port.
 
@@ -320,17 +328,17 @@ class Http2Wire(asyncio.Protocol):
 
     def _keep_alive(self, now: float) -> None:
         """Ping a silent client, or give it up. What is due before the next tick gets a timer."""
-        limits, pinged = self._site.limits, self._pinged_at > self._heard_at
+        limits, pinged = self._site.limits, self._pinged_at > self._received_at
         if limits.keepalive_s <= 0 or self._transport.is_closing():
             return
-        due = self._heard_at + limits.keepalive_s
+        due = self._received_at + limits.keepalive_s
         if pinged:
             due = self._pinged_at + limits.keepalive_timeout_s
         if now < due:
             if due - now < TICK_S:
-                if self._silence is not None:
-                    self._silence.cancel()
-                self._silence = self._loop.call_at(due, self._keep_alive, due)
+                if self._keepalive_timer is not None:
+                    self._keepalive_timer.cancel()
+                self._keepalive_timer = self._loop.call_at(due, self._keep_alive, due)
         elif pinged:
             log.info("lost a silent client", extra={"remote": self.connection.peer})
             self._transport.abort()

@@ -45,13 +45,13 @@ RETRY_S = 0.2
 LEASE_CHECK_S = 5.0
 """How often to check whether the lease of an overdue write still exists, seconds."""
 
-_PASSING = frozenset((Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.UNKNOWN))
+_TRANSIENT = frozenset((Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.UNKNOWN))
 """Codes of errors after which a request may have been carried out, or may succeed if retried."""
 
 
-def passes(error: EtcdError) -> bool:
+def is_transient(error: EtcdError) -> bool:
     """Return whether to retry after an error."""
-    return error.code in _PASSING and error.status != STOPPED
+    return error.code in _TRANSIENT and error.status != STOPPED
 
 
 def interval_of(name: bytes) -> tuple[bytes, bytes]:
@@ -65,7 +65,7 @@ def key_of(name: bytes, lease: int) -> bytes:
 
 
 @dataclass(slots=True, eq=False)
-class Claim:
+class KeyState:
     """What this member's active calls for one key have done to it."""
 
     calls: int = 0
@@ -86,7 +86,7 @@ class Claim:
 
 
 @dataclass(slots=True, eq=False)
-class Place:
+class Waiter:
     """One call's place in a queue."""
 
     call: Call
@@ -95,7 +95,7 @@ class Place:
     lease: int
     session: bool
     """The lease was granted for this call, and no other client knows it."""
-    claim: Claim
+    key_state: KeyState
     revision: int = 0
     """Revision that created the key; 0 until the key is known to exist."""
     header: bytes = b""
@@ -104,47 +104,47 @@ class Place:
     """Outcome of this call's last write."""
 
 
-class Places:
+class Waiters:
     """The places that this member's calls hold or are giving up."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._claims: dict[bytes, Claim] = {}
+        self._key_states: dict[bytes, KeyState] = {}
         self._leaving: set[asyncio.Task[None]] = set()
 
-    def begin(self, call: Call, name: bytes, lease: int, *, session: bool) -> Place:
+    def begin(self, call: Call, name: bytes, lease: int, *, session: bool) -> Waiter:
         """Begin a call; `end` ends it."""
         key = key_of(name, lease)
-        claim = self._claims.setdefault(key, Claim())
-        claim.calls += 1
-        return Place(call, name, key, lease, session, claim)
+        key_state = self._key_states.setdefault(key, KeyState())
+        key_state.calls += 1
+        return Waiter(call, name, key, lease, session, key_state)
 
-    def end(self, place: Place, *, granted: bool, stopped: bool) -> None:
+    def end(self, waiter: Waiter, *, granted: bool, stopped: bool) -> None:
         """End a call. Unless its turn came, start giving its place up in the background.
 
         Args:
             stopped: this member has ended the call because it stops.
         """
-        claim = place.claim
-        claim.calls -= 1
-        if not claim.calls:
-            del self._claims[place.key]
+        key_state = waiter.key_state
+        key_state.calls -= 1
+        if not key_state.calls:
+            del self._key_states[waiter.key]
         if granted:
-            claim.granted = True
+            key_state.granted = True
             return
-        if stopped and not place.session:
+        if stopped and not waiter.session:
             return
-        task = asyncio.ensure_future(self._leave(place))
+        task = asyncio.ensure_future(self._leave(waiter))
         self._leaving.add(task)
         task.add_done_callback(self._leaving.discard)
 
-    def holds(self, place: Place) -> bool:
+    def holds(self, waiter: Waiter) -> bool:
         """Return whether the key is still the one created for this place."""
-        return created(self._core.store, place.key) == place.revision
+        return created(self._core.store, waiter.key) == waiter.revision
 
     # Taking a place.
 
-    async def take(self, place: Place, value: bytes | None) -> None:
+    async def take(self, waiter: Waiter, value: bytes | None) -> None:
         """Take a place, or the one that the lease already has, which keeps its revision (CON-04).
 
         Args:
@@ -156,39 +156,43 @@ class Places:
         """
         found: kv_pb2.KeyValue | None = None
         while True:
-            answer = await self._write(place, found.mod_revision if found else 0, value)
-            if answer.succeeded:
+            response = await self._write(waiter, found.mod_revision if found else 0, value)
+            if response.succeeded:
                 break
-            found = next(iter(answer.responses[0].response_range.kvs), None)
-            if found and found.mod_revision == place.claim.written and value in (None, found.value):
+            found = next(iter(response.responses[0].response_range.kvs), None)
+            if (
+                found
+                and found.mod_revision == waiter.key_state.written
+                and value in (None, found.value)
+            ):
                 break  # written by another call of this member, which is still active
-        place.revision = found.create_revision if found else answer.header.revision
-        place.header = length_delimited(b"\n", answer.header.SerializeToString())
+        waiter.revision = found.create_revision if found else response.header.revision
+        waiter.header = length_delimited(b"\n", response.header.SerializeToString())
 
-    async def confirm(self, place: Place) -> bool:
+    async def confirm(self, waiter: Waiter) -> bool:
         """Make sure, once the turn has come, that no other call deletes the key when it ends.
 
         Returns:
             False if the key had to be written, or could not be: check again whether it exists.
         """
-        written = modified(self._core.store, place.key)
-        if written == place.claim.written:
+        written = modified(self._core.store, waiter.key)
+        if written == waiter.key_state.written:
             return True
         try:
-            await self._write(place, written, None)
+            await self._write(waiter, written, None)
         except EtcdError as error:
-            if not passes(error):
+            if not is_transient(error):
                 raise
             await asyncio.sleep(RETRY_S)
         return False
 
-    async def _write(self, place: Place, before: int, value: bytes | None) -> rpc_pb2.TxnResponse:
+    async def _write(self, waiter: Waiter, before: int, value: bytes | None) -> rpc_pb2.TxnResponse:
         """Write the key if its last write was at revision `before`; 0 means it must not exist.
 
-        The write may still happen after the call is given up; `Place.outcome` reports that.
+        The write may still happen after the call is given up; `Waiter.outcome` reports that.
         """
-        core, key = self._core, place.key
-        put = rpc_pb2.PutRequest(key=key, value=value or b"", lease=place.lease)
+        core, key = self._core, waiter.key
+        put = rpc_pb2.PutRequest(key=key, value=value or b"", lease=waiter.lease)
         put.ignore_value = bool(before) and value is None
         compare = rpc_pb2.Compare(key=key, target=rpc_pb2.Compare.MOD, mod_revision=before)
         get = rpc_pb2.RangeRequest(key=key)
@@ -199,38 +203,38 @@ class Places:
         )
         if core.member.quota.exceeded(txn_cost(request)):
             await core.no_space()
-        answer, place.outcome = core.follow(Kind.TXN, request.SerializeToString(), place.call)
-        place.outcome.add_done_callback(partial(_note, place.claim, before))
+        response, waiter.outcome = core.follow(Kind.TXN, request.SerializeToString(), waiter.call)
+        waiter.outcome.add_done_callback(partial(_record_write, waiter.key_state, before))
         try:
-            return rpc_pb2.TxnResponse.FromString(await answer)
+            return rpc_pb2.TxnResponse.FromString(await response)
         finally:
-            del answer  # its exception refers to this frame
+            del response  # its exception refers to this frame
 
     # Giving it up.
 
-    async def _leave(self, place: Place) -> None:
+    async def _leave(self, waiter: Waiter) -> None:
         await self._core.scheduler.turn()
-        if place.session:
+        if waiter.session:
             # Revoking the lease deletes the key and makes a write in flight fail.
-            revoke = rpc_pb2.LeaseRevokeRequest(ID=place.lease)
-            await self._insist(Kind.LEASE_REVOKE, revoke.SerializeToString())
+            revoke = rpc_pb2.LeaseRevokeRequest(ID=waiter.lease)
+            await self._propose_with_retry(Kind.LEASE_REVOKE, revoke.SerializeToString())
             return
-        await self._outcome(place)
-        if await self._removable(place):
-            delete = rpc_pb2.DeleteRangeRequest(key=place.key)
+        await self._outcome(waiter)
+        if await self._removable(waiter):
+            delete = rpc_pb2.DeleteRangeRequest(key=waiter.key)
             unchanged = rpc_pb2.Compare(
-                key=place.key,
+                key=waiter.key,
                 target=rpc_pb2.Compare.MOD,
-                mod_revision=place.claim.written,
+                mod_revision=waiter.key_state.written,
             )
             request = rpc_pb2.TxnRequest(
                 compare=[unchanged], success=[rpc_pb2.RequestOp(request_delete_range=delete)]
             )
-            await self._insist(Kind.TXN, request.SerializeToString())
+            await self._propose_with_retry(Kind.TXN, request.SerializeToString())
 
-    async def _outcome(self, place: Place) -> None:
+    async def _outcome(self, waiter: Waiter) -> None:
         """Wait until the last write has happened or no longer can, however long that takes."""
-        core, outcome = self._core, place.outcome
+        core, outcome = self._core, waiter.outcome
         while outcome is not None and not outcome.done():
             if (await asyncio.wait((outcome,), timeout=LEASE_CHECK_S))[0]:
                 return
@@ -238,16 +242,19 @@ class Places:
                 await core.read_index()
             except EtcdError:
                 continue
-            if not core.lessor.exists(place.lease):
+            if not core.lessor.exists(waiter.lease):
                 outcome.cancel()
 
-    async def _removable(self, place: Place) -> bool:
-        claim, store, older = place.claim, self._core.store, b""
-        find = partial(last_created_before_steps, store, *interval_of(place.name))
-        while not (claim.calls or claim.granted) and modified(store, place.key) == claim.written:
-            if not claim.found_first:
-                return bool(claim.written)
-            revision = created(store, place.key)
+    async def _removable(self, waiter: Waiter) -> bool:
+        key_state, store, older = waiter.key_state, self._core.store, b""
+        find = partial(last_created_before_steps, store, *interval_of(waiter.name))
+        while (
+            not (key_state.calls or key_state.granted)
+            and modified(store, waiter.key) == key_state.written
+        ):
+            if not key_state.found_first:
+                return bool(key_state.written)
+            revision = created(store, waiter.key)
             if 0 < created(store, older) < revision:
                 return True
             # Anything may happen during the search, so all of the above is checked once more.
@@ -257,21 +264,21 @@ class Places:
             older = found
         return False
 
-    async def _insist(self, kind: Kind, body: bytes) -> None:
+    async def _propose_with_retry(self, kind: Kind, body: bytes) -> None:
         """Propose until it is carried out: a leftover key would block everyone queued after it."""
         while True:
             try:
                 await self._core.propose(kind, body)
             except EtcdError as error:
-                if passes(error):
+                if is_transient(error):
                     await asyncio.sleep(RETRY_S)
                     continue
             return
 
 
-def _note(claim: Claim, before: int, outcome: asyncio.Future[bytes]) -> None:
+def _record_write(key_state: KeyState, before: int, outcome: asyncio.Future[bytes]) -> None:
     if outcome.cancelled() or outcome.exception() is not None:
         return
-    answer = rpc_pb2.TxnResponse.FromString(outcome.result())
-    if answer.succeeded:
-        claim.wrote(answer.header.revision, before)
+    response = rpc_pb2.TxnResponse.FromString(outcome.result())
+    if response.succeeded:
+        key_state.wrote(response.header.revision, before)
