@@ -154,8 +154,8 @@ _HTTP2: list[Row] = [
     ("Memory that uploads take as they arrive", size(upload_memory.STEP_BYTES), "",
      "Further calls wait to be admitted. A connection takes at most half of what others leave"),
     ("Memory of admitted uploads",
-     f"{size(upload_memory.LANE_BYTES)} for those above {size(upload_memory.FAST_BYTES_PER_S)} a second,"
-     " and as much for slower ones", "", "The call waits; connections take turns"),
+     f"{size(upload_memory.LANE_BYTES)} for those above {size(upload_memory.FAST_BYTES_PER_S)}"
+     " a second, and as much for slower ones", "", "The call waits; connections take turns"),
     ("Long requests that wait for the log", size(upload_memory.BACKLOG_BYTES), "", _WAITS),
     ("Incomplete requests of all connections", size(upload_memory.UPLOAD_BYTES), "",
      "`REFUSED_STREAM`, for stalled uploads first; safe to retry"),
@@ -167,9 +167,10 @@ _HTTP2: list[Row] = [
     ("Unread responses and stream requests of a port", size(listener.UNREAD_BYTES), "",
      "The connection with the most is closed"),
     ("Control frames other than window updates and resets of open streams",
-     f"{rate_limit.FRAMES:,}, plus {rate_limit.FRAMES_PER_S:,g} per second, {rate_limit.FRAMES_PER_REQUEST} per"
-     f" request and {rate_limit.FRAMES_PER_WRITE} per batch of responses; at most {rate_limit.MAX_FRAMES:,}"
-     " saved up", "", "GOAWAY `too many frames that bring no request`"),
+     f"{rate_limit.FRAMES:,}, plus {rate_limit.FRAMES_PER_S:,g} per second,"
+     f" {rate_limit.FRAMES_PER_REQUEST} per request and {rate_limit.FRAMES_PER_WRITE} per batch of"
+     f" responses; at most {rate_limit.MAX_FRAMES:,} saved up",
+     "", "GOAWAY `too many frames that bring no request`"),
     ("Time between pings with no response in between (not over TLS)",
      f"{time(_CONFIG.grpc_keepalive_min_s)}; {time(rate_limit.IDLE_PING_S)} without an open call",
      "--grpc-keepalive-min-time",
