@@ -61,7 +61,7 @@ def _serve(heads: Heads, parts: Sequence[bytes]) -> _Seen:
             body.finish()
         else:
             seen.append((number, section[0], body))
-            connection.response(number, body)
+            connection.send_response(number, body)
     connection.take()
     return seen, str(connection.failure or "")
 

@@ -39,7 +39,7 @@ VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TL
 _DER: Final = 2
 """``_ssl.ENCODING_DER``."""
 
-_Loaded = TypeVar("_Made")
+_Loaded = TypeVar("_Loaded")
 _Stamp = tuple[tuple[int, int, int], ...]
 
 log = logging.getLogger("kvstore.tls.contexts")

@@ -42,7 +42,7 @@ _INDEFINITE = frozenset((TIMEOUT, TIMEOUT_DUE_TO_LEADER_FAIL, TIMEOUT_DUE_TO_CON
 
 LEVEL_WAIT_S = 3.0
 
-T = TypeVar("Seen")
+T = TypeVar("T")
 
 PeerCall = Callable[[int, int, bytes, float], Awaitable[bytes]]
 """(member id, method, payload, timeout in seconds) -> answer."""

@@ -42,7 +42,7 @@ class Echo:
                     self.streams.append(body)
                     body.respond(b"\x88")
                 else:
-                    self.connection.response(number, body)
+                    self.connection.send_response(number, body)
             if not self.connection.busy:
                 break
         streams = self.connection.streams.values()

@@ -313,12 +313,12 @@ def test_the_answer_to_a_ping_waits_behind_small_answers_only(ending):
     connection.on_lazy_output = lambda: timers.append(connection.flush_lazy)
     greeted(connection)
     connection.receive(frame(frames.PING, 0, 0, b"8 bytes."), 0.0)
-    connection.response(1, b"small")
+    connection.send_response(1, b"small")
     assert b"8 bytes." not in connection.take()
     if ending == "time":
         timers[0]()
     elif ending == "bulk":
-        connection.response(3, bytes(sending.BULK_BYTES))
+        connection.send_response(3, bytes(sending.BULK_BYTES))
     else:
         connection.receive(frame(frames.PING, 0, 0, b"short"), 0.0)
     assert connection.take().count(b"8 bytes.") == 1
